@@ -34,7 +34,9 @@ BASE_PORT_MAX = 65535 - ADMIN_PORT_STEP - MEMBERS_MAX
 # Where the files and the data of a node are on a machine of its own.
 HOST_CONFIG = "/etc/raftkv/node.toml"
 HOST_SECRET = "/etc/raftkv/peer.secret"
+HOST_PASSWORD = "/etc/raftkv/password"
 HOST_DATA = "/var/lib/raftkv"
+PASSWORD_NAME = "password"
 # Strength of the secret: as long as the digest of HMAC-SHA256 that is made with it.
 SECRET_BYTES = 32
 
@@ -46,6 +48,7 @@ class ClusterFiles:
     Attributes:
         configs: One file a node, in the order of the members.
         peer_secret: File of the secret.
+        password: File with the first password; None for a cluster on this machine.
         members: The first cluster.
         used_data_directories: Those that hold the data of a node already.
     """
@@ -54,6 +57,7 @@ class ClusterFiles:
     peer_secret: Path
     members: tuple[Member, ...]
     used_data_directories: tuple[Path, ...]
+    password: Path | None = None
 
 
 def local_members(nodes: int, *, base_port: int = BASE_PORT) -> tuple[Member, ...]:
@@ -90,11 +94,17 @@ def render_node_config(
     listen: ListenConfig,
     members: tuple[Member, ...],
     peer_secret_file: str,
+    password_file: str = "",
 ) -> str:
     """Return the text of one config file: what differs between nodes, and the common choices.
 
     Limits are left out, so that a later version may bring better defaults.
     """
+    password = (
+        f"password_file = {_quoted(password_file)}  # of the user `default`, likewise\n"
+        if password_file
+        else ""
+    )
     relative = "" if data_dir.startswith("/") else "  # relative to the working directory"
     member_tables = "\n\n".join(
         f"[[members]]\n"
@@ -138,7 +148,7 @@ request_timeout_ms = 4000
 
 [security]
 peer_secret_file = {_quoted(peer_secret_file)}  # mode 0600, the same on every node
-"""
+{password}"""
 
 
 def write_cluster(
@@ -201,7 +211,7 @@ def write_for_hosts(
     base_port: int = BASE_PORT,
     overwrite: bool = False,
 ) -> ClusterFiles:
-    """Write `node1.toml`, ... for a node on each of several machines, and their secret.
+    """Write `node1.toml`, ... for a node on each of several machines, secret and password.
 
     Args:
         directory: Where all the files go, to be copied from there.
@@ -242,11 +252,18 @@ def write_for_hosts(
             ),
             members=members,
             peer_secret_file=HOST_SECRET,
+            password_file=HOST_PASSWORD,
         )
-    secret_path = Path(directory) / PEER_SECRET_NAME
-    _write(texts, secret_path, overwrite=overwrite)
+    secret_path, password_path = (
+        Path(directory) / name for name in (PEER_SECRET_NAME, PASSWORD_NAME)
+    )
+    _write(texts, secret_path, password_path, overwrite=overwrite)
     return ClusterFiles(
-        configs=tuple(texts), peer_secret=secret_path, members=members, used_data_directories=()
+        configs=tuple(texts),
+        peer_secret=secret_path,
+        members=members,
+        used_data_directories=(),
+        password=password_path,
     )
 
 
@@ -254,8 +271,8 @@ def _on_host(host: str, port: int) -> str:
     return f"[{host.strip('[]')}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _write(texts: Mapping[Path, str], secret: Path, *, overwrite: bool) -> None:
-    """Write the files of a cluster, or none; a secret that exists is kept.
+def _write(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> None:
+    """Write the files of a cluster, or none; secrets that exist are kept.
 
     Raises:
         ConfigError: A file exists, or cannot be written.
@@ -268,7 +285,8 @@ def _write(texts: Mapping[Path, str], secret: Path, *, overwrite: bool) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         for path, text in texts.items():
             path.write_text(text, encoding="utf-8")
-        ensure_peer_secret(secret)
+        for path in secrets:
+            ensure_peer_secret(path)
     except OSError as error:
         where = error.filename or directory
         raise ConfigError([f"{where}: cannot be written: {error.strerror or error}"]) from None

@@ -97,8 +97,68 @@ class DiskFile(Protocol):
         ...
 
 
+class Cipher(Protocol):
+    """Encrypts the pieces of one file."""
+
+    @property
+    def label(self) -> bytes:
+        """What the file says of its key, in the clear."""
+        ...
+
+    def seal(self, data: bytes | bytearray | memoryview, place: bytes) -> bytes:
+        """Encrypt a piece, which can be opened with the same `place` only."""
+        ...
+
+    def unseal(self, sealed: bytes | memoryview, place: bytes) -> bytes:
+        """Decrypt a piece.
+
+        Raises:
+            ValueError: It was not made by `seal` for this place and file.
+        """
+        ...
+
+
+class DataKeys(Protocol):
+    """Keys of a data directory; without any, its files are plain."""
+
+    @property
+    def newest_id(self) -> str:
+        """Id of the key of new files, or `plain`."""
+        ...
+
+    def new_cipher(self) -> Cipher | None:
+        """Return what encrypts a new file; None where it is to be plain."""
+        ...
+
+    def cipher_of(self, label: bytes, path: str) -> Cipher | None:
+        """Return what encrypts a file with this label; None where it is empty: a plain one.
+
+        Raises:
+            ConfigError: Its key is missing.
+        """
+        ...
+
+    def has(self, label: bytes) -> bool:
+        """Whether a file with this label can be read."""
+        ...
+
+    def is_newest(self, label: bytes) -> bool:
+        """Whether a file with this label is encrypted, or plain, as new ones are."""
+        ...
+
+    def hide(self, name: str) -> str:
+        """Return what stands for a name that would tell something of the data."""
+        ...
+
+
 class Disk(Protocol):
-    """The data directory of one node. Names are relative, with `/`."""
+    """The data directory of one node. Names are relative, with `/`.
+
+    Attributes:
+        keys: What its files are encrypted with.
+    """
+
+    keys: DataKeys
 
     def path(self, name: str) -> str:
         """Full path, for messages to people."""

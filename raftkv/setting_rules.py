@@ -16,8 +16,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftkv.config import (
-    ARGUMENT_OVERHEAD_BYTES,
-    OVERHEAD_BYTES,
     Address,
     Choice,
     FilePath,
@@ -29,6 +27,9 @@ from raftkv.config import (
     is_node_id,
     split_address,
 )
+from raftkv.limit_rules import check_limits
+from raftkv.limits import exceptions_in
+from raftkv.setting_kinds import Exceptions
 from raftkv.types import Member
 
 MEMBERS = "members"
@@ -54,10 +55,18 @@ def judge(kind: SettingKind, value: object) -> str:
     if isinstance(kind, Choice):
         return _judge_choice(kind, value)
     if isinstance(kind, Address):
+        if not value and kind.may_be_empty:
+            return ""
         try:
             split_address(value)
         except ValueError as error:
             return f"{value!r} {error}"
+        return ""
+    if isinstance(kind, Exceptions):
+        try:
+            exceptions_in(value)
+        except ValueError as error:
+            return str(error)
         return ""
     if isinstance(kind, Name):
         return "" if is_node_id(value) else f"{value!r} is no name"
@@ -145,52 +154,6 @@ _RELATIONS = (
         lambda wait, timeout: wait < timeout,
         "must be below timing.request_timeout_ms, of which it is a part",
     ),
-    _Relation(
-        ("limits.request_bytes_max", "limits.key_bytes_max", "limits.value_bytes_max"),
-        lambda request, key, value: request >= key + value + OVERHEAD_BYTES,
-        "must hold a key of limits.key_bytes_max, a value of limits.value_bytes_max and 64 KiB",
-    ),
-    _Relation(
-        ("limits.output_buffer_bytes_max", "limits.value_bytes_max"),
-        lambda buffer, value: buffer >= value + OVERHEAD_BYTES,
-        "must hold a value of limits.value_bytes_max and 64 KiB",
-    ),
-    _Relation(
-        ("limits.uncommitted_bytes_max", "limits.request_bytes_max", "limits.batch_bytes_max"),
-        lambda uncommitted, request, batch: uncommitted >= request + batch,
-        "must hold limits.request_bytes_max and limits.batch_bytes_max together",
-    ),
-    _Relation(
-        ("limits.wal_segment_bytes", "limits.request_bytes_max", "limits.batch_bytes_max"),
-        lambda segment, request, batch: segment >= request + batch + 4 * OVERHEAD_BYTES,
-        "must hold limits.request_bytes_max, limits.batch_bytes_max and 256 KiB together",
-    ),
-    _Relation(
-        (
-            "limits.peer_frame_bytes_max",
-            "limits.request_bytes_max",
-            "limits.request_arguments_max",
-            "limits.batch_bytes_max",
-            "limits.append_bytes_max",
-            "limits.snapshot_chunk_bytes",
-        ),
-        lambda frame, request, arguments, *others: (
-            frame >= request + max(arguments * ARGUMENT_OVERHEAD_BYTES, *others) + OVERHEAD_BYTES
-        ),
-        "must hold limits.request_bytes_max, the largest of limits.batch_bytes_max, "
-        "limits.append_bytes_max, limits.snapshot_chunk_bytes and 16 bytes for each of "
-        "limits.request_arguments_max, and 64 KiB together",
-    ),
-    _Relation(
-        ("limits.peer_queue_bytes_max", "limits.peer_frame_bytes_max"),
-        lambda queue, frame: queue >= frame,
-        "must hold one message of limits.peer_frame_bytes_max",
-    ),
-    _Relation(
-        ("limits.snapshot_keep_log_bytes", "limits.snapshot_log_bytes"),
-        lambda keep, log: keep <= log,
-        "must be at most limits.snapshot_log_bytes",
-    ),
 )
 
 
@@ -215,15 +178,22 @@ def check_relations(values: Mapping[str, Any]) -> list[str]:
                     for key, value in zip(relation.keys[1:], shown[1:], strict=True)
                 )
                 problems.append(f"{relation.keys[0]}: {shown[0]} {relation.rule} ({others})")
+    problems += [f"{key}: {problem}" for key, problem in check_limits(values)]
     problems += _check_addresses(values)
     problems += _check_members(values)
     problems += _check_secret(values)
+    problems += _check_tls(values)
     return problems
 
 
 def _check_addresses(values: Mapping[str, Any]) -> list[str]:
-    listening = [key for key in values if key.startswith("listen.")]
-    return _check_unique((key, values[key]) for key in listening)
+    listening = [key for key in values if key.startswith("listen.") and values[key]]
+    problems = _check_unique((key, values[key]) for key in listening)
+    if not values.get("listen.client", "unknown") and not values.get("listen.client_tls"):
+        problems.append(
+            "listen.client: is missing; allowed: host:port, or listen.client_tls instead"
+        )
+    return problems
 
 
 def _check_members(values: Mapping[str, Any]) -> list[str]:
@@ -270,6 +240,32 @@ def _check_secret(values: Mapping[str, Any]) -> list[str]:
     ]
 
 
+def _check_tls(values: Mapping[str, Any]) -> list[str]:
+    """Find which settings need certificates that no file gives."""
+    needing = {"tls.cert_file": _uses_tls(values), "tls.ca_file": _uses_authorities(values)}
+    needing["tls.key_file"] = needing["tls.cert_file"]
+    return [
+        f"{key}: is missing; it is required because of {users[0]}"
+        for key, users in needing.items()
+        if users and not values.get(key, "unknown")
+    ]
+
+
+def _uses_tls(values: Mapping[str, Any]) -> list[str]:
+    users = ["listen.client_tls"] if values.get("listen.client_tls") else []
+    return users + _switched_on(values, "tls.peers", "tls.admin")
+
+
+def _uses_authorities(values: Mapping[str, Any]) -> list[str]:
+    """Return the settings by which somebody else has to show a certificate."""
+    return _switched_on(values, "tls.client_certificates", "tls.peers")
+
+
+def _switched_on(values: Mapping[str, Any], *keys: str) -> list[str]:
+    """Return those of some settings that are not `off`, as they stand in a file."""
+    return [f'{key} = "{values[key]}"' for key in keys if values.get(key, "off") != "off"]
+
+
 def find_warnings(values: Mapping[str, Any], given: Container[str]) -> Iterator[str]:
     """Say what is allowed and probably not meant.
 
@@ -286,6 +282,11 @@ def find_warnings(values: Mapping[str, Any], given: Container[str]) -> Iterator[
             f"{MEMBERS}: {len(members)} members survive the loss of {len(members) // 2 - 1}, "
             f"no more than {len(members) - 1} would"
         )
+    if values["tls.peers"] == "optional":
+        yield (
+            'tls.peers: "optional" lets nodes in without TLS; it is the way to "required", once '
+            "every node has it"
+        )
     sync = values["durability.sync"]
     if sync != "always":
         yield f'durability.sync: "{sync}" may lose acknowledged writes in a power cut'
@@ -294,7 +295,7 @@ def find_warnings(values: Mapping[str, Any], given: Container[str]) -> Iterator[
     own = next(member for member in members if member.id == values["node.id"])
     for name in ("client", "peer"):
         bound, advertised = values[f"listen.{name}"], getattr(own, name)
-        if is_loopback(bound) and not is_loopback(advertised):
+        if bound and is_loopback(bound) and not is_loopback(advertised):
             yield (
                 f"listen.{name}: {bound} cannot be reached from other machines, "
                 f"although {advertised} is advertised"

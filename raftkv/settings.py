@@ -41,10 +41,12 @@ from raftkv.config import (
     SecurityConfig,
     SettingKind,
     TimingConfig,
+    TlsConfig,
     WritesConfig,
     is_wildcard,
 )
 from raftkv.errors import ConfigError
+from raftkv.limit_rules import fit_limits
 from raftkv.setting_rules import (
     MEMBERS,
     check_relations,
@@ -65,6 +67,7 @@ SECTIONS: Mapping[str, type] = {
     "timing": TimingConfig,
     "limits": Limits,
     "security": SecurityConfig,
+    "tls": TlsConfig,
     "log": LogConfig,
 }
 MEMBER_KEYS: Mapping[str, SettingKind] = {
@@ -85,6 +88,9 @@ class _Missing:
 
 
 MISSING = _Missing()
+
+DEFAULT = "default"
+FITTED = "default, to fit others"
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +118,8 @@ class SettingValue:
     """One effective value and where it came from.
 
     Attributes:
-        origin: `default`, `file <path>`, `environment <name>` or `flag --set`.
+        origin: `default`, `default, to fit others`, `file <path>`, `environment <name>` or
+            `flag --set`.
     """
 
     key: str
@@ -209,6 +216,7 @@ def parse_config(
     reader.take_environment(environment or {})
     reader.take_overrides(overrides)
     reader.fill_defaults()
+    reader.fit_limits()
     reader.problems += check_relations(reader.values)
     if reader.problems:
         raise ConfigError([one_line(problem) for problem in reader.problems])
@@ -286,9 +294,16 @@ class _Reader:
                 self.problems.append(f"{key}: is missing; allowed: {setting.kind.allowed}")
             else:
                 self.values[key] = setting.default
-            self.origins[key] = "default"
+            self.origins[key] = DEFAULT
         if MEMBERS not in self.origins:
             self.problems.append(f"{MEMBERS}: is missing; allowed: one [[members]] table a node")
+
+    def fit_limits(self) -> None:
+        """Let limits that nobody has set follow those that are."""
+        given = {key for key, origin in self.origins.items() if origin != DEFAULT}
+        for key, value in fit_limits(self.values, given).items():
+            self.values[key] = value
+            self.origins[key] = FITTED
 
     def finish(self) -> LoadedConfig:
         """Build the frozen values; call only when there is no problem."""
@@ -304,7 +319,7 @@ class _Reader:
         values = tuple(
             SettingValue(key, self.values[key], self.origins[key]) for key in (*SETTINGS, MEMBERS)
         )
-        given = {key for key, origin in self.origins.items() if origin != "default"}
+        given = {key for key, origin in self.origins.items() if origin not in (DEFAULT, FITTED)}
         warnings = (*self.warnings, *find_warnings(self.values, given))
         return LoadedConfig(config, values, warnings)
 

@@ -232,6 +232,9 @@ class Status:
         clock_error_ms: How far this node's wall clock is ahead of log time; negative behind.
         address_warning: That this node's config file and the cluster give it different
             addresses, and what to do; empty if they do not.
+        password_warning: That everybody who reaches this node may do everything; empty if not.
+        certificate_warning: That this node's certificate ends soon, or that a changed one is
+            not in use, and why; empty if neither.
         waits_to_be_added: It is new, and no member of the cluster that it found.
         upgrade_waits_for: Members that are older than this node, or down, so that what
             is new in its version is not used yet.
@@ -277,6 +280,8 @@ class Status:
     level: int = 0
     clock_error_ms: int = 0
     address_warning: str = ""
+    certificate_warning: str = ""
+    password_warning: str = ""
     waits_to_be_added: bool = False
     upgrade_waits_for: tuple[NodeId, ...] = ()
     disk_missing_bytes: int = 0
@@ -316,7 +321,13 @@ class Status:
     @property
     def warnings(self) -> tuple[str, ...]:
         """What is wrong although clients may be sent here."""
-        return tuple(text for text in (self.disk_warning, self.clock_warning) if text)
+        warnings = (
+            self.disk_warning,
+            self.clock_warning,
+            self.certificate_warning,
+            self.password_warning,
+        )
+        return tuple(text for text in warnings if text)
 
     @property
     def lag_entries(self) -> int:

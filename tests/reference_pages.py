@@ -61,6 +61,9 @@ Settings must fit each other, too:
 * `limits.snapshot_keep_log_bytes` is at most `limits.snapshot_log_bytes`.
 * `node.id` is one of the members; names and addresses are unique.
 * `security.peer_secret_file` is given unless every peer address is a loopback address.
+* `listen.client` or `listen.client_tls` is given.
+* Whatever speaks TLS needs `tls.cert_file` and `tls.key_file`. Whoever has to show a certificate is
+  judged by `tls.ca_file`, so `tls.peers` and `tls.client_certificates` need that, too.
 
 Addresses are `host:port`, IPv6 ones `[::1]:7001`. Relative paths start at the working directory.
 Sizes are bytes, times are what the name of the setting ends in.

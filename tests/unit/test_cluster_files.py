@@ -19,6 +19,7 @@ from raftkv.cluster_files import (
 )
 from raftkv.config import ListenConfig
 from raftkv.errors import ConfigError
+from raftkv.server.first_password import load_password
 from raftkv.settings import SETTINGS, load_config, parse_config
 from raftkv.transport.secret import load_secret
 from raftkv.types import Member, NodeId
@@ -208,7 +209,13 @@ def test_files_for_several_machines(tmp_path: Path) -> None:
         assert not loaded.warnings
         assert loaded.config.node.id == f"n{number}"
         assert loaded.config.members == files.members
+        assert loaded.config.security.password_file == "/etc/raftkv/password"
     assert load_secret(str(files.peer_secret))
+    assert files.password is not None
+    password = load_password(str(files.password))
+    assert len(password) == 64
+    write_for_hosts(tmp_path, ["a.example"], overwrite=True)
+    assert load_password(str(files.password)) == password
 
 
 @pytest.mark.parametrize("hosts", [[], ["a", "a"], ["a b"], ["a"] * 16])

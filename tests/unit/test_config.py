@@ -119,10 +119,10 @@ def test_default_lies_in_its_range(key: str) -> None:
 @pytest.mark.parametrize("values_type", [Limits, TimingConfig])
 def test_numbers_carry_their_unit_last_or_before_max(values_type: type) -> None:
     units = {"ms", "seconds", "bytes", "clients", "arguments", "commands", "keys"}
-    units |= {"leases", "revisions"}
+    units |= {"leases", "revisions", "second"}
     for one in dataclasses.fields(values_type):
-        # As in Redis, where everybody looks for it.
-        if one.name == "maxmemory":
+        # The first as in Redis, where everybody looks for it.
+        if one.name == "maxmemory" or type(one.default) is not int:
             continue
         words = one.name.removesuffix("_max").split("_")
         assert words[-1] in units, one.name

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import MIB, Address, Choice, FilePath, Name, Number, NumberPair
+from raftkv.config import Address, Choice, FilePath, Name, Number, NumberPair
+from raftkv.setting_kinds import Exceptions
 from raftkv.setting_rules import check_relations, find_warnings, judge
 from raftkv.settings import MISSING, SETTINGS
 from raftkv.types import Member, NodeId
@@ -47,6 +48,10 @@ CHOICE = Choice(("redirect", "proxy"), "M.")
         (FilePath("M.", may_be_empty=True), "", ""),
         (FilePath("M."), "a\0b", "holds a zero byte"),
         (FilePath("M."), {}, "{} is a table, not text"),
+        (Exceptions("M."), "", ""),
+        (Exceptions("M."), "a clients_max=1 buffer_bytes_max=2; b unlimited;", ""),
+        (Exceptions("M."), "a clients_max=1; a unlimited", "names 'a' twice"),
+        (Exceptions("M."), "a clients_max=x", f"has no number up to {1 << 50} in 'clients_max=x'"),
     ],
 )
 def test_judge(kind: Any, value: object, problem: str) -> None:
@@ -100,57 +105,6 @@ BROKEN_RELATIONS = [
         {"timing__election_timeout_ms": (300, 350)},
     ),
     ({"timing__leader_wait_ms": 4000}, "timing.leader_wait_ms", {"timing__leader_wait_ms": 3999}),
-    (
-        {"limits__value_bytes_max": 8 * MIB},
-        "limits.request_bytes_max",
-        {"limits__value_bytes_max": 8 * MIB - 128 * 1024},
-    ),
-    (
-        {"limits__output_buffer_bytes_max": 4 * MIB},
-        "limits.output_buffer_bytes_max",
-        {"limits__output_buffer_bytes_max": 4 * MIB + 64 * 1024},
-    ),
-    (
-        {"limits__uncommitted_bytes_max": 9 * MIB - 1},
-        "limits.uncommitted_bytes_max",
-        {"limits__uncommitted_bytes_max": 9 * MIB},
-    ),
-    (
-        {"limits__wal_segment_bytes": 9 * MIB},
-        "limits.wal_segment_bytes",
-        {"limits__wal_segment_bytes": 9 * MIB + 256 * 1024},
-    ),
-    (
-        {"limits__peer_frame_bytes_max": 9 * MIB},
-        "limits.peer_frame_bytes_max",
-        {"limits__peer_frame_bytes_max": 9 * MIB + 64 * 1024},
-    ),
-    (
-        {
-            "limits__request_arguments_max": 1 << 20,
-            "limits__peer_frame_bytes_max": 24 * MIB + 64 * 1024 - 1,
-        },
-        "limits.peer_frame_bytes_max",
-        {
-            "limits__request_arguments_max": 1 << 20,
-            "limits__peer_frame_bytes_max": 24 * MIB + 64 * 1024,
-        },
-    ),
-    (
-        {"limits__snapshot_chunk_bytes": 25 * MIB},
-        "limits.peer_frame_bytes_max",
-        {"limits__snapshot_chunk_bytes": 23 * MIB},
-    ),
-    (
-        {"limits__peer_queue_bytes_max": 32 * MIB - 1},
-        "limits.peer_queue_bytes_max",
-        {"limits__peer_queue_bytes_max": 32 * MIB},
-    ),
-    (
-        {"limits__snapshot_keep_log_bytes": 32 * MIB + 1},
-        "limits.snapshot_keep_log_bytes",
-        {"limits__snapshot_keep_log_bytes": 32 * MIB},
-    ),
     ({"listen__peer": "127.0.0.1:7001"}, "listen.peer", {"listen__peer": "127.0.0.1:7009"}),
     ({"listen__admin": "127.0.0.1:7001"}, "listen.admin", {"listen__admin": "127.0.0.1:7009"}),
     ({"node__id": "n4"}, "node.id", {"node__id": "n2"}),
@@ -197,6 +151,37 @@ def test_a_relation_shows_all_its_values() -> None:
     )
 
 
+def test_a_node_needs_a_port_for_clients_of_one_kind_or_the_other() -> None:
+    (problem,) = check_relations(valid_values(listen__client=""))
+    assert problem.startswith("listen.client: is missing")
+    files = {"tls__cert_file": "a", "tls__key_file": "b"}
+    encrypted = valid_values(listen__client="", listen__client_tls="127.0.0.1:7001", **files)
+    assert check_relations(encrypted) == []
+    assert list(find_warnings(encrypted, given=())) == []
+
+
+def test_tls_needs_certificates() -> None:
+    problems = check_relations(
+        valid_values(listen__client_tls="127.0.0.1:1", tls__client_certificates="required")
+    )
+    assert sorted(problem.partition(":")[0] for problem in problems) == [
+        "tls.ca_file", "tls.cert_file", "tls.key_file",
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("change", "missing"),
+    [
+        ({"tls__peers": "required"}, ["tls.ca_file", "tls.cert_file", "tls.key_file"]),
+        ({"tls__admin": "required"}, ["tls.cert_file", "tls.key_file"]),
+    ],
+)
+def test_each_kind_of_tls_says_what_it_needs(change: dict[str, Any], missing: list[str]) -> None:
+    problems = check_relations(valid_values(**change))
+    assert sorted(problem.partition(":")[0] for problem in problems) == missing
+    assert all(next(iter(change)).replace("__", ".") in problem for problem in problems)
+
+
 def test_a_relation_with_an_unknown_side_is_not_judged() -> None:
     values = valid_values(timing__leader_wait_ms=4500)
     del values["timing.request_timeout_ms"]
@@ -215,6 +200,7 @@ def test_no_secret_problem_while_the_secret_setting_itself_is_refused() -> None:
         ({"members": THREE[:2]}, (), "members"),
         ({"durability__sync": "never"}, (), "durability.sync"),
         ({}, ("durability.sync_interval_ms",), "durability.sync_interval_ms"),
+        ({"tls__peers": "optional"}, (), "tls.peers"),
         (
             {"members": members(("n1", "10.0.0.1:7001", "127.0.0.1:7101"))},
             (),

@@ -102,7 +102,7 @@ port = 1
     assert problems == [
         "node.id: 'n 1' is no name; allowed: 1..63 letters, digits, `.`, `_` or `-`, the first a "
         "letter or digit",
-        "listen.client: '127.0.0.1' has no port; allowed: host:port",
+        "listen.client: '127.0.0.1' has no port; allowed: host:port, or empty",
         "timming: unknown section; did you mean timing?",
         "timing.heartbeat_ms: 20000 is out of range; allowed: 5..10000 ms",
         "limits.clients_mx: unknown setting; did you mean limits.clients_max?",
