@@ -28,6 +28,8 @@ from raftkv.errors import (
     NoSpaceAtSyncError,
     StorageError,
 )
+from raftkv.seams import DataKeys
+from raftkv.storage.data_keys import NO_KEYS
 
 LOCK_NAME = "lock"
 _ZEROS = bytes(1024 * 1024)
@@ -185,6 +187,9 @@ class RealDisk:
     Args:
         directory: Created, with mode 0700, where it is missing.
 
+    Attributes:
+        keys: What files are encrypted with; to be set before any is read.
+
     Raises:
         DiskFullError: The directory is missing and cannot be created for space.
         DiskFailedError: The directory cannot be created or is not one.
@@ -193,6 +198,7 @@ class RealDisk:
     def __init__(self, directory: str) -> None:
         self._directory = os.path.abspath(directory)
         self._lock_descriptor = -1
+        self.keys: DataKeys = NO_KEYS
         try:
             if not os.path.isdir(self._directory):
                 os.makedirs(self._directory, mode=0o700, exist_ok=True)

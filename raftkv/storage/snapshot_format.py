@@ -33,6 +33,8 @@ VERSION = 1
 KIND_HEADER = 48
 KIND_CHUNK = 49
 KIND_FOOTER = 50
+# Of an encrypted file, around all others: see `storage.sealed_file`.
+KIND_BLOCK = 51
 
 HASH_SIZE = 16
 DIGEST_SIZE = 32

@@ -23,11 +23,11 @@ from collections.abc import Collection, Iterator
 from raftkv.errors import DamagedDataError, DiskFullError, ProtocolError
 from raftkv.seams import Disk, DiskFile
 from raftkv.storage.damage import damaged, too_new
-from raftkv.storage.disk_reserve import DiskReserve
+from raftkv.storage.disk_reserve import RESERVE_NAME, DiskReserve
+from raftkv.storage.sealed_file import VERSION, begin_file, open_file, read_label
 from raftkv.storage.snapshot_format import (
     DIGEST_SIZE,
     FOOTER_SIZE,
-    VERSION,
     Footer,
     SnapshotFormatError,
     UnknownVersionError,
@@ -78,6 +78,7 @@ class SnapshotStore:
         self._chunk_bytes = chunk_bytes
         self.reserve = DiskReserve(disk)
         disk.make_directory(DIRECTORY)
+        self._remove_outdated()
         if not keeps_reserve:
             self.reserve.give_up()
         if disk.exists(_WRITING_NAME):
@@ -89,6 +90,19 @@ class SnapshotStore:
         if len(parts) > 1:
             for name in parts:
                 disk.remove(name)
+
+    def _remove_outdated(self) -> None:
+        """Keep no rests that are encrypted with another key than new files, or not at all."""
+        keys = self._disk.keys
+        for name in (_WRITING_NAME, RESERVE_NAME, *self._parts()):
+            label = read_label(self._disk, name) if self._disk.exists(name) else None
+            if label is not None and keys.has(label) and not keys.is_newest(label):
+                self._disk.remove(name)
+
+    def _is_current(self, name: str) -> bool:
+        """Whether a file was begun as a new one would be."""
+        label = read_label(self._disk, name)
+        return label is not None and self._disk.keys.is_newest(label)
 
     def _parts(self) -> list[str]:
         names = self._disk.names(DIRECTORY)
@@ -117,7 +131,7 @@ class SnapshotStore:
             DamagedDataError: One of them is damaged, or of a later version.
             FileNotFoundError: There is none of that name.
         """
-        file = self._disk.open(name)
+        file = open_file(self._disk, name)
         try:
             meta, _ = self._read_ends(name, file)
         finally:
@@ -132,7 +146,7 @@ class SnapshotStore:
             FileNotFoundError: There is none of that name.
         """
         name = snapshot if isinstance(snapshot, str) else snapshot_name(snapshot)
-        file = self._disk.open(name)
+        file = open_file(self._disk, name)
         try:
             meta, _ = self._read_ends(name, file)
         except BaseException:
@@ -150,7 +164,7 @@ class SnapshotStore:
             FileNotFoundError: There is none of that name.
         """
         name = snapshot if isinstance(snapshot, str) else snapshot_name(snapshot)
-        file = self._disk.open(name)
+        file = open_file(self._disk, name)
         try:
             meta, footer_frame = self._read_ends(name, file)
         except BaseException:
@@ -204,14 +218,14 @@ class SnapshotStore:
             DiskFailedError: The node must stop.
         """
         check_announced(content, size)
-        name = f"{DIRECTORY}/{content}{_PART_SUFFIX}"
+        name = f"{DIRECTORY}/{self._disk.keys.hide(content)}{_PART_SUFFIX}"
         for other in self._parts():
-            if other != name:
+            if other != name or not self._is_current(other):
                 self._disk.remove(other)
         if self._disk.exists(name):
-            file = self._disk.open(name)
+            file = open_file(self._disk, name)
         else:
-            file = self._disk.open(name, create=True)
+            file = begin_file(self._disk, name)
         try:
             found = file.size()
             # After a crash the end may be zeros or missing: count whole frames only.
@@ -325,7 +339,7 @@ class SnapshotWriter:
         self._chunk_bytes = chunk_bytes
         # Whose space the file has taken over.
         self._reserve = reserve if reserve and reserve.hand_over(_WRITING_NAME) else None
-        self._file = disk.open(_WRITING_NAME, create=self._reserve is None)
+        self._file = begin_file(disk, _WRITING_NAME, create=self._reserve is None)
         self._syncs = SpreadSyncs(self._file)
         self._open = True
         self._digest = hashlib.blake2b(digest_size=DIGEST_SIZE)

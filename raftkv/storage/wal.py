@@ -25,6 +25,7 @@ from raftkv.errors import DiskFailedError, DiskFullError, NoSpaceAtSyncError
 from raftkv.framing import HEADER_SIZE, encode_frame_header
 from raftkv.seams import Disk, DiskFile, Observer
 from raftkv.storage.damage import damaged
+from raftkv.storage.data_keys import SEAL_BYTES
 from raftkv.storage.wal_format import (
     BATCH_HEAD,
     DIRECTORY,
@@ -142,7 +143,9 @@ class Wal:
         Raises:
             DamagedDataError: Something that had been durable is damaged,
                 missing or foreign. Nothing was changed.
-            DiskFullError: There is no space for the first segment.
+            ConfigError: A segment is encrypted, and its key is missing. Nothing was changed.
+            DiskFullError: There is no space for the first segment, or for the first one
+                that is encrypted in another way.
             DiskFailedError: The disk failed.
             ValueError: `segment_bytes` is too small.
         """
@@ -169,13 +172,16 @@ class Wal:
             disk_id=disk_id,
             recovered=recovered,
         )
+        cipher = recovered.segments[-1].cipher
+        if not disk.keys.is_newest(b"" if cipher is None else cipher.label):
+            wal._renew()
         log = RecoveredLog(
             hard_state=recovered.state.hard_state,
             base_index=Index(recovered.evicted.base_index),
             base_term=Term(recovered.evicted.base_term),
             entries=recovered.entries,
             commit_hint=Index(recovered.state.commit_hint),
-            sequence=WriteSequence(recovered.sequence),
+            sequence=wal.last_sequence,
             evicted=recovered.evicted,
         )
         return wal, log
@@ -229,7 +235,7 @@ class Wal:
             ValueError: The records do not continue the log. The node must stop.
         """
         parts, size = encode_records(records)
-        self._begin(sequence, MARK_SIZE + size, reserve=reserve)
+        self._begin(sequence, MARK_SIZE + self._seal_bytes + size, reserve=reserve)
         self._failed = True
         self._state.apply(records)
         segment = self._segments[-1]
@@ -252,6 +258,9 @@ class Wal:
             len(records),
             0,
         )
+        if segment.cipher is not None:
+            head = parts[0]
+            parts = [head, segment.cipher.seal(b"".join(parts[1:]), head)]
         header = encode_frame_header(KIND_BATCH, tuple(parts))
         self._write(sequence, header, b"".join((header, *parts)))
 
@@ -311,7 +320,7 @@ class Wal:
 
     def frame_bytes(self, records: Sequence[WalRecord]) -> int:
         """Size of the frame that `append` would write for these records, in bytes."""
-        return MARK_SIZE + encode_records(records)[1]
+        return MARK_SIZE + self._seal_bytes + encode_records(records)[1]
 
     def room_bytes(self) -> int:
         """Size of the biggest frame that can be appended without taking space.
@@ -340,6 +349,13 @@ class Wal:
     def has_old_segments(self) -> bool:
         """Whether a snapshot of all that is applied could let go of files."""
         return len(self._segments) > 1
+
+    @property
+    def has_outdated_segments(self) -> bool:
+        """Whether an older file is encrypted with another key than new ones, or not at all."""
+        is_newest = self._disk.keys.is_newest
+        labels = [b"" if one.cipher is None else one.cipher.label for one in self._segments]
+        return not all(map(is_newest, labels))
 
     def is_cut(self, index: Index) -> bool:
         """Whether all segments are gone that `compact` forgets at this index.
@@ -397,6 +413,8 @@ class Wal:
 
     def _set_limits(self) -> None:
         size = self._segments[-1].size
+        # Of each batch, beside its records; the same in all segments begun by this object.
+        self._seal_bytes = 0 if self._segments[-1].cipher is None else SEAL_BYTES
         self._entry_limit = size - self._kept_bytes(reserve=False)
         self._reserve_limit = size - self._kept_bytes(reserve=True)
 
@@ -406,6 +424,7 @@ class Wal:
         prepared = self._take_prepared(needed)
         sealed = self._segments[-1]
         number = sealed.number + 1
+        cipher = self._disk.keys.new_cipher()
         header = SegmentHeader(
             number=number,
             size=prepared.size,
@@ -419,6 +438,7 @@ class Wal:
             previous_digest=self._digest.digest(),
             cluster_id=self._cluster_id,
             disk_id=self._disk_id,
+            label=b"" if cipher is None else cipher.label,
         )
         frame = encode_segment_header(header)
         self._failed = True
@@ -428,11 +448,28 @@ class Wal:
         self._unmarked.append((sealed, self._file))
         self._directory_changed = True
         self._file = prepared.file
-        self._segments.append(make_segment(header, frame))
+        self._segments.append(make_segment(header, frame, cipher))
         self._digest = start_digest(frame)
         self._position = len(frame)
         self._marked_end = -1
         self._set_limits()
+
+    def _renew(self) -> None:
+        """Go on in a new segment, durably, so that nothing more is written as in the last one.
+
+        Raises:
+            DiskFullError: There is no space for it; nothing has changed.
+        """
+        try:
+            self._start_segment(MARK_SIZE, reserve=False)
+        except DiskFullError:
+            self.close()
+            raise
+        self.mark(WriteSequence(self._sequence + 1))
+        job = self.sync_job()
+        if job is not None:
+            job.run()
+            self.finished(job)
 
     def _take_prepared(self, needed: int) -> Prepared:
         """Return a file of at least `needed` bytes; changes nothing if there is no space."""
@@ -581,9 +618,10 @@ class Wal:
             raise ValueError(f"entry {first} is below the first kept, {self.retained_from()}")
         ends = {segment.number: segment.end for segment in self._segments}
         tags = {segment.number: segment.tag for segment in self._segments}
+        ciphers = {segment.number: segment.cipher for segment in self._segments}
         last = Index(min(last, self._state.last_index))
         stretches = self._index.plan(first, last, ends, tags, bytes_max)
-        return ReadJob(self._disk, stretches, bytes_max)
+        return ReadJob(self._disk, stretches, bytes_max, ciphers)
 
     def read(self, first: Index, last: Index, bytes_max: int) -> list[LogEntry]:
         """Read entries back at once; see `read_job`."""

@@ -28,9 +28,13 @@ from raftkv.engine.ready import (
     WalRecord,
 )
 from raftkv.framing import HEADER_SIZE, decode_frame_header, encode_frame, verify_frame
+from raftkv.seams import Cipher
+from raftkv.storage.data_keys import LABEL_BYTES
 from raftkv.types import HardState, Index, NodeId, Term
 
-VERSION = 1
+VERSION = 2
+# Of a segment whose records are not encrypted.
+VERSION_PLAIN = 1
 KIND_SEGMENT = 32
 KIND_BATCH = 33
 KIND_MARK = 34
@@ -58,7 +62,7 @@ _SEGMENT = struct.Struct("<HH4xQQQQQQQQQQ16sBBBB4x")
 
 MARK_SIZE = HEADER_SIZE + BATCH_HEAD.size
 RECORD_OVERHEAD = RECORD_HEAD.size
-# Limit: three strings of at most 255 bytes.
+# Limit: three strings of at most 255 bytes; with a label, of less: two have 32.
 SEGMENT_HEADER_SIZE_MAX = HEADER_SIZE + _SEGMENT.size + 3 * 255
 DIGEST_SIZE = 16
 NO_DIGEST = bytes(DIGEST_SIZE)
@@ -88,6 +92,7 @@ class SegmentHeader:
         previous_digest: Digest over the frame headers of the previous segment.
         cluster_id: Empty while the cluster is being founded.
         disk_id: Names the data directory.
+        label: What the segment is encrypted with; empty where it is plain.
     """
 
     number: int
@@ -102,6 +107,7 @@ class SegmentHeader:
     previous_digest: bytes
     cluster_id: str
     disk_id: str
+    label: bytes = b""
 
 
 class Frame(NamedTuple):
@@ -150,7 +156,7 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
     disk_id = header.disk_id.encode()
     vote = (header.hard_state.vote or "").encode()
     fixed = _SEGMENT.pack(
-        VERSION,
+        VERSION if header.label else VERSION_PLAIN,
         0,
         header.number,
         header.size,
@@ -168,7 +174,7 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
         len(vote),
         header.hard_state.vote is not None,
     )
-    return encode_frame(KIND_SEGMENT, b"".join((fixed, cluster_id, disk_id, vote)))
+    return encode_frame(KIND_SEGMENT, b"".join((fixed, cluster_id, disk_id, vote, header.label)))
 
 
 def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int] | None:
@@ -208,9 +214,10 @@ def _decode_header_body(body: bytes) -> SegmentHeader:
     cluster_size, disk_size, vote_size, has_vote = fields[13:17]
     first = _SEGMENT.size
     cluster_end, disk_end = first + cluster_size, first + cluster_size + disk_size
-    if len(body) != disk_end + vote_size:
+    vote_end = disk_end + vote_size
+    if len(body) != vote_end + (LABEL_BYTES if fields[0] == VERSION else 0):
         raise ValueError("the lengths do not add up")
-    vote = NodeId(body[disk_end:].decode()) if has_vote else None
+    vote = NodeId(body[disk_end:vote_end].decode()) if has_vote else None
     return SegmentHeader(
         number=number,
         size=size,
@@ -224,6 +231,7 @@ def _decode_header_body(body: bytes) -> SegmentHeader:
         previous_digest=previous_digest,
         cluster_id=body[first:cluster_end].decode(),
         disk_id=body[cluster_end:disk_end].decode(),
+        label=body[vote_end:],
     )
 
 
@@ -280,17 +288,27 @@ def decode_frame(
     return Frame(header.kind, position, frame_end, sequence, synced, commit_hint, count)
 
 
-def decode_records(data: bytes, frame: Frame) -> list[WalRecord] | None:
-    """Read the records of a verified batch; None when they do not add up."""
+def decode_records(
+    data: bytes, frame: Frame, cipher: Cipher | None = None
+) -> list[WalRecord] | None:
+    """Read the records of a verified batch; None when they do not add up.
+
+    Raises:
+        ValueError: The cipher of the segment does not open them.
+    """
     records: list[WalRecord] = []
-    position = frame.position + HEADER_SIZE + BATCH_HEAD.size
+    position, end = frame.position + HEADER_SIZE + BATCH_HEAD.size, frame.end
+    if cipher is not None and frame.kind == KIND_BATCH:
+        head = data[position - BATCH_HEAD.size : position]
+        data = cipher.unseal(memoryview(data)[position:end], head)
+        position, end = 0, len(data)
     for _ in range(frame.record_count):
         payload = position + RECORD_HEAD.size
-        if payload > frame.end:
+        if payload > end:
             return None
         kind, flag, length, index, term = RECORD_HEAD.unpack_from(data, position)
         position = payload + length
-        if position > frame.end:
+        if position > end:
             return None
         if kind == RECORD_ENTRY:
             records.append(EntryRecord(Index(index), Term(term), data[payload:position]))
@@ -306,7 +324,7 @@ def decode_records(data: bytes, frame: Frame) -> list[WalRecord] | None:
             records.append(SnapshotRecord(Index(index), Term(term)))
         else:
             return None
-    return records if position == frame.end else None
+    return records if position == end else None
 
 
 def encode_records(records: Sequence[WalRecord]) -> tuple[list[bytes], int]:

@@ -15,11 +15,11 @@ Who calls: `storage.wal`.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from raftkv.engine.ready import EntryRecord, LogEntry, SnapshotRecord, TruncateRecord, WalRecord
-from raftkv.seams import Disk
+from raftkv.seams import Cipher, Disk
 from raftkv.storage.damage import damaged
 from raftkv.storage.wal_format import decode_frame, decode_records, segment_name
 
@@ -134,10 +134,17 @@ class ReadJob:
         missing: Name of the file that was gone when it was to be read, or empty.
     """
 
-    def __init__(self, disk: Disk, stretches: list[Stretch], bytes_max: int) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        stretches: list[Stretch],
+        bytes_max: int,
+        ciphers: Mapping[int, Cipher | None],
+    ) -> None:
         self._disk = disk
         self._stretches = stretches
         self._bytes_max = bytes_max
+        self._ciphers = ciphers
         self.missing = ""
 
     def run(self) -> list[LogEntry]:
@@ -179,7 +186,11 @@ class ReadJob:
         position = 0
         while position < stretch.position_end - stretch.position:
             frame = decode_frame(data, position, len(data), stretch.tag, origin=stretch.position)
-            records = None if frame is None else decode_records(data, frame)
+            try:
+                cipher = self._ciphers[stretch.segment]
+                records = None if frame is None else decode_records(data, frame, cipher)
+            except ValueError:
+                records = None
             if frame is None or records is None:
                 raise damaged(self._disk, name, stretch.position + position, "the frame is damaged")
             for record in records:

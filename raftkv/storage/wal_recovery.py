@@ -30,7 +30,7 @@ from raftkv.engine.evicted import (
 from raftkv.engine.ready import EntryRecord, LogEntry, SnapshotRecord, TruncateRecord, WalRecord
 from raftkv.errors import DamagedDataError
 from raftkv.framing import HEADER_SIZE, MAGIC
-from raftkv.seams import Disk, DiskFile, Observer
+from raftkv.seams import Cipher, Disk, DiskFile, Observer
 from raftkv.storage.damage import damaged, too_new
 from raftkv.storage.wal_format import (
     DIGEST_SIZE,
@@ -67,6 +67,7 @@ class _Header(NamedTuple):
     header: SegmentHeader
     first: int
     tag: bytes
+    cipher: Cipher | None
 
 
 class _Point(NamedTuple):
@@ -183,6 +184,7 @@ class Recovery:
 
         Raises:
             DamagedDataError: Something durable is damaged, missing or foreign.
+            ConfigError: The key of a segment is missing.
         """
         try:
             return self._run()
@@ -253,7 +255,9 @@ class Recovery:
             if found and expected and found != expected:
                 detail = f"the segment belongs to {what} {found}, not to {expected}"
                 raise self._damaged(_Point(number, 0, detail))
-        return _Header(header, first, segment_tag(data[:first]))
+        # Before anything is judged, and so before anything could be dropped.
+        cipher = self._disk.keys.cipher_of(header.label, self._disk.path(name))
+        return _Header(header, first, segment_tag(data[:first]), cipher)
 
     def _start_replay(self, header: SegmentHeader) -> _Replay:
         state = LogState(
@@ -306,12 +310,12 @@ class Recovery:
         self, found: _Header, following: SegmentHeader | None, replay: _Replay
     ) -> _Point | None:
         """Read one segment; `following` is the header of the next, if that is readable."""
-        header, position, tag = found
+        header, position, tag, cipher = found
         number = header.number
         self._note(header.synced)
         data = self._files[number].read(0, header.size)
         limit = len(data) if following is None else following.previous_end
-        segment = Segment(number, header.size, tag, header.base_index, position)
+        segment = Segment(number, header.size, tag, header.base_index, position, cipher=cipher)
         self._segments.append(segment)
         self._digest = hashlib.blake2b(data[:HEADER_SIZE], digest_size=DIGEST_SIZE)
         self._last_mark = -1
@@ -335,8 +339,8 @@ class Recovery:
         return None
 
     def _replay_frame(self, data: bytes, frame: Frame, number: int, replay: _Replay) -> None:
-        records = decode_records(data, frame)
         try:
+            records = decode_records(data, frame, self._segments[-1].cipher)
             if records is None:
                 raise ValueError("a record that this version does not know")
             if frame.sequence <= replay.sequence:

@@ -22,7 +22,7 @@ from raftkv.engine.evicted import EvictedEntries
 from raftkv.engine.ready import LogEntry
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.framing import HEADER_SIZE
-from raftkv.seams import Disk, DiskFile
+from raftkv.seams import Cipher, Disk, DiskFile
 from raftkv.storage.spread_syncs import sync_unpromised, take_space
 from raftkv.storage.wal_format import (
     DIGEST_SIZE,
@@ -51,6 +51,7 @@ class Segment:
         base_index: Last index of the log before it.
         end: Position behind its last frame (without the mark that ends it).
         marked: A durable mark behind `end` says that the next segment exists.
+        cipher: What its records are encrypted with; None where they are plain.
     """
 
     number: int
@@ -59,6 +60,7 @@ class Segment:
     base_index: int
     end: int
     marked: bool = False
+    cipher: Cipher | None = None
 
 
 @dataclass(slots=True)
@@ -190,7 +192,7 @@ def grow(prepared: Prepared, size: int) -> Prepared:
     return prepared._replace(size=size)
 
 
-def make_segment(header: SegmentHeader, frame: bytes) -> Segment:
+def make_segment(header: SegmentHeader, frame: bytes, cipher: Cipher | None) -> Segment:
     """Return the segment that begins with `frame`, the encoded `header`."""
     return Segment(
         number=header.number,
@@ -198,6 +200,7 @@ def make_segment(header: SegmentHeader, frame: bytes) -> Segment:
         tag=segment_tag(frame),
         base_index=header.base_index,
         end=len(frame),
+        cipher=cipher,
     )
 
 
@@ -214,6 +217,7 @@ def create_first(disk: Disk, *, segment_bytes: int, cluster_id: str, disk_id: st
     """Create segment 1, durable on return."""
     prepared = prepare(disk, URGENT_NAME, segment_bytes, spread=False)
     hard_state = HardState(Term(0), None)
+    cipher = disk.keys.new_cipher()
     header = SegmentHeader(
         number=1,
         size=segment_bytes,
@@ -227,6 +231,7 @@ def create_first(disk: Disk, *, segment_bytes: int, cluster_id: str, disk_id: st
         previous_digest=NO_DIGEST,
         cluster_id=cluster_id,
         disk_id=disk_id,
+        label=b"" if cipher is None else cipher.label,
     )
     frame = encode_segment_header(header)
     prepared.file.write(frame, 0)
@@ -235,7 +240,7 @@ def create_first(disk: Disk, *, segment_bytes: int, cluster_id: str, disk_id: st
     disk.rename(URGENT_NAME, segment_name(1))
     disk.sync_directory(DIRECTORY)
     return Recovered(
-        segments=[make_segment(header, frame)],
+        segments=[make_segment(header, frame, cipher)],
         digest=start_digest(frame),
         state=LogState(base_index=0, base_term=0, hard_state=hard_state, commit_hint=0),
         index=EntryIndex(),

@@ -7,7 +7,9 @@ import copy
 import functools
 import hashlib
 from io import BytesIO
+from typing import get_args
 
+from raftkv.cli.kv_dumps import DumpFile, Maker
 from raftkv.cli.rdb_file import RdbFile
 from raftkv.cli.redis_parts import parts_of
 from raftkv.cluster_files import local_members, render_node_config
@@ -21,12 +23,16 @@ from raftkv.errors import (
 )
 from raftkv.framing import HEADER_SIZE
 from raftkv.settings import parse_config
+from raftkv.storage.data_keys import DataKeys, make_key, parse_keys
 from raftkv.storage.identity import IDENTITY_NAME, Identity, load_identity, save_identity
+from raftkv.storage.key_report import keys_in_use
+from raftkv.storage.sealed_file import SealedFile
 from raftkv.storage.snapshot_format import FOOTER_SIZE, KIND_FOOTER
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal_format import segment_tag
 from tests.fuzz.target import Script, Target, frame_ends, sign, signed, some
 from tests.unit.cli.rdb import EVERYTHING, database, entry, file_of, string
+from tests.unit.cli.test_kv_dumps import DUMPS
 from tests.unit.storage.crashing_disk import Content, CrashingDisk
 from tests.unit.storage.wal_steps import recover, segments, three_segments
 
@@ -110,13 +116,16 @@ def wal_seeds() -> list[bytes]:
 # ------------------------------------------------------------------- snapshots
 
 
+_PIECES = [b"abc" * 50, b"", b"x" * 700, b"y"]
+
+
 @functools.cache
 def _whole_snapshot() -> tuple[str, bytes, str]:
     """Name, bytes and content id of a small snapshot."""
     from tests.unit.storage.test_snapshots import write
 
     disk = CrashingDisk()
-    write(disk, 6, [b"abc" * 50, b"", b"x" * 700, b"y"], chunk_bytes=512)
+    write(disk, 6, _PIECES, chunk_bytes=512)
     store = SnapshotStore(disk)
     (name,) = store.names()
     raw = store.open_raw(name)
@@ -165,6 +174,58 @@ def run_snapshot(data: bytes) -> None:
 
 def snapshot_seeds() -> list[bytes]:
     return [b"\0" + _whole_snapshot()[1], b"\1" + _whole_snapshot()[1]]
+
+
+# ------------------------------------------------------------------ encryption
+
+_KEYS = DataKeys([make_key(b"k" * 32)])
+
+
+def run_encrypted_snapshot(data: bytes) -> None:
+    """Any bytes in the place of an encrypted snapshot: refused, or the whole one."""
+    script = Script(data)
+    flags, found = script.number(), script.rest()
+    name, _, _ = _whole_snapshot()
+    disk = CrashingDisk(keys=_KEYS)
+    disk.seen[name] = Content(signed(found) if flags & 1 else found)
+    try:
+        reader = SnapshotStore(disk).reader(name)
+        pieces = list(reader)
+        reader.close()
+    except (ConfigError, DamagedDataError):
+        return
+    # No change that keeps the checksums right gets past the tags, but for a plain file.
+    assert not isinstance(reader._file, SealedFile) or pieces == _PIECES
+    keys_in_use(disk)
+
+
+def encrypted_snapshot_seeds() -> list[bytes]:
+    from tests.unit.storage.test_snapshots import write
+
+    disk = CrashingDisk(keys=_KEYS)
+    write(disk, 6, _PIECES, chunk_bytes=512)
+    whole = bytes(disk.seen[_whole_snapshot()[0]].seen)
+    return [bytes((flags,)) + whole for flags in (0, 1)]
+
+
+def run_data_keys(data: bytes) -> None:
+    """Any bytes in the place of the file of keys: a problem that tells no key, or keys."""
+    try:
+        keys, _ = parse_keys("data.keys", data.decode("ascii", "replace"))
+    except ConfigError as error:
+        (problem,) = error.problems
+        assert problem.isprintable()
+        assert len(problem) < 150
+        return
+    assert keys
+    assert all(make_key(key.secret) == key for key in keys)
+
+
+def data_keys_seeds() -> list[bytes]:
+    lines = [f"{key.id.hex()} {key.secret.hex()}" for key in map(make_key, (b"a" * 32, b"b" * 32))]
+    return [
+        "\n".join(words).encode() for words in (lines, ["# two", "", "plain", *lines], lines * 2)
+    ]
 
 
 # -------------------------------------------------------------------- identity
@@ -252,7 +313,7 @@ def config_seeds() -> list[bytes]:
 def run_rdb(data: bytes) -> None:
     """Any file is refused, or gives keys whose parts can be read or are refused."""
     with contextlib.suppress(RaftKvError):
-        for _, group in RdbFile(BytesIO(data), offset=0, database=0).groups():
+        for _, group in RdbFile(BytesIO(data)).groups():
             for record in group:
                 with contextlib.suppress(ProtocolError):
                     list(parts_of(record))
@@ -262,10 +323,34 @@ def rdb_seeds() -> list[bytes]:
     return [EVERYTHING, file_of(database(0, entry(b"k", string(b"v"), 5)))]
 
 
+def run_kv_dump(data: bytes) -> None:
+    """Any text is refused with its place, or gives keys and places to go on from."""
+    for maker in get_args(Maker):
+        places: list[int] = []
+        with contextlib.suppress(RaftKvError):
+            places += [place for place, _ in _dump(data, maker, 0).groups()]
+        for place in places[:3]:
+            with contextlib.suppress(RaftKvError):
+                list(_dump(data, maker, place).groups())
+
+
+def _dump(data: bytes, maker: Maker, offset: int) -> DumpFile:
+    stream = BytesIO(data)
+    stream.seek(offset)
+    return DumpFile(stream, maker=maker, encoding="utf-8", offset=offset, is_inside=offset > 0)
+
+
+def kv_dump_seeds() -> list[bytes]:
+    return [dump.encode() for _, dump, _ in DUMPS.values()]
+
+
 TARGETS = {
     "wal": Target(run_wal, wal_seeds),
     "snapshot": Target(run_snapshot, snapshot_seeds),
+    "encrypted snapshot": Target(run_encrypted_snapshot, encrypted_snapshot_seeds),
+    "data keys": Target(run_data_keys, data_keys_seeds),
     "identity": Target(run_identity, identity_seeds),
     "config": Target(run_config, config_seeds),
     "rdb": Target(run_rdb, rdb_seeds),
+    "kv-dump": Target(run_kv_dump, kv_dump_seeds),
 }

@@ -28,7 +28,7 @@ def test_a_target_that_is_not_there_is_wrong_usage(capsys: pytest.CaptureFixture
 
 def test_the_list_names_every_target(capsys: pytest.CaptureFixture[str]) -> None:
     assert guided.main(["list"]) == 0
-    assert capsys.readouterr().out.split() == list(TARGETS)
+    assert capsys.readouterr().out.splitlines() == list(TARGETS)
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
-"""Write the golden files of the formats on disk, version 1.
+"""Write the golden files of the formats on disk.
 
-    python -m tests.golden.write_storage DIRECTORY
+    python -m tests.golden.write_storage DIRECTORY               version 1
+    python -m tests.golden.write_storage DIRECTORY encrypted     version 2
 
 The identity is kept as `identity.bin`, so that tools take it for what it is.
 A file of a released version is never written again: later code must read it as
@@ -11,6 +12,7 @@ it is. Change the layout, and the version number, and add files beside it.
 from __future__ import annotations
 
 import dataclasses
+import random
 import sys
 from pathlib import Path
 
@@ -22,6 +24,7 @@ from raftkv.engine.ready import (
     WalRecord,
 )
 from raftkv.seams import Disk
+from raftkv.storage.data_keys import DataKeys, make_key
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.identity import Identity, save_identity
 from raftkv.storage.snapshots import SnapshotStore
@@ -66,7 +69,13 @@ META = SnapshotMeta(
     revision=42,
     keys=3,
 )
+KEY = make_key(bytes(range(32)))
 PIECES = [b"first piece", b"", b"second piece " * 40]
+
+
+def golden_keys() -> DataKeys:
+    """Return keys whose salts and nonces are always the same."""
+    return DataKeys([KEY], random_bytes=random.Random(2).randbytes)
 
 
 class SilentObserver:
@@ -118,6 +127,11 @@ def write_all(disk: Disk) -> None:
     """Write one file of each format."""
     save_identity(disk, IDENTITY)
     write_wal(disk)
+    write_snapshot(disk)
+
+
+def write_snapshot(disk: Disk) -> None:
+    """Write one snapshot of several chunks."""
     writer = SnapshotStore(disk, chunk_bytes=300).writer(dataclasses.replace(META, image_hash=b""))
     for piece in PIECES:
         writer.write(piece)
@@ -125,6 +139,12 @@ def write_all(disk: Disk) -> None:
 
 
 if __name__ == "__main__":
-    write_all(RealDisk(sys.argv[1]))
+    data = RealDisk(sys.argv[1])
     directory = Path(sys.argv[1])
+    if "encrypted" in sys.argv:
+        data.keys = golden_keys()
+    write_all(data)
     (directory / "identity").rename(directory / "identity.bin")
+    if "encrypted" in sys.argv:
+        # It has no second version.
+        (directory / "identity.bin").unlink()

@@ -12,6 +12,8 @@ import copy
 from collections.abc import Callable
 
 from raftkv.errors import DiskFailedError, DiskFullError, NoSpaceAtSyncError
+from raftkv.seams import DataKeys
+from raftkv.storage.data_keys import NO_KEYS
 
 # (name of the file, ordinal of an unsynced write from 0, its size) -> the
 # half-open range of its bytes that reached the disk.
@@ -116,8 +118,9 @@ class PowerCutError(BaseException):
 class CrashingDisk:
     """A data directory in memory; implements `seams.Disk`."""
 
-    def __init__(self, *, capacity_bytes: int = 1 << 40) -> None:
+    def __init__(self, *, capacity_bytes: int = 1 << 40, keys: DataKeys = NO_KEYS) -> None:
         self.capacity_bytes = capacity_bytes
+        self.keys = keys
         self.fails_sync = False
         self.is_full_at_syncs = False
         self.steps = 0
@@ -222,7 +225,7 @@ class CrashingDisk:
         for ordinal, change in enumerate(self.changes):
             if choose_names is None or choose_names(ordinal):
                 apply_change(names, change)
-        disk = CrashingDisk(capacity_bytes=self.capacity_bytes)
+        disk = CrashingDisk(capacity_bytes=self.capacity_bytes, keys=self.keys)
         for name, content in names.items():
             disk.seen[name] = disk.durable[name] = Content(bytes_of(name, content))
         return disk

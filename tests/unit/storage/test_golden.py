@@ -8,7 +8,11 @@ import zlib
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from raftkv.storage.data_keys import DataKeys
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore
@@ -18,17 +22,21 @@ from tests.unit.storage.crashing_disk import EventList
 
 CONTENT_ID = "9a2f61c8fd1a5a44d4d3e76330986afa"
 VERSION_1 = Path(golden.__file__).parent / "storage-v1"
+VERSION_2 = VERSION_1.with_name("storage-v2")
 
 
-@pytest.fixture
-def disk(tmp_path: Path) -> RealDisk:
-    shutil.copytree(VERSION_1, tmp_path / "data")
-    (tmp_path / "data" / "identity.bin").rename(tmp_path / "data" / "identity")
-    return RealDisk(str(tmp_path / "data"))
+@pytest.fixture(params=[VERSION_1, VERSION_2], ids=["plain", "encrypted"])
+def disk(request: pytest.FixtureRequest, tmp_path: Path) -> RealDisk:
+    shutil.copytree(request.param, tmp_path / "data")
+    disk = RealDisk(str(tmp_path / "data"))
+    if request.param is VERSION_2:
+        disk.keys = DataKeys([golden.KEY])
+    return disk
 
 
-def test_identity(disk: RealDisk) -> None:
-    assert load_identity(disk, node_id="n1") == golden.IDENTITY
+def test_identity(tmp_path: Path) -> None:
+    shutil.copy(VERSION_1 / "identity.bin", tmp_path / "identity")
+    assert load_identity(RealDisk(str(tmp_path)), node_id="n1") == golden.IDENTITY
 
 
 def test_wal(disk: RealDisk) -> None:
@@ -59,7 +67,8 @@ def test_snapshot(disk: RealDisk) -> None:
     assert store.newest() == golden.META
     assert list(store.reader(golden.META)) == golden.PIECES
     raw = store.open_raw(golden.META)
-    assert raw.content_id == CONTENT_ID
+    # They were compressed by different packages.
+    assert raw.content_id in (CONTENT_ID, "a12654b2891761499f2a501754e3ae62")
 
 
 def test_this_version_writes_the_same_bytes(tmp_path: Path) -> None:
@@ -72,6 +81,16 @@ def test_this_version_writes_the_same_bytes(tmp_path: Path) -> None:
         for file in files:
             written = tmp_path / "data" / file.relative_to(VERSION_1)
             assert written.read_bytes() == file.read_bytes()
+
+
+def test_this_version_writes_the_same_encrypted_log(tmp_path: Path) -> None:
+    disk = RealDisk(str(tmp_path))
+    disk.keys = golden.golden_keys()
+    golden.write_wal(disk)
+    files = sorted(VERSION_2.glob("wal/*"))
+    assert len(files) == 2
+    for file in files:
+        assert (tmp_path / "wal" / file.name).read_bytes() == file.read_bytes()
 
 
 def test_the_offsets_of_the_formats_page() -> None:
@@ -151,3 +170,34 @@ def test_the_snapshot_offsets_of_the_formats_page() -> None:
         len(unpacked),
     )
     assert unpacked == b"\x0b\0\0\0first piece\0\0\0\0"
+
+
+def test_the_encryption_of_the_formats_page() -> None:
+    """Read version 2 as docs/reference/formats.md has it, without our code."""
+    secret = bytes(range(32))
+    key_id = hashlib.blake2b(b"data key of raftkv", key=secret, digest_size=8).digest()
+
+    def file_key(label: bytes) -> AESGCM:
+        assert label[:8] == key_id
+        return AESGCM(HKDF(SHA256(), 32, label[8:], b"file of raftkv").derive(secret))
+
+    plain = (VERSION_1 / "wal" / "00000000000000000001.segment").read_bytes()
+    data = (VERSION_2 / "wal" / "00000000000000000001.segment").read_bytes()
+    header_end = 16 + int.from_bytes(data[8:12], "little")
+    assert data[16:18] == b"\2\0"
+    cipher = file_key(data[header_end - 24 : header_end])
+    batch = data[
+        header_end + 16 : header_end + 16 + int.from_bytes(data[header_end + 8 :][:4], "little")
+    ]
+    records = cipher.decrypt(batch[56:68], batch[68:], batch[:56])
+    plain_end = 16 + int.from_bytes(plain[8:12], "little")
+    assert records == plain[plain_end + 16 + 56 :][: len(records)]
+    (path,) = VERSION_2.glob("snapshots/*")
+    data = path.read_bytes()
+    assert data[4] == 48
+    assert data[16:24] == b"\2\0\0\0" + (65536).to_bytes(4, "little")
+    body = data[48 + 16 :]
+    assert (data[48 + 4], int.from_bytes(data[48 + 8 : 48 + 12], "little")) == (51, len(body))
+    inside = file_key(data[24:48]).decrypt(body[:12], body[12:], bytes(8))
+    footer = inside[-88:]
+    assert footer[56:88] == hashlib.blake2b(inside[:-88], digest_size=32).digest()

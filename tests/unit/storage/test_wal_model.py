@@ -5,6 +5,9 @@ processes by kill (nothing is lost) or by power cut (any part of the unsynced
 writes is lost, before any single change of the disk). What recovery returns
 must be what one of the writes left behind: none older than the last completed
 sync, and the very last one after a kill.
+
+A second machine does the same with encryption, and starts now with one key for new
+files, now with another, now with none.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from raftkv.engine.ready import (
     TruncateRecord,
     WalRecord,
 )
+from raftkv.storage.data_keys import NO_KEYS, DataKeys, make_key
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_segments import SyncJob
 from raftkv.types import HardState, Index, NodeId, Term, WriteSequence
@@ -40,6 +44,8 @@ from tests.unit.storage.crashing_disk import (
 SEGMENT_BYTES = 4096
 DISK_ID = "d" * 32
 NO_VOTE = HardState(Term(0), None)
+_KEYS = [make_key(letter * 32) for letter in (b"a", b"b")]
+TURNING_KEYS = (DataKeys(_KEYS), DataKeys(_KEYS[::-1]), DataKeys(_KEYS, writes_plain=True))
 
 
 @dataclass
@@ -91,10 +97,13 @@ class LogModel:
 class WalMachine(RuleBasedStateMachine):
     """Drives one WAL through its life."""
 
+    # What an operator may put into the file of keys.
+    keys: tuple[DataKeys, ...] = (NO_KEYS,)
+
     @initialize(seed=st.integers(0, 2**32))
     def start(self, seed: int) -> None:
         self.random = random.Random(seed)
-        self.disk = CrashingDisk()
+        self.disk = CrashingDisk(keys=self.keys[0])
         self.model = LogModel()
         self.history: dict[int, LogModel] = {0: self.model.copy()}
         self.durable_sequence = 0
@@ -276,6 +285,7 @@ class WalMachine(RuleBasedStateMachine):
         self.job = None
         while True:
             self.arm(self.random.choice((-1, self.random.randrange(12))))
+            self.disk.keys = self.random.choice(self.keys)
             try:
                 log = self.open()
                 break
@@ -323,10 +333,20 @@ TestWalMachine = WalMachine.TestCase
 TestWalMachine.settings = settings(max_examples=30, stateful_step_count=50, deadline=None)
 
 
-def live(seed: int, steps: int) -> WalMachine:
+class SealedWalMachine(WalMachine):
+    """The same, encrypted."""
+
+    keys = TURNING_KEYS
+
+
+TestSealedWalMachine = SealedWalMachine.TestCase
+TestSealedWalMachine.settings = TestWalMachine.settings
+
+
+def live(seed: int, steps: int, machine_class: type[WalMachine] = WalMachine) -> WalMachine:
     """Drive the machine by a plain generator: longer lives than hypothesis finds."""
     chance = random.Random(seed)
-    machine = WalMachine()
+    machine = machine_class()
     WalMachine.start(machine, seed)
     for _ in range(steps):
         cut = chance.randint(-40, 6)
@@ -358,8 +378,13 @@ def test_a_life_of_crashes(seed: int) -> None:
     live(seed, 200)
 
 
+@pytest.mark.parametrize("seed", range(100, 120))
+def test_a_life_of_crashes_with_keys_that_change(seed: int) -> None:
+    live(seed, 200, SealedWalMachine)
+
+
 @pytest.mark.long
 @pytest.mark.slow
 def test_many_lives_of_crashes() -> None:
     for seed in range(1000, 1150):
-        live(seed, 250)
+        live(seed, 250, SealedWalMachine if seed % 2 else WalMachine)

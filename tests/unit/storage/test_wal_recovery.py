@@ -408,11 +408,11 @@ def test_a_later_version_is_refused_with_other_advice() -> None:
     header = decode_frame_header(data)
     assert header is not None
     body = bytearray(data[HEADER_SIZE : HEADER_SIZE + header.length])
-    body[0] = 2
+    body[0] = 3
     frame = encode_frame(header.kind, bytes(body))
     data[: len(frame)] = frame
     error = refused(disk)
-    assert "format version 2" in error.detail
+    assert "format version 3" in error.detail
     assert "later version" in error.advice
 
 
