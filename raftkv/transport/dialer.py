@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 import ssl
 from collections.abc import Callable
 from typing import Any, Final
@@ -69,7 +70,8 @@ class Dialer:
         random_source: random.Random,
         *,
         connect_timeout_s: float,
-        tls: ssl.SSLContext | None,
+        tls: Callable[[], ssl.SSLContext] | None,
+        may_be_plain: bool = False,
     ) -> None:
         """Start dialing at once, in a task of its own.
 
@@ -79,7 +81,8 @@ class Dialer:
             random_source: For the jitter.
             connect_timeout_s: Longest wait for a TCP connection. Short, because
                 a new attempt sends a new SYN while the kernel backs off.
-            tls: Client-side context, or None for plain TCP.
+            tls: Returns the context for the next attempt; None for plain TCP.
+            may_be_plain: Whether a peer that speaks no TLS is dialed without it.
         """
         self.address = address
         self.failure = ""
@@ -87,6 +90,8 @@ class Dialer:
         self._backoff = Backoff(random_source)
         self._connect_timeout_s = connect_timeout_s
         self._tls = tls
+        self._may_be_plain = may_be_plain
+        self._is_plain_next = False
         self._name: KnownName | None = None
         self._link: PeerLink | None = None
         self._up_since_s = 0.0
@@ -151,9 +156,10 @@ class Dialer:
             self._name = KnownName(host, port)
         places = await self._name.addresses()
         options: dict[str, Any] = {}
-        if self._tls is not None:
+        is_plain, self._is_plain_next = self._is_plain_next, False
+        if self._tls is not None and not is_plain:
             options = {
-                "ssl": self._tls,
+                "ssl": self._tls(),
                 "server_hostname": host,
                 "ssl_handshake_timeout": _TLS_HANDSHAKE_TIMEOUT_S,
             }
@@ -163,8 +169,35 @@ class Dialer:
                 # Why not `wait_for`: in Python 3.11 it swallows a cancellation that
                 # arrives together with the connection.
                 async with asyncio.timeout(self._connect_timeout_s / len(places)):
-                    await loop.create_connection(lambda: link, *place, **options)
-                return
-            except (TimeoutError, OSError):
-                if position == len(places):
+                    if not options:
+                        await loop.create_connection(lambda: link, *place)
+                        return
+                    connected = await _reach(place)
+                # Both sides compute for a while, which is no reason for another connection.
+                try:
+                    await loop.create_connection(lambda: link, sock=connected, **options)
+                except BaseException:
+                    connected.close()
                     raise
+                return
+            except (TimeoutError, OSError) as error:
+                if position == len(places):
+                    self._is_plain_next = bool(options) and self._speaks_no_tls(error)
+                    raise
+
+    def _speaks_no_tls(self, error: OSError) -> bool:
+        """Whether somebody was there, and ended the TLS handshake without a word of TLS."""
+        return self._may_be_plain and isinstance(error, ssl.SSLEOFError | ConnectionResetError)
+
+
+async def _reach(place: tuple[str, int]) -> socket.socket:
+    """Return a socket that is connected to an address."""
+    family = socket.AF_INET6 if ":" in place[0] else socket.AF_INET
+    connected = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        connected.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(connected, place)
+    except BaseException:
+        connected.close()
+        raise
+    return connected

@@ -24,7 +24,7 @@ import enum
 import hashlib
 import hmac
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -38,16 +38,18 @@ KIND_HELLO = 241
 KIND_REFUSED = 242
 
 PROTOCOL_VERSION_MIN = 1
-PROTOCOL_VERSION_MAX = 3
+PROTOCOL_VERSION_MAX = 4
 # From this one on, a peer says what it knows; one that does not is older than any level
 # that a cluster has switched to.
 _VERSION_WITH_LEVEL = 3
+# From this one on, it says where its clients connect with TLS.
+_VERSION_WITH_TLS = 4
 
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16
 PROOF_SIZE = 32
-# Limit: the longest hello has 1354 bytes: 36, four names of 256 with their lengths,
-# what versions 2 and 3 add, and the proof. The rest is room for a later version.
+# Limit: the longest hello has 1610 bytes: 36, four names of 256 with their lengths,
+# what versions 2 to 4 add, and the proof. The rest is room for a later version.
 HANDSHAKE_BODY_BYTES_MAX = 2048
 
 _PROTOCOL = b"raftkv-peer\0"
@@ -61,6 +63,7 @@ _REFUSED = struct.Struct("<B3x32s")
 _FLAG_FOUNDING = 1
 _FLAG_ADMITTED = 2
 _FLAG_MISPLACED = 4
+_FLAG_TLS_ONLY = 8
 _NO_PROOF = bytes(PROOF_SIZE)
 
 
@@ -84,6 +87,7 @@ class RefusalReason(enum.Enum):
     WRONG_DIRECTION = (8, "the node with the lower id must not dial")
     ALREADY_LINKED = (9, "another process with this id is linked")
     TOO_OLD = (10, "it must be upgraded: the cluster uses what its version does not know")
+    WRONG_CERTIFICATE = (11, "its certificate is for another node or cluster")
 
     def __init__(self, code: int, text: str) -> None:
         self.code = code
@@ -118,6 +122,8 @@ class LocalHello:
 
     Attributes:
         level_required: What a peer must know at least, 0 before that matters; not sent.
+        client_tls: Where clients connect with TLS; empty if nowhere.
+        is_tls_only: They can connect in no other way.
     """
 
     cluster_id: str
@@ -131,6 +137,8 @@ class LocalHello:
     level_required: int = 0
     version: str = ""
     misplaced: bool = False
+    client_tls: str = ""
+    is_tls_only: bool = False
 
 
 class PeerIdentity(NamedTuple):
@@ -138,12 +146,17 @@ class PeerIdentity(NamedTuple):
 
     Attributes:
         incarnation: Random, one for the life of a process.
+        client_tls: Where its clients connect with TLS; empty if nowhere, or not said
+            (version 3 of the peer protocol and below).
+        is_tls_only: They can connect in no other way.
     """
 
     node_id: NodeId
     cluster_id: str
     incarnation: bytes
     hello: PeerHello
+    client_tls: str = ""
+    is_tls_only: bool = False
 
 
 class HandshakeState(enum.Enum):
@@ -162,6 +175,7 @@ class LocalIdentity(NamedTuple):
 
     Attributes:
         secret: Shared by all members; empty where only loopback is used.
+        other_secrets: What a peer may know instead, while the secret is changed.
         incarnation: 16 random bytes, made when the process starts.
         hello: Asked at the last moment, so that term and index are fresh.
         is_member: Whether a node id may link with this node.
@@ -175,6 +189,7 @@ class LocalIdentity(NamedTuple):
     hello: Callable[[], LocalHello]
     is_member: Callable[[NodeId], bool]
     is_news: Callable[[PeerHello], bool] = lambda _hello: False
+    other_secrets: tuple[bytes, ...] = ()
 
 
 class Handshake:
@@ -190,6 +205,10 @@ class Handshake:
             acceptor what an unproven hello says; empty before.
         peer: Set once the other side's proof is checked.
         refusal: Set when `state` is REFUSED.
+        secret: What is proven here: as a dialer this node begins with its own, as an
+            acceptor it takes that of the dialer.
+        certified_ids: Whom the other side's certificate proves it to be, where it came
+            with one; None where only the secret counts.
     """
 
     def __init__(
@@ -213,6 +232,8 @@ class Handshake:
         self.claimed_id = NodeId("") if target is None else target
         self.peer: PeerIdentity | None = None
         self.refusal: Refusal | None = None
+        self.certified_ids: Collection[str] | None = None
+        self.secret = local.secret
         self._local = local
         self._target = target
         # An older peer that is refused in the challenge says why itself, and goes on trying.
@@ -280,7 +301,7 @@ class Handshake:
         if self.side is Side.ACCEPTOR and hello is not None:
             self.claimed_id = hello.identity.node_id
         other = Side.DIALER if self.side is Side.ACCEPTOR else Side.ACCEPTOR
-        if not hmac.compare_digest(proof, self._proof(other, said)):
+        if not self._is_proof(proof, other, said):
             return self.refuse(RefusalReason.WRONG_SECRET)
         if hello is None or hello.version != self._version:
             return self.refuse(RefusalReason.MALFORMED)
@@ -299,6 +320,8 @@ class Handshake:
         """Why a node that knows the secret is still not the one to link with."""
         node_id = hello.identity.node_id
         own_id = self._local.node_id
+        if self.certified_ids is not None and node_id not in self.certified_ids:
+            return RefusalReason.WRONG_CERTIFICATE
         if node_id == own_id:
             return RefusalReason.OWN_ID
         if hello.target != own_id or (self._target is not None and node_id != self._target):
@@ -346,6 +369,18 @@ class Handshake:
         self._transcript += _digest(body)
         return encode_frame(KIND_HELLO, body)
 
+    def _is_proof(self, proof: bytes, side: Side, said: bytes) -> bool:
+        """Whether the other side knows the secret; an acceptor goes on with the one it knows."""
+        if hmac.compare_digest(proof, self._proof(side, said)):
+            return True
+        if self.side is Side.ACCEPTOR:
+            for other in self._local.other_secrets:
+                self.secret = other
+                if hmac.compare_digest(proof, self._proof(side, said)):
+                    return True
+            self.secret = self._local.secret
+        return False
+
     def _proof(self, side: Side, said: bytes) -> bytes:
         return self._mac(b"hello " + side.encode(), _digest(said))
 
@@ -354,7 +389,7 @@ class Handshake:
 
     def _mac(self, label: bytes, end: bytes) -> bytes:
         text = b"".join((_PROTOCOL, label, b"\0", self._transcript, end))
-        return hmac.digest(self._local.secret, text, "sha256")
+        return hmac.digest(self.secret, text, "sha256")
 
 
 # ---------------------------------------------------------------- encoding
@@ -377,6 +412,8 @@ def _encode_hello(
 ) -> bytes:
     flags = _FLAG_FOUNDING * local.founding | _FLAG_ADMITTED * local.admitted
     flags |= _FLAG_MISPLACED * local.misplaced
+    if version >= _VERSION_WITH_TLS:
+        flags |= _FLAG_TLS_ONLY * local.is_tls_only
     parts = [_HELLO.pack(version, flags, local.term, local.last_index, incarnation)]
     for name in (node_id, target, local.cluster_id, local.disk_id):
         encoded = name.encode()
@@ -386,6 +423,9 @@ def _encode_hello(
     if version >= _VERSION_WITH_LEVEL:
         program = local.version.encode()
         parts += (_HELLO_3.pack(local.level), bytes((len(program),)), program)
+    if version >= _VERSION_WITH_TLS:
+        address = local.client_tls.encode()
+        parts += (bytes((len(address),)), address)
     return b"".join(parts)
 
 
@@ -407,13 +447,15 @@ def _decode_hello(said: bytes) -> _Hello | None:
             name, position = _text_at(said, position)
             names.append(name)
         refusal_ms = level = 0
-        program = ""
+        program = client_tls = ""
         if version >= 2:
             (refusal_ms,) = _HELLO_2.unpack_from(said, position)
             position += _HELLO_2.size
         if version >= _VERSION_WITH_LEVEL:
             (level,) = _HELLO_3.unpack_from(said, position)
             program, position = _text_at(said, position + _HELLO_3.size)
+        if version >= _VERSION_WITH_TLS:
+            client_tls, position = _text_at(said, position)
     except (struct.error, ValueError):
         return None
     node_id, target, cluster_id, disk_id = names
@@ -430,7 +472,14 @@ def _decode_hello(said: bytes) -> _Hello | None:
         version=program,
         misplaced=bool(flags & _FLAG_MISPLACED),
     )
-    identity = PeerIdentity(NodeId(node_id), cluster_id, incarnation, hello)
+    identity = PeerIdentity(
+        NodeId(node_id),
+        cluster_id,
+        incarnation,
+        hello,
+        client_tls,
+        is_tls_only=version >= _VERSION_WITH_TLS and bool(flags & _FLAG_TLS_ONLY),
+    )
     return _Hello(version, NodeId(target), identity)
 
 

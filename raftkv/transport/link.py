@@ -18,7 +18,8 @@ import asyncio
 import contextlib
 import socket
 import struct
-from typing import Protocol, cast
+from collections.abc import Callable, Collection
+from typing import Any, Protocol, cast
 
 from raftkv.framing import HEADER_SIZE, encode_frame, encode_frame_header
 from raftkv.transport.frames import Frame, FrameDecoder
@@ -38,6 +39,9 @@ KIND_PONG = 244
 KIND_LINK_FIRST = 240
 
 _TOKEN = struct.Struct("<Q")
+# What a connection with TLS begins with.
+_TLS_RECORD = b"\x16\x03"
+_SPEAKS_TLS = "it speaks TLS, and this node does not on its peer port (tls.peers)"
 _QUEUE_FULL = "more unsent bytes than limits.peer_queue_bytes_max"
 
 
@@ -108,6 +112,7 @@ class PeerLink(asyncio.Protocol):
 
     __slots__ = (
         "_age_ticks",
+        "_certified",
         "_decoder",
         "_frame_bytes_max",
         "_outgoing",
@@ -136,8 +141,10 @@ class PeerLink(asyncio.Protocol):
         *,
         frame_bytes_max: int,
         queue_bytes_max: int,
+        certified: Callable[[Any], Collection[str]] | None = None,
     ) -> None:
         self.handshake = handshake
+        self._certified = certified
         self.address = ""
         self.is_up = False
         self.is_closed = False
@@ -199,6 +206,9 @@ class PeerLink(asyncio.Protocol):
         if self.is_closed:
             self._transport.abort()
             return
+        certificate = transport.get_extra_info("peercert")
+        if certificate is not None and self._certified is not None:
+            self.handshake.certified_ids = self._certified(certificate)
         self._write(self.handshake.start())
 
     def data_received(self, data: bytes) -> None:
@@ -243,6 +253,7 @@ class PeerLink(asyncio.Protocol):
     def _handshake_bytes(self, data: bytes) -> bytes:
         """Feed the handshake; return what follows its end."""
         handshake = self.handshake
+        speaks_tls = data.startswith(_TLS_RECORD) and not self._decoder.held_bytes
         while not self.is_up and not self.is_closed:
             frame, data = self._decoder.feed_one(data)
             if frame is None:
@@ -251,7 +262,7 @@ class PeerLink(asyncio.Protocol):
                     # remembers it, so as not to ask there every moment.
                     if self.side is Side.DIALER:
                         handshake.refuse(RefusalReason.MALFORMED)
-                    self.close(self._decoder.broken)
+                    self.close(_SPEAKS_TLS if speaks_tls else self._decoder.broken)
                 return b""
             self._write(handshake.receive(*frame))
             if handshake.state is HandshakeState.ESTABLISHED:

@@ -18,12 +18,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hmac
 import random
 import secrets
 import ssl
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
 
 from raftkv.config import Limits, is_loopback
 from raftkv.engine.ready import PeerHello
@@ -37,12 +38,14 @@ from raftkv.transport.handshake import (
     Handshake,
     LocalHello,
     LocalIdentity,
+    PeerIdentity,
     Refusal,
     RefusalReason,
     Side,
 )
 from raftkv.transport.link import PeerLink
 from raftkv.transport.listener import Listener
+from raftkv.transport.secret import sign
 from raftkv.transport.totals import LinkTotals
 from raftkv.types import Member, NodeId
 
@@ -87,6 +90,8 @@ class MeshTiming:
     connect_timeout_s: float = 1.5
 
 
+# Between the ends of two links that are to begin anew.
+RENEWAL_S = 1.0
 # The same refusal of the same node is logged once in so many seconds.
 REFUSAL_REPEAT_S = 60.0
 # Limit: refusals that are remembered for that. Strangers may claim any name.
@@ -94,18 +99,29 @@ REFUSALS_TOLD_MAX = 1000
 
 
 class TlsContexts:
-    """TLS for both directions.
+    """TLS for both directions; whoever owns it may replace each for later links.
 
     Attributes:
         accepting: Server side.
         dialing: Client side.
+        certified: Returns the nodes that a certificate proves its owner to be.
+        is_required: Whether there are no links without TLS.
     """
 
-    __slots__ = ("accepting", "dialing")
+    __slots__ = ("accepting", "certified", "dialing", "is_required")
 
-    def __init__(self, *, accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> None:
+    def __init__(
+        self,
+        *,
+        accepting: ssl.SSLContext,
+        dialing: ssl.SSLContext,
+        certified: Callable[[Any], Collection[str]] | None = None,
+        is_required: bool = True,
+    ) -> None:
         self.accepting = accepting
         self.dialing = dialing
+        self.certified = certified
+        self.is_required = is_required
 
 
 class _Waiting:
@@ -185,12 +201,17 @@ class PeerMesh:
         self._random = random_source
         self._tls = tls
         self._timing = MeshTiming() if timing is None else timing
+        if tls is not None:
+            # The handshakes of TLS come first, and may have to wait for others.
+            patient = max(self._timing.dial_ticks, self._timing.accept_ticks)
+            self._timing = replace(self._timing, dial_ticks=patient)
         self._listener = Listener(
             listen,
             self._make_accepted,
             observer,
             failure_event="peer_accept_failed",
-            tls=None if tls is None else tls.accepting,
+            tls=None if tls is None else lambda: tls.accepting,
+            allows_plain=tls is not None and not tls.is_required,
         )
         self._members: dict[NodeId, Member] = {}
         self._dialers: dict[NodeId, Dialer] = {}
@@ -206,6 +227,8 @@ class PeerMesh:
         self._probe_token = 0
         self._running = False
         self._loop: asyncio.AbstractEventLoop | None = None
+        # How many secrets each peer has refused.
+        self._secret_turns: dict[NodeId, int] = {}
         self._refusals_told: dict[tuple[NodeId, str], float] = {}
         self._totals = LinkTotals()
 
@@ -264,6 +287,32 @@ class PeerMesh:
         if self._running:
             self._dial_members()
 
+    def set_secrets(self, known: Sequence[bytes]) -> None:
+        """Let peers prove themselves by any of these; links that were proven by others end.
+
+        Args:
+            known: What members may know; this node begins with the first.
+        """
+        first, *others = known
+        self._local = self._local._replace(secret=first, other_secrets=tuple(others))
+        self._secret_turns.clear()
+        self._renew([link for link in self._up.values() if link.handshake.secret not in known])
+
+    def has_signed(self, text: bytes, proof: bytes) -> bool:
+        """Whether somebody who knows a secret of the members means a text."""
+        known = filter(None, (self._local.secret, *self._local.other_secrets))
+        return any(hmac.compare_digest(sign(secret, text), proof) for secret in known)
+
+    def renew_links(self) -> None:
+        """Let every link begin anew, with the certificates that are in force now."""
+        self._renew(list(self._up.values()))
+
+    def _renew(self, links: Sequence[PeerLink]) -> None:
+        """End links one after the other, so that there is a quorum all the time."""
+        if self._loop is not None:
+            for turn, link in enumerate(links):
+                self._loop.call_later(turn * RENEWAL_S, link.finish, "its proof is out of date")
+
     # ------------------------------------------------------------ seams.Network
 
     def send(self, node: NodeId, kind: int, body: bytes) -> None:
@@ -298,6 +347,11 @@ class PeerMesh:
     def is_up(self, node: NodeId) -> bool:
         """Whether a link to that node carries frames."""
         return node in self._up
+
+    def identity(self, node: NodeId) -> PeerIdentity | None:
+        """Return what a node has said of itself on the link that is up."""
+        link = self._up.get(node)
+        return None if link is None else link.handshake.peer
 
     @property
     def linked(self) -> frozenset[NodeId]:
@@ -430,7 +484,16 @@ class PeerMesh:
 
     # ------------------------------------------------------------ inside
 
+    def _tries_next_secret(self, link: PeerLink, refusal: Refusal) -> bool:
+        """Begin with another secret next time, until the peer has refused all."""
+        if refusal.reason is not RefusalReason.WRONG_SECRET or link.side is not Side.DIALER:
+            return False
+        turn = self._secret_turns[link.node_id] = self._secret_turns.get(link.node_id, 0) + 1
+        return turn % (1 + len(self._local.other_secrets)) != 0
+
     def _report_refusal(self, link: PeerLink, refusal: Refusal) -> None:
+        if self._tries_next_secret(link, refusal):
+            return
         self._totals.links_refused += 1
         if self._is_new_refusal(link.node_id, link.close_reason):
             self._observer.event(
@@ -456,12 +519,18 @@ class PeerMesh:
         return True
 
     def _make_link(self, target: NodeId | None) -> PeerLink:
+        local = self._local
+        turn = 0 if target is None else self._secret_turns.get(target, 0)
+        if turn:
+            known = (local.secret, *local.other_secrets)
+            local = local._replace(secret=known[turn % len(known)])
         link = PeerLink(
             self,
-            Handshake(self._local, secrets.token_bytes(NONCE_SIZE), target=target),
+            Handshake(local, secrets.token_bytes(NONCE_SIZE), target=target),
             self._timing,
             frame_bytes_max=self._limits.peer_frame_bytes_max,
             queue_bytes_max=self._limits.peer_queue_bytes_max,
+            certified=None if self._tls is None else self._tls.certified,
         )
         self._open[link] = None
         return link
@@ -485,12 +554,14 @@ class PeerMesh:
                 self._make_dialer(member)
 
     def _make_dialer(self, member: Member) -> None:
+        tls = self._tls
         self._dialers[member.id] = Dialer(
             member.peer,
             lambda: self._make_link(member.id),
             self._random,
             connect_timeout_s=self._timing.connect_timeout_s,
-            tls=None if self._tls is None else self._tls.dialing,
+            tls=None if tls is None else lambda: tls.dialing,
+            may_be_plain=tls is not None and not tls.is_required,
         )
 
     def _knock(self) -> None:

@@ -1,15 +1,16 @@
 """Reads the file that holds what all members share and nobody else knows.
 
-Owns its format - one line of text, surrounding white space ignored - and the
-rule that keeps it secret: a file that others may read is refused. Does not make
-it (that is `cluster_files`), does not keep it, and never puts it into a message
-or a log.
+Owns its format - one line of text, surrounding white space ignored; several lines
+while the secret is changed - and the rule that keeps it secret: a file that others may
+read is refused. Also what proves to a node that somebody knows it who is no node. Does not
+make it (that is `cluster_files`), does not keep it, and never puts it into a message or a log.
 
-Who calls: `node`, once, at start.
+Who calls: `transport.renewal`, `transport.mesh`, and `raftkv acl reset`.
 """
 
 from __future__ import annotations
 
+import hmac
 import os
 import stat
 from typing import Final
@@ -58,6 +59,36 @@ def load_secret(path: str) -> bytes:
     if len(secret) > SECRET_BYTES_MAX:
         raise _refused(path, f"holds more than {SECRET_BYTES_MAX} bytes")
     return secret
+
+
+def load_secrets(path: str) -> tuple[bytes, ...]:
+    """Read the secrets that peers may know, the one to begin with first; never empty.
+
+    Each line is one. Earlier versions took a text of several lines for a single secret, so
+    the whole is the last of them. With a line that is too short for a secret it is the only
+    one.
+
+    Raises:
+        ConfigError: As `load_secret`.
+    """
+    whole = load_secret(path)
+    lines = [line.strip() for line in whole.splitlines() if line.strip()]
+    if len(lines) < 2 or min(map(len, lines)) < SECRET_BYTES_MIN:
+        return (whole,)
+    return tuple(dict.fromkeys((*lines, whole)))
+
+
+def sign(secret: bytes, text: bytes) -> bytes:
+    """Return what proves that somebody who knows the secret means a text."""
+    return hmac.digest(secret, text, "sha256").hex().encode()
+
+
+def text_of_reset(challenge: bytes, user: bytes, record: bytes) -> bytes:
+    """Return what is signed to give a user another password, on one connection to one node.
+
+    No name has a zero byte in it, and no proof of the peers' handshake begins so.
+    """
+    return b"\0".join((b"raftkv-reset-user", challenge, user, record))
 
 
 def _refused(path: str, why: str) -> ConfigError:

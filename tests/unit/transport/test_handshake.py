@@ -127,7 +127,7 @@ def test_two_members_establish_a_link() -> None:
         assert peer.hello._asdict() == {
             name: value
             for name, value in dataclasses.asdict(HELLO).items()
-            if name not in ("cluster_id", "level_required")
+            if name not in ("cluster_id", "level_required", "client_tls", "is_tls_only")
         }
     assert dialing.peer.incarnation == identity("n1").incarnation
 
@@ -227,6 +227,7 @@ def test_codes_of_reasons_never_change() -> None:
         "WRONG_DIRECTION": 8,
         "ALREADY_LINKED": 9,
         "TOO_OLD": 10,
+        "WRONG_CERTIFICATE": 11,
     }
 
 
@@ -376,7 +377,8 @@ def test_a_refusal_with_another_reason_is_not_believed() -> None:
         (2, 9, True),
         (0, 1, True),
         (3, 9, True),
-        (4, 9, False),
+        (4, 9, True),
+        (5, 9, False),
         (0, 0, False),
         (9, 1, False),
     ],
@@ -517,6 +519,9 @@ def said_in_version(version: int) -> list[list[str]]:
     if version >= 3:
         said = {"level": 3, "version": "0.2.0"}
         hello, other = (dataclasses.replace(one, **said) for one in (hello, other))
+    if version >= 4:
+        ports = {"client_tls": "a.example:7301", "is_tls_only": True}
+        hello, other = (dataclasses.replace(one, **ports) for one in (hello, other))
     us = identity("n1", hello=hello)
     return [
         [side.value, encode_frame(kind, body).hex()]
@@ -556,6 +561,15 @@ def test_what_a_node_knows_is_said_from_version_3_on() -> None:
         assert (accepting.peer.hello.level, accepting.peer.hello.version) == known
 
 
+def test_where_clients_connect_with_tls_is_said_from_version_4_on() -> None:
+    hello = dataclasses.replace(HELLO_3, client_tls="a.example:7301", is_tls_only=True)
+    for version, known in ((3, ("", False)), (4, ("a.example:7301", True))):
+        accepting = acceptor(identity("n1", hello=hello))
+        Conversation(dialer(identity("n2", hello=hello), version=version), accepting)
+        assert accepting.peer is not None
+        assert (accepting.peer.client_tls, accepting.peer.is_tls_only) == known
+
+
 @pytest.mark.parametrize("side", Side)
 @pytest.mark.parametrize("version", [1, 2])
 def test_a_node_that_cannot_say_what_it_knows_is_told_the_versions(side, version) -> None:
@@ -584,3 +598,22 @@ def test_a_node_that_knows_too_little_must_be_upgraded() -> None:
     Conversation(dialing, accepting)
     assert dialing.refusal is not None
     assert dialing.refusal == (RefusalReason.TOO_OLD, True, True)
+
+
+def test_a_certificate_proves_one_node_only() -> None:
+    for certified, reason in (("n2 n5", None), ("n3", RefusalReason.WRONG_CERTIFICATE)):
+        accepting = acceptor()
+        accepting.certified_ids = certified.split()
+        dialing = dialer()
+        Conversation(dialing, accepting)
+        assert (accepting.refusal and accepting.refusal.reason) is reason
+        assert (dialing.refusal and dialing.refusal.reason) is reason
+
+
+def test_an_acceptor_goes_on_with_the_secret_of_the_dialer() -> None:
+    new = b"n" * 32
+    accepting = acceptor(identity("n1")._replace(secret=new, other_secrets=(b"x" * 32, SECRET)))
+    dialing = dialer()
+    Conversation(dialing, accepting)
+    assert dialing.state is accepting.state is HandshakeState.ESTABLISHED
+    assert accepting.secret == SECRET

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
+import ssl
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
-from raftkv.transport.listener import Listener
+from raftkv.cli.certificates import write_certificates
+from raftkv.transport.listener import HANDSHAKES_MAX, Listener
 from tests.unit.transport.wiring import RawPeer, RecordingObserver, free_port, run, until
 
 
@@ -108,5 +114,96 @@ def test_stop_during_a_pause_after_a_failure() -> None:
         listener._resume(healthy)
         assert not greeters
         await until(lambda: peer.reader.at_eof() or peer.reader.exception() is not None)
+
+    run(scenario())
+
+
+# ----------------------------------------------------------------------- TLS
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    home = tmp_path_factory.mktemp("certificates")
+    write_certificates(home, ["127.0.0.1"], cluster="x", days=1, now=datetime.now(UTC))
+    return home
+
+
+@contextlib.asynccontextmanager
+async def encrypted(
+    certificates: Path, *, allows_plain: bool = False
+) -> AsyncIterator[tuple[Listener, int, RecordingObserver]]:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificates / "node1.pem", certificates / "node1-key.pem")
+    port, observer = free_port(), RecordingObserver()
+    listener = Listener(
+        f"127.0.0.1:{port}", Greeter, observer, failure_event="x_failed",
+        tls=lambda: context, allows_plain=allows_plain,
+    )  # fmt: skip
+    await listener.start()
+    try:
+        yield listener, port, observer
+    finally:
+        listener.stop()
+
+
+async def greeting(port: int, certificates: Path) -> bytes:
+    """Return what a client with TLS is told."""
+    context = ssl.create_default_context(cafile=certificates / "ca.pem")
+    reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
+    said = await reader.read()
+    writer.close()
+    return said
+
+
+def test_whoever_does_not_end_a_handshake_keeps_nobody_out(certificates: Path) -> None:
+    async def scenario() -> None:
+        async with encrypted(certificates) as (_, port, _observer):
+            # Silent, in the middle of the header, and in the middle of the first message.
+            starts = (b"", b"\x16\x03", b"\x16\x03\x01\x01\x00half")
+            for number in range(HANDSHAKES_MAX + 50):
+                peer = await RawPeer.connect(port)
+                peer.writer.write(starts[number % 3])
+            assert await greeting(port, certificates) == b"hello"
+
+    run(scenario())
+
+
+def test_many_who_come_at_once_are_all_served(certificates: Path) -> None:
+    async def scenario() -> None:
+        async with encrypted(certificates) as (listener, port, observer):
+            said = await asyncio.gather(*[greeting(port, certificates) for _ in range(60)])
+            assert said == [b"hello"] * 60
+            assert listener.handshakes_failed_count == 0
+            assert not observer.events
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("start", [b"", b"\x16", b"\x16\x03\x01\x01\x00half"])
+def test_who_leaves_early_is_counted_and_not_told(certificates: Path, start: bytes) -> None:
+    async def scenario() -> None:
+        async with encrypted(certificates) as (listener, port, observer):
+            peer = await RawPeer.connect(port)
+            peer.writer.write(start)
+            await peer.writer.drain()
+            peer.writer.close()
+            await until(lambda: listener.handshakes_failed_count == 1)
+            assert not observer.events
+
+    run(scenario())
+
+
+def test_one_who_speaks_no_tls_is_named_once_or_let_in(certificates: Path) -> None:
+    async def scenario() -> None:
+        for allows_plain in (False, True):
+            async with encrypted(certificates, allows_plain=allows_plain) as (_, port, observer):
+                for _ in range(2):
+                    peer = await RawPeer.connect(port)
+                    peer.writer.write(b"PING\r\n")
+                    with contextlib.suppress(ConnectionError):
+                        assert await peer.reader.read() == (b"hello" if allows_plain else b"")
+                reasons = [fields["reason"] for _, fields in observer.events]
+                expected = [] if allows_plain else ["it speaks no TLS, which this port needs"]
+                assert reasons == expected
 
     run(scenario())

@@ -9,7 +9,12 @@ import pytest
 
 from raftkv.cluster_files import ensure_peer_secret
 from raftkv.errors import ConfigError
-from raftkv.transport.secret import SECRET_BYTES_MAX, SECRET_BYTES_MIN, load_secret
+from raftkv.transport.secret import (
+    SECRET_BYTES_MAX,
+    SECRET_BYTES_MIN,
+    load_secret,
+    load_secrets,
+)
 
 
 def write(path: Path, content: bytes, mode: int = 0o600) -> str:
@@ -77,3 +82,14 @@ def test_a_pipe_in_its_place_does_not_hang_the_start(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe", 0o600)
     with pytest.raises(ConfigError, match="not a regular file"):
         load_secret(str(tmp_path / "pipe"))
+
+
+def test_several_lines_are_several_secrets_or_one_of_an_earlier_version(tmp_path: Path) -> None:
+    first, second = b"a" * 40, b"b" * 40
+    assert load_secrets(write(tmp_path / "one", first + b"\n")) == (first,)
+    both = first + b"\n" + second
+    assert load_secrets(write(tmp_path / "two", both + b"\n")) == (first, second, both)
+    # As `openssl rand -base64 64` writes it.
+    wrapped = first + b"\n" + b"c" * 24
+    assert load_secrets(write(tmp_path / "wrapped", wrapped)) == (wrapped,)
+    assert load_secrets("") == (b"",)

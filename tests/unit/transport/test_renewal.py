@@ -1,0 +1,168 @@
+"""Certificates and secrets that change while links are up."""
+
+from __future__ import annotations
+
+import os
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from raftkv.cli.certificates import write_certificates
+from raftkv.config import Config, ListenConfig, NodeConfig, SecurityConfig, TlsConfig
+from raftkv.transport.renewal import TLS_METRICS, Renewal
+from raftkv.types import Member, NodeId
+from tests.unit.transport.wiring import (
+    SECRET,
+    Cluster,
+    Node,
+    RecordingObserver,
+    free_port,
+    make_nodes,
+    run,
+    until,
+)
+
+NOW = datetime.now(UTC)
+NEW = b"fedcba9876543210fedcba9876543210"
+
+
+def proven(node: Node) -> set[bytes]:
+    """Return the secrets by which its links were proven."""
+    return {link.handshake.secret for link in node.mesh._up.values()}
+
+
+def test_a_secret_is_changed_node_by_node_in_either_order() -> None:
+    async def scenario() -> None:
+        nodes = make_nodes(3)
+        async with Cluster(*nodes) as cluster:
+            await cluster.linked()
+            for known in ((SECRET, NEW), (NEW,)):
+                for node in nodes:
+                    node.mesh.set_secrets(known)
+                    await until(lambda node=node, known=known: proven(node) <= set(known))
+                    await cluster.linked()
+            assert all(proven(node) == {NEW} for node in nodes)
+            # It tries its other secret before it complains; n1 never dials.
+            assert not nodes[2].observer.named("peer_link_refused")
+
+    run(scenario())
+
+
+def test_who_knows_the_old_secret_only_is_refused() -> None:
+    async def scenario() -> None:
+        node, late = Node("n1", free_port()), Node("n2", free_port())
+        node.mesh.set_secrets((NEW,))
+        async with Cluster(node, late):
+            await until(lambda: late.observer.named("peer_link_refused"))
+            assert not node.linked()
+            assert late.observer.named("peer_link_refused")[0]["reason"] == "wrong secret"
+
+    run(scenario())
+
+
+class Files:
+    """Files of one node, and what looks after them."""
+
+    def __init__(self, home: Path, *, days: int = 365) -> None:
+        self.home = home
+        self.now = NOW
+        self.renew(days)
+        self.secret = home / "peer.secret"
+        self.secret.write_bytes(SECRET)
+        self.secret.chmod(0o600)
+        self.observer = RecordingObserver()
+        member = Member(id=NodeId("n1"), client="127.0.0.1:7001", peer="127.0.0.1:7101")
+        config = Config(
+            node=NodeConfig(id=member.id, data_dir="data"),
+            listen=ListenConfig(client=member.client, peer=member.peer, admin="127.0.0.1:7201"),
+            members=(member,),
+            security=SecurityConfig(peer_secret_file=str(self.secret)),
+            tls=TlsConfig(
+                cert_file=str(home / "node1.pem"),
+                key_file=str(home / "node1-key.pem"),
+                ca_file=str(home / "ca.pem"),
+                peers="required",
+            ),
+        )
+        self.renewal = Renewal(config, self.observer, lambda: int(self.now.timestamp() * 1000))
+
+    def renew(self, days: int = 365) -> None:
+        hosts = ["127.0.0.1", "127.0.0.1"]
+        write_certificates(self.home, hosts, cluster="x", days=days, now=NOW)
+
+
+def test_a_certificate_that_ends_soon_is_an_alarm_once_a_day(tmp_path: Path) -> None:
+    files = Files(tmp_path, days=60)
+    files.renewal.look()
+    assert files.renewal.warning == ""
+    files.now += timedelta(days=50)
+    for _ in range(3):
+        files.renewal.look()
+    assert files.renewal.warning.endswith("node1.pem expires in 10 days: replace the file")
+    assert len(files.observer.named("certificate_expires")) == 1
+    files.now += timedelta(days=11)
+    files.renewal.look()
+    assert "has expired" in files.renewal.warning
+    assert len(files.observer.named("certificate_expires")) == 2
+
+
+def test_one_that_lives_for_days_only_is_no_alarm_at_once(tmp_path: Path) -> None:
+    files = Files(tmp_path, days=3)
+    assert files.renewal.warning == ""
+    files.now += timedelta(days=2, hours=12)
+    assert files.renewal.warning.endswith("expires in 12 hours: replace the file")
+
+
+def test_files_that_are_being_written_are_no_complaint(tmp_path: Path) -> None:
+    files = Files(tmp_path)
+    context = files.renewal.peers and files.renewal.peers.accepting
+    key = tmp_path / "node1-key.pem"
+    good = key.read_bytes()
+    key.write_bytes((tmp_path / "node2-key.pem").read_bytes())
+    files.renewal.look()
+    assert not files.observer.events
+    key.write_bytes(good)
+    files.renewal.look()
+    assert [name for name, _ in files.observer.events] == ["credentials_changed"]
+    assert files.renewal.peers is not None
+    assert files.renewal.peers.accepting is not context
+
+
+def test_what_stays_broken_is_named_once_and_not_used(tmp_path: Path) -> None:
+    files = Files(tmp_path)
+    before = files.renewal.certificates
+    files.secret.write_text("short")
+    for _ in range(4):
+        files.renewal.look()
+    (refused,) = files.observer.named("credentials_refused")
+    assert "peer.secret holds 5 bytes" in str(refused["reason"])
+    assert files.renewal.secrets == (SECRET,)
+    assert files.renewal.certificates is before
+    assert "changed files are not in use" in files.renewal.warning
+    assert files.renewal.counters()["files_refused"] == 1
+    files.secret.write_bytes(SECRET + b"\n" + NEW)
+    files.renewal.look()
+    assert files.renewal.secrets[:2] == (SECRET, NEW)
+    assert files.renewal.warning == ""
+    assert files.renewal.counters().keys() < TLS_METRICS.keys()
+
+
+def test_a_certificate_of_a_ca_that_is_not_trusted_is_refused(tmp_path: Path) -> None:
+    """Who removes the old CA too early keeps the bundle that works."""
+    files = Files(tmp_path)
+    other = tmp_path / "other"
+    write_certificates(other, ["a"], cluster="x", days=5, now=NOW)
+    os.replace(other / "ca.pem", tmp_path / "ca.pem")
+    files.renewal.look(at_once=True)
+    (refused,) = files.observer.named("credentials_refused")
+    assert "node1.pem is refused by nodes that trust" in str(refused["reason"])
+
+
+@pytest.mark.parametrize("at_once", [False, True])
+def test_unchanged_files_are_not_read_again(tmp_path: Path, at_once: bool) -> None:
+    files = Files(tmp_path)
+    before = files.renewal.certificates
+    files.renewal.look(at_once=at_once)
+    assert files.renewal.certificates is before
+    assert not files.observer.events
