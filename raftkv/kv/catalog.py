@@ -23,6 +23,7 @@ if they apply:
   `ordered`: the server itself answers it, after everything before it.
   `inside`: a transaction takes it, although the server itself answers it. `outside`: no
   transaction takes it. `may_grow`: it makes the dataset larger only with some options.
+  `audited`: the log of the node tells who did it, and what came of it.
   `harmless`: it changes nothing, so that clients may repeat it. `stateful`: it changes its
   connection.
 
@@ -261,7 +262,7 @@ class Opcode(enum.IntEnum):
     # Scripts: 320 to 339.
     EVAL = 320  # of clients: the log has what it changed, as EXEC or SCRIPTED
     EVAL_RO = 321  # likewise, but for reads
-    SCRIPTED = 322  # inside EXEC and ONCE: the result of a script, and its changes
+    SCRIPTED = 322  # inside EXEC and ONCE, and behind MARK: the result of a script, and its changes
     SCRIPT_LOAD = 323
     SCRIPT_EXISTS = 324
     SCRIPT_FLUSH = 325
@@ -271,6 +272,20 @@ class Opcode(enum.IntEnum):
     FUNCTION_LIST = 329
     FUNCTION_DUMP = 330
     FUNCTION_STATS = 331
+
+    # Users: 340 to 349.
+    ACL_SETUSER = 340
+    ACL_DELUSER = 341
+    ACL_GETUSER = 342
+    ACL_LIST = 343
+    ACL_USERS = 344
+    ACL_DRYRUN = 345
+    # Commands that are too large for one entry: 350 to 359.
+    PART = 350
+    WHOLE = 351
+
+    # Before what the leader carries out for another node.
+    MARK = 360
 
 
 _COMMANDS: Final = """\
@@ -1130,13 +1145,13 @@ DBSIZE
     server 1.0.0 O(1); readonly fast; access keyspace
 SWAPDB database database
     Let two databases change places
-    server 4.0.0 O(N); write fast; access keyspace dangerous
+    server 4.0.0 O(N); write fast; access keyspace dangerous; own audited
 FLUSHDB [ASYNC | SYNC]
     Delete all keys
-    server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous
+    server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous; own audited
 FLUSHALL [ASYNC | SYNC]
     Delete all keys
-    server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous
+    server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous; own audited
 MEMORY subcommand [argument ...]
     Look at the use of memory
     server 4.0.0 -; -; own harmless
@@ -1160,10 +1175,10 @@ MEMORY|HELP
     server 4.0.0 O(1); loading stale
 SAVE
     Write a snapshot of this node and wait for it
-    server 1.0.0 O(N); admin noscript no_async_loading no_multi
+    server 1.0.0 O(N); admin noscript no_async_loading no_multi; own audited
 BGSAVE [SCHEDULE]
     Begin a snapshot of this node
-    server 1.0.0 O(1); admin noscript no_async_loading
+    server 1.0.0 O(1); admin noscript no_async_loading; own audited
 WAIT replicas timeout
     Return how many other nodes certainly have the writes of this connection
     connection 3.0.0 O(1); noscript; own ordered harmless
@@ -1245,6 +1260,48 @@ COMMAND|LIST [FILTERBY MODULE|ACLCAT|PATTERN value]
 COMMAND|HELP
     List the subcommands
     server 5.0.0 O(1); loading stale; access connection
+ACL subcommand [argument ...]
+    Look at and change users and what they may do
+    server 6.0.0 -; -
+ACL|SETUSER username [rule ...]
+    Make or change a user, on all nodes
+    server 6.0.0 O(N); admin noscript loading stale; log ACL_SETUSER; own audited outside
+ACL|DELUSER username [username ...]
+    Remove users, and end their connections
+    server 6.0.0 O(N); admin noscript loading stale; log ACL_DELUSER; own audited outside
+ACL|GETUSER username
+    Describe a user
+    server 6.0.0 O(N); admin noscript loading stale; own read outside
+ACL|LIST
+    List the users with their rules
+    server 6.0.0 O(N); admin noscript loading stale; own read outside
+ACL|USERS
+    List the names of the users
+    server 6.0.0 O(N); admin noscript loading stale; own read outside
+ACL|DRYRUN username command [argument ...]
+    Tell whether a user may send a request, without carrying it out
+    server 7.0.0 O(N); admin noscript loading stale; own read outside
+ACL|WHOAMI
+    Return the user of this connection
+    server 6.0.0 O(1); noscript loading stale
+ACL|CAT [category]
+    List the categories of commands, or the commands of one
+    server 6.0.0 O(N); noscript loading stale
+ACL|GENPASS [bits]
+    Make a password
+    server 6.0.0 O(1); noscript loading stale
+ACL|LOG [count | RESET]
+    Return what this node has refused lately, and to whom
+    server 6.0.0 O(N); admin noscript loading stale
+ACL|SAVE
+    Accepted for compatibility: users are in the log
+    server 6.0.0 O(1); admin noscript loading stale
+ACL|LOAD
+    Refused: there is no file of users
+    server 6.0.0 O(1); admin noscript loading stale
+ACL|HELP
+    List the subcommands
+    server 6.0.0 O(1); loading stale
 CONFIG subcommand [argument ...]
     Look at and change settings
     server 2.0.0 -; -
@@ -1253,7 +1310,7 @@ CONFIG|GET pattern [pattern ...]
     server 2.0.0 O(N); admin noscript loading stale
 CONFIG|SET name value [name value ...]
     Change settings that may change at run time
-    server 2.0.0 O(N); admin noscript loading stale
+    server 2.0.0 O(N); admin noscript loading stale; own audited
 CONFIG|RESETSTAT
     Set the counters of INFO to zero
     server 2.0.0 O(1); admin noscript loading stale
@@ -1358,13 +1415,16 @@ RAFT|AFTER token
     raft 0.1.0 O(1); loading stale
 RAFT|SNAPSHOT
     Write a snapshot of this node and return its index
-    raft 0.1.0 O(N); admin loading stale
+    raft 0.1.0 O(N); admin loading stale; own audited
+RAFT|RESETUSER [username record proof]
+    Give a user a new password by the secret of the nodes, for `raftkv acl reset`
+    raft 0.2.0 O(1); no_auth noscript loading stale
 RAFT|MEMBER ADD|PROMOTE|DEMOTE|REMOVE|MOVE node [client-address peer-address]
     Add, promote, demote, remove or move a member
-    raft 0.1.0 O(N); admin loading stale
+    raft 0.1.0 O(N); admin loading stale; own audited
 RAFT|TRANSFER [node]
     Hand leadership over to another voter
-    raft 0.1.0 O(1); admin loading stale
+    raft 0.1.0 O(1); admin loading stale; own audited
 RAFT|HELP
     List the subcommands
     raft 0.1.0 O(1); loading stale
@@ -1414,7 +1474,7 @@ KV|RANDOMKEY database
     kv 0.2.0 O(N); readonly
 KV|FLUSHDB database [ASYNC | SYNC]
     Delete every key of a database
-    kv 0.2.0 O(N); write; log FLUSH
+    kv 0.2.0 O(N); write; log FLUSH; own audited
 KV|EVAL database EVAL|EVALSHA|FCALL script numkeys [key ...] [argument ...]
     Run a script in a database
     kv 0.2.0 -; noscript movablekeys; log EVAL SCRIPTED

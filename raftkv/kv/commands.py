@@ -46,7 +46,10 @@ MACHINE_ERRORS: Final = (MemoryError, OSError, RecursionError, ProtocolError)
 
 # Written by the leader itself, not for a client.
 _OF_THE_LEADER: Final = frozenset(
-    (Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL)
+    (
+        *(Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL),
+        *(Opcode.PART, Opcode.WHOLE, Opcode.MARK),
+    )
 )
 # No request becomes one of them any more.
 _OF_OLD_LOGS: Final = frozenset((Opcode.EXPIRE_IF,))
@@ -80,8 +83,11 @@ SESSION_OPCODES: Final = frozenset(
     )
 )
 
+# Changes of users.
+USER_OPCODES: Final = frozenset((Opcode.ACL_SETUSER, Opcode.ACL_DELUSER))
+
 # Writes that `ONCE` takes: all of clients that are about keys.
-ONCE_OPCODES: Final = WRITE_OPCODES - SESSION_OPCODES - _OF_THE_LEADER
+ONCE_OPCODES: Final = WRITE_OPCODES - SESSION_OPCODES - USER_OPCODES - _OF_THE_LEADER
 
 # Reads which look at many keys or changes and therefore run in slices, as of one moment.
 SLICED_OPCODES: Final = frozenset(

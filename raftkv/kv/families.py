@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.kv import (
+    access_commands,
     bits,
     counters,
     counting,
@@ -60,7 +61,7 @@ COLLECTIONS: Final[dict[int, type[Collection]]] = {
 _DATA: Final = (
     strings, counters, generic, expiry, scan, hashes, field_times, sets, lists,
     sorted_sets, sorted_ranges, sorted_algebra, geo, counting, bits, sorting,
-    stream_commands, stream_groups, dumps, scripts, libraries,
+    stream_commands, stream_groups, dumps, scripts, libraries, access_commands,
 )  # fmt: skip
 _ALL: Final = (*_DATA, revisions, lease_commands)
 

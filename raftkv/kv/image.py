@@ -10,7 +10,10 @@ first; then pieces of leases, each an array of `[id, ttl, deadline, [key, ...]]`
 once a session was ever opened, pieces of sessions, `[last id, [[id, ttl, deadline, lowest
 number, [number, result, ...]], ...]]`, a session with many results in several parts; then, if
 there are any, pieces of scripts, `[[1 for those of SCRIPT LOAD or 0, text], ...]`, oldest first,
-and of libraries, `[2, library]`; last one end piece, `[number of keys, dead ones
+and of libraries, `[2, library]`; then, once there was another user than the first, pieces of users,
+`[last number, whether the log has changed that one, [user, ...]]`; then a piece for each part of
+a command that is not whole yet,
+`[log time at which it is forgotten, part]`; last one end piece, `[number of keys, dead ones
 included]`. Buckets, types, keys and leases are in ascending order: equal stores have equal
 images, byte for byte. A large collection goes on in sections or changes of its own, a large
 lease under its id again. Docs:
@@ -30,10 +33,12 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from raftkv.kv.access.users import Users, pack_user
 from raftkv.kv.entries import Entry, own_deadline
 from raftkv.kv.history import Change, Chunk
 from raftkv.kv.keyspace import BUCKET_COUNT, Bucket, View
 from raftkv.kv.known_scripts import KnownScripts, pack_library
+from raftkv.kv.long_strings import encode_around, holds_long
 from raftkv.kv.sessions import Session, SessionsView, pack_result
 from raftkv.kv.values import parts_of
 
@@ -53,6 +58,8 @@ PIECE_HISTORY: Final = 4
 PIECE_LEASES: Final = 5
 PIECE_SESSIONS: Final = 6
 PIECE_SCRIPTS: Final = 7
+PIECE_USERS: Final = 8
+PIECE_PART: Final = 9
 # In the place of what says whether a script was loaded.
 SCRIPT_LIBRARY: Final = 2
 # Of the entry before a change that made a key.
@@ -68,6 +75,8 @@ PIECE_KEYS_MAX: Final = 1024
 PIECE_BYTES_MAX: Final = 512 * 1024
 # Limit: what is hashed at once of a piece that is larger, about a millisecond.
 HASH_SLICE_BYTES: Final = 1024 * 1024
+# Limit: what of a long value is copied at once.
+_COPY_BYTES: Final = 256 * 1024
 # So many items of a collection cost as much as a key.
 _ITEMS_LIKE_A_KEY: Final = 2
 
@@ -168,10 +177,10 @@ class Image:
         return self._view.holds_much
 
     def slices(self) -> Iterator[bytes]:
-        """Yield the pieces in order, once; each step does a bounded piece of work.
+        """Yield the image in order, once; each step does a bounded piece of work.
 
-        A step that has only hashed a part of a large value yields no bytes. Closes
-        the image at the end.
+        Most yield a piece; a long value is yielded bit by bit. One that has only hashed a part
+        of a piece yields no bytes. Closes the image at the end.
         """
         try:
             yield from self._piece(PIECE_META, self.meta.body())
@@ -196,6 +205,13 @@ class Image:
             yield from self._piece(PIECE_SESSIONS, body)
         for texts in _grouped(_script_parts(self._view.scripts)):
             yield from self._piece(PIECE_SCRIPTS, texts)
+        users = self._view.users
+        if users != Users():
+            for packed in _grouped(_user_parts(users)):
+                yield from self._piece(PIECE_USERS, (users.last_number, users.is_decided, packed))
+        for ends_ms, parts, _ in self._view.parts.values():
+            for part in parts:
+                yield from self._piece(PIECE_PART, (ends_ms, part))
 
     def close(self) -> None:
         """Let go of the frozen keys and changes; harmless when repeated."""
@@ -244,6 +260,9 @@ class Image:
 
     def _piece(self, kind: int, body: Any) -> Iterator[bytes]:
         """Encode and hash one piece."""
+        if type(body) is list and len(body) == 1 and holds_long(body, PIECE_BYTES_MAX):
+            yield from self._long_piece(kind, body)
+            return
         buffer = bytearray(PIECE_HEADER.size)
         _ENCODER.encode_into(body, buffer, PIECE_HEADER.size)
         PIECE_HEADER.pack_into(buffer, 0, len(buffer) - PIECE_HEADER.size, kind)
@@ -254,6 +273,16 @@ class Image:
                 yield b""
             self._digest.update(memoryview(piece)[position : position + HASH_SLICE_BYTES])
         yield piece
+
+    def _long_piece(self, kind: int, body: Any) -> Iterator[bytes]:
+        """Do the same with one that holds a long value, of which it makes no copy."""
+        parts = encode_around(body, PIECE_BYTES_MAX)
+        parts[0] = PIECE_HEADER.pack(sum(map(len, parts)), kind) + parts[0]
+        for part in parts:
+            for position in range(0, len(part), _COPY_BYTES):
+                bit = part[position : position + _COPY_BYTES]
+                self._digest.update(bit)
+                yield bit
 
 
 def _grouped(parts: Iterable[tuple[T, int, int]]) -> Iterator[list[T]]:
@@ -307,6 +336,13 @@ def _script_parts(scripts: KnownScripts) -> Iterator[tuple[tuple[int, bytes], in
     for library in scripts.libraries.values():
         packed = pack_library(library)
         yield (SCRIPT_LIBRARY, packed), 1, len(packed)
+
+
+def _user_parts(users: Users) -> Iterator[tuple[bytes, int, int]]:
+    """Yield each user, what he counts for in keys, and his bytes."""
+    for name in sorted(users.by_name):
+        packed = pack_user((name, users.by_name[name]))
+        yield packed, 1, len(packed)
 
 
 def _session_parts(session: Session) -> Iterator[tuple[Any, int, int]]:

@@ -17,6 +17,7 @@ import msgspec
 
 from raftkv.errors import ProtocolError
 from raftkv.kv import levels
+from raftkv.kv.access.users import DEFAULT, NOBODY, Users, unpack_user
 from raftkv.kv.databases import MARK
 from raftkv.kv.dataset import bytes_of
 from raftkv.kv.families import COLLECTIONS
@@ -33,8 +34,10 @@ from raftkv.kv.image import (
     PIECE_KEYS,
     PIECE_LEASES,
     PIECE_META,
+    PIECE_PART,
     PIECE_SCRIPTS,
     PIECE_SESSIONS,
+    PIECE_USERS,
     SCRIPT_LIBRARY,
     TYPE_STRING,
     ImageMeta,
@@ -42,6 +45,7 @@ from raftkv.kv.image import (
 from raftkv.kv.keyspace import BUCKET_COUNT, Bucket, Keyspace, bucket_of
 from raftkv.kv.known_scripts import digest_of, unpack_library
 from raftkv.kv.leases import Lease, is_possible
+from raftkv.kv.parts import keep
 from raftkv.kv.sessions import Session, unpack_result
 from raftkv.kv.store import STATE_HASH_BYTES, KvStore
 from raftkv.kv.values import Collection
@@ -56,6 +60,8 @@ _PARTS: Final = msgspec.msgpack.Decoder(dict[bytes, list[Any]])
 _LEASES: Final = msgspec.msgpack.Decoder(list[tuple[int, int, int, list[bytes]]])
 _SESSIONS: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, int, int, int, list[Any]]]])
 _SCRIPTS: Final = msgspec.msgpack.Decoder(list[tuple[int, bytes]])
+_USERS: Final = msgspec.msgpack.Decoder(tuple[int, bool, list[bytes]])
+_PART: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int | bytes | None, ...]])
 _END: Final = msgspec.msgpack.Decoder(tuple[int])
 
 
@@ -137,6 +143,8 @@ class ImageLoader:
             raise ProtocolError("the image holds another number of live keys than it says")
         if meta.dataset_bytes is not None and keyspace.dataset_bytes != meta.dataset_bytes:
             raise ProtocolError("the keys of the image count for more or less than it says")
+        if DEFAULT not in keyspace.users.by_name:
+            raise ProtocolError("the image has users, but not the first one")
         keyspace.limit_dataset(meta.dataset_bytes_max)
         return KvStore.restored(keyspace, meta)
 
@@ -161,6 +169,12 @@ class ImageLoader:
             elif kind == PIECE_SCRIPTS and self.meta is not None and self.meta.history is not None:
                 self._expect_whole()
                 self._take_scripts(_SCRIPTS.decode(body))
+            elif kind == PIECE_USERS and self.meta is not None and self.meta.history is not None:
+                self._expect_whole()
+                self._take_users(*_USERS.decode(body))
+            elif kind == PIECE_PART and self.meta is not None and self.meta.history is not None:
+                self._expect_whole()
+                self._take_part(*_PART.decode(body))
             elif kind == PIECE_END:
                 (entry_count,) = _END.decode(body)
                 self._expect_whole()
@@ -288,6 +302,19 @@ class ImageLoader:
                 raise ProtocolError("a library is twice in the image")
             known = known.with_library(library)
         self._keyspace.scripts = known
+
+    def _take_users(self, last_number: int, is_decided: bool, packed: list[bytes]) -> None:
+        """Take users in the place of the first one, who is among all of them."""
+        users = self._keyspace.users
+        users = NOBODY if users == Users() else users
+        users = users._replace(last_number=last_number, is_decided=is_decided)
+        for one in packed:
+            users = users.with_user(*unpack_user(one))
+        self._keyspace.users = users
+
+    def _take_part(self, ends_ms: int, part: tuple[Any, ...]) -> None:
+        """Take a part of a command, which follows those before it."""
+        keep(self._keyspace, part, ends_ms)
 
     def _take_section(self, number: int, entries: Bucket) -> None:
         keyspace = self._keyspace

@@ -51,6 +51,16 @@ def key_places(words: Sequence[bytes]) -> list[int]:
     return [] if shape is None else _by_shape(shape, words)
 
 
+def has_one_key(name: bytes) -> bool:
+    """Whether a command names one key, its first argument, whatever else is in the request.
+
+    Args:
+        name: In capitals.
+    """
+    shape = None if name in _RULES else _SHAPES.get(name)
+    return shape is not None and shape[1:] == (1, 1, 1, 0)
+
+
 def _by_shape(shape: Shape, words: Sequence[bytes]) -> list[int]:
     _, first, last, step, count_at = shape
     if count_at:

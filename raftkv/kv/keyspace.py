@@ -20,12 +20,14 @@ writes the buckets and the history itself.
 from __future__ import annotations
 
 from binascii import crc_hqx
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from sortedcontainers import SortedList
 
 from raftkv.kv import levels
+from raftkv.kv.access.judge import Refusal
+from raftkv.kv.access.users import Users
 from raftkv.kv.dataset import UNLIMITED, bytes_of
 from raftkv.kv.entries import FIELDS, Deadlines, own_deadline
 from raftkv.kv.entries import Bucket as Bucket
@@ -48,6 +50,8 @@ NOTED_ENTRIES_MAX: Final = 3072
 NOTED_BYTES_MAX: Final = 8 * 1024 * 1024
 WITHHELD_CHANGES_MAX: Final = 4096
 
+# Limit: refusals that wait for the server.
+DENIED_MAX: Final = 100
 # Deadlines that the average of all is estimated from.
 _TTL_SAMPLES: Final = 16
 # How to take one change back: (key, entry before, revision of its own if it was removed
@@ -79,6 +83,8 @@ class View:
         leases: As they were at that moment.
         sessions: As they were at that moment.
         scripts: Likewise.
+        users: Likewise.
+        parts: Likewise.
     """
 
     __slots__ = (
@@ -90,8 +96,10 @@ class View:
         "log_time_ms",
         "noted",
         "noted_bytes",
+        "parts",
         "scripts",
         "sessions",
+        "users",
     )
 
     def __init__(self, keyspace: Keyspace) -> None:
@@ -104,6 +112,8 @@ class View:
         self.leases: LeaseView = keyspace.leases.view(keyspace.lease_time_ms)
         self.sessions: SessionsView = keyspace.sessions.view()
         self.scripts = keyspace.scripts
+        self.users = keyspace.users
+        self.parts = keyspace.parts
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:
         """Remember an entry that is about to be replaced, unless it is newer than the view."""
@@ -204,6 +214,12 @@ class Keyspace:
         garbage: What flushes, large values and the history left behind, freed by `free_slice`.
         sessions: Of clients whose writes are executed once.
         scripts: The texts that are known by their digests.
+        users: Who may log in, and what they may do.
+        denied: What scripts were refused because of their user, until the server takes note: his
+            name and why.
+        marks: Names of forwards that the last entry carried out (`marks`).
+        parts: What has come of commands that are too large for one entry (`parts`); never
+            changed, but replaced.
         run_script: Runs a script, in a rehearsal; None while the log is applied.
         views: The open ones.
         hits: Reads of a key that was there, on this node.
@@ -221,6 +237,7 @@ class Keyspace:
         "dataset_bytes",
         "dataset_bytes_max",
         "deadlines",
+        "denied",
         "expired",
         "expired_count",
         "field_deadlines",
@@ -233,9 +250,11 @@ class Keyspace:
         "leases",
         "level",
         "log_time_ms",
+        "marks",
         "misses",
         "mortal_hashes",
         "orders",
+        "parts",
         "random_state",
         "ready",
         "revision",
@@ -243,6 +262,7 @@ class Keyspace:
         "scripts",
         "sessions",
         "undo",
+        "users",
         "views",
     )
 
@@ -272,6 +292,10 @@ class Keyspace:
         self.garbage = Garbage()
         self.sessions = Sessions()
         self.scripts = KnownScripts()
+        self.users = Users()
+        self.denied: list[tuple[bytes, Refusal]] = []
+        self.marks: list[bytes] = []
+        self.parts: Mapping[int, tuple[int, tuple[tuple[Any, ...], ...], Any]] = {}
         self.run_script: Callable[[Keyspace, tuple[Any, ...]], object] | None = None
         self.views: list[View] = []
         self.awaited: Container[bytes] = ()
@@ -462,6 +486,11 @@ class Keyspace:
     def remove(self, key: bytes, *, keeps_value: bool = False) -> None:
         """Remove a key that exists; `keeps_value` if its value goes to another key."""
         self._remove(key, 0, keeps_value=keeps_value)
+
+    def note_denied(self, user: bytes, refusal: Refusal) -> None:
+        """Remember what a script was refused; no part of the state."""
+        if len(self.denied) < DENIED_MAX:
+            self.denied.append((user, refusal))
 
     def flush(self) -> int:
         """Remove every key at once; what they occupied is freed by `free_slice`.

@@ -21,9 +21,11 @@ import msgspec
 from raftkv.errors import CommandError
 from raftkv.kv.commands import GROWING_OPCODES, INTERNAL_ERROR, MACHINE_ERRORS, Command, Opcode
 from raftkv.kv.keyspace import Keyspace
+from raftkv.kv.marks import ANSWER_BYTES_MAX, NOT_KEPT
 from raftkv.kv.once import ONCE_HEAD
 from raftkv.kv.scripting import NOTHING_DONE, Done, Scripting
-from raftkv.kv.sessions import RESULT_BYTES_MAX, pack_result
+from raftkv.kv.scripts import with_user
+from raftkv.kv.sessions import RESULT_BYTES_MAX, pack_result, size_of
 from raftkv.kv.strings import Handler
 from raftkv.kv.transactions import commands_inside
 
@@ -44,9 +46,11 @@ _FIELDS: Final = (
     "lease_time_ms",
     "level",
     "log_time_ms",
+    "parts",
     "random_state",
     "ready",
     "scripts",
+    "users",
 )
 _PACK: Final = msgspec.msgpack.Encoder()
 
@@ -75,6 +79,24 @@ def has_script(command: Command) -> bool:
     if opcode == _EXEC:
         return any(inner[0] in _SCRIPTS for inner in commands_inside(command))
     return opcode in _SCRIPTS
+
+
+def as_user(command: Command, user: int) -> Command:
+    """Return a command in which every script has the rights of a user.
+
+    Args:
+        command: Of a client.
+        user: His number.
+    """
+    opcode = command[0]
+    if opcode in _SCRIPTS:
+        return (opcode, with_user(command[1], user), *command[2:])
+    if opcode == _ONCE:
+        return command[:ONCE_HEAD] + as_user(command[ONCE_HEAD:], user)
+    if opcode == _EXEC:
+        inner = tuple(as_user(one, user) for one in commands_inside(command))
+        return command[: _EXEC_HEAD + 2 * command[1]] + tuple(_counted(inner))
+    return command
 
 
 class Rehearsal:
@@ -122,24 +144,38 @@ class Rehearsal:
         self._keyspace.expire_due(keys_max)
         self._keep_undo()
 
-    def perform(self, command: Command) -> Rehearsed:
-        """Carry out the next command of the entry."""
-        if command[0] == Opcode.COMPACT:
+    def answer_to(self, asker: object) -> None:
+        """Say who waits for the answers to the next commands."""
+        self._scripting.asker = asker
+
+    def perform(self, command: Command, *, keeps_answer: bool = False) -> Rehearsed:
+        """Carry out the next command of the entry.
+
+        Args:
+            command: Of a client, or of the leader itself.
+            keeps_answer: The log is to have the reply of a script, too.
+        """
+        opcode = command[0]
+        scripting = self._scripting
+        if opcode in _SCRIPTS:
+            scripting.expect(0)
+            result = self._carry_out(command)
+            self._keep_undo()
+            done = scripting.done[0] if scripting.done else NOTHING_DONE
+            if keeps_answer:
+                return _answered(done, result)
+            return Rehearsed(_repeating(done.effects), True, result, done.size)
+        if opcode == Opcode.COMPACT:
             # It forgets changes for good, and no script can see them.
             return Rehearsed(command)
-        scripting = self._scripting
         # What is in a command is kept with it in the log, and by sessions.
-        scripting.expect(0 if command[0] in _SCRIPTS else RESULT_BYTES_MAX)
-        result = self._carry_out(command)
+        scripting.expect(RESULT_BYTES_MAX)
+        self._carry_out(command)
         self._keep_undo()
-        if command[0] not in SCRIPTING_OPCODES or not has_script(command):
+        if opcode not in SCRIPTING_OPCODES or not has_script(command):
             return Rehearsed(command)
-        done = iter(scripting.done)
         size = sum(one.size for one in scripting.done)
-        if command[0] in _SCRIPTS:
-            effects = next(done, NOTHING_DONE).effects
-            return Rehearsed((_EXEC, 0, *_counted(effects)), True, result, size)
-        return Rehearsed(_without_scripts(command, done), size=size)
+        return Rehearsed(_without_scripts(command, iter(scripting.done)), size=size)
 
     def close(self) -> None:
         """Take everything back."""
@@ -171,10 +207,28 @@ class Rehearsal:
 
     def _keep_undo(self) -> None:
         """Put away how to take a command back, which itself may take back only its own."""
-        keyspace = self._keyspace
-        self._undo += keyspace.undo
-        self._lease_undo += keyspace.leases.undo
-        keyspace.undo, keyspace.leases.undo = [], []
+        undo, lease_undo = self._keyspace.undo, self._keyspace.leases.undo
+        if undo:
+            self._undo += undo
+            undo.clear()
+        if lease_undo:
+            self._lease_undo += lease_undo
+            lease_undo.clear()
+
+
+def _repeating(effects: tuple[Command, ...]) -> Command:
+    """Return the command that does what a script did."""
+    if len(effects) == 1:
+        return effects[0]
+    return (_EXEC, 0, *_counted(effects))
+
+
+def _answered(done: Done, result: object) -> Rehearsed:
+    """Return a script whose reply is in the log, unless that is large."""
+    kept = result if size_of(result) <= ANSWER_BYTES_MAX else NOT_KEPT
+    answer = _PACK.encode(pack_result(kept))
+    command = (int(Opcode.SCRIPTED), answer, *_counted(done.effects))
+    return Rehearsed(command, True, result, done.size + len(answer))
 
 
 def _counted(commands: tuple[Command, ...]) -> Iterator[Any]:

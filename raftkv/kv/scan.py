@@ -94,10 +94,13 @@ def parse_scan(arguments: list[bytes], _limits: Limits) -> Command:
 def scan(keyspace: Keyspace, command: Command) -> object:
     """(cursor, pattern or nil, count, type name or nil)
 
+    The server adds a function behind them where not all keys may be shown to a client; such a
+    command is in no log.
+
     Returns:
         [next cursor as decimal text, keys]; the cursor is 0 at the end.
     """
-    _, cursor, pattern, count, wanted_type = command
+    _, cursor, pattern, count, wanted_type, *shown = command
     matches = None if pattern is None else compile_pattern(pattern)
     hides = _hides(keyspace, pattern)
     number, first_hash = cursor >> _HASH_BITS, cursor & _HASH_MASK
@@ -126,6 +129,7 @@ def scan(keyspace: Keyspace, command: Command) -> object:
                 and (matches is None or matches(key))
                 and not (hides and key.startswith(MARK))
                 and (wanted_type is None or type_name(bucket[key][0]).encode() == wanted_type)
+                and (not shown or shown[0](key))
             ]
             if end < len(keys):
                 first_hash = hashes[end]
@@ -159,7 +163,7 @@ def parse_pattern(arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """(pattern)"""
+    """(pattern); and a function, as in `scan`"""
     found: list[bytes] = []
     view = keyspace.view()
     looked_at = 0
@@ -167,6 +171,7 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
         yield
         matches = compile_pattern(command[1])
         hides = _hides(keyspace, command[1])
+        shown = command[2:]
         now_ms = view.log_time_ms
         for _ in range(BUCKET_COUNT):
             bucket = view.take_next_held()
@@ -176,6 +181,7 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
                 if not 0 < entry[1] <= now_ms
                 and matches(key)
                 and not (hides and key.startswith(MARK))
+                and (not shown or shown[0](key))
             ]
             looked_at += len(bucket)
             if looked_at >= SLICE_KEYS:

@@ -28,7 +28,14 @@ SCRIPT_COMMANDS: Final = frozenset(
 )
 # The database in which a script runs is above so many bits of its kind.
 SCRIPT_KIND_BITS: Final = 4
+# So many bits behind them are the database, and what is left the number of the user and 1; 0 for
+# one who may do everything.
+_DATABASE_BITS: Final = 8
 _DIGEST_LENGTH: Final = 40
+
+
+class UndoneError(CommandError):
+    """A script of which nothing stays."""
 
 
 def run(keyspace: Keyspace, command: Command) -> object:
@@ -62,6 +69,18 @@ def flush(keyspace: Keyspace, _command: Command) -> object:
     """()"""
     keyspace.scripts = keyspace.scripts.without_texts()
     return "OK"
+
+
+def place_of(where: int) -> tuple[int, int, int | None]:
+    """Return kind, database and user of the field of EVAL that holds them."""
+    rest, kind = divmod(where, 1 << SCRIPT_KIND_BITS)
+    user, database = divmod(rest, 1 << _DATABASE_BITS)
+    return kind, database, user - 1 if user else None
+
+
+def with_user(where: int, user: int) -> int:
+    """Return that field for a script that runs with the rights of a user."""
+    return where | (user + 1) << (SCRIPT_KIND_BITS + _DATABASE_BITS)
 
 
 # ------------------------------------------------------------ requests

@@ -347,10 +347,17 @@ def pack_result(result: Any) -> Any:
     if result is FENCED:
         return [_FENCED_CODE]
     if type(result) is ErrorReply:
-        return [_ERROR_CODE, result.message]
+        return [_ERROR_CODE, _sayable(result.message)]
     if isinstance(result, list):
         return [_LIST_CODES[type(result)], *map(pack_result, result)]
-    return result
+    return _sayable(result) if type(result) is str else result
+
+
+def _sayable(text: str) -> str:
+    """Replace what is no UTF-8: scripts answer with anything, and MessagePack refuses it."""
+    if text.isascii():
+        return text
+    return text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
 
 
 def unpack_result(packed: Any) -> tuple[Any, int]:

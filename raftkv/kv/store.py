@@ -23,7 +23,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv import levels, once, transactions
+from raftkv.kv import levels, marks, once, parts, transactions
+from raftkv.kv.access.judge import Refusal
+from raftkv.kv.access.users import Users
 from raftkv.kv.codec import MALFORMED, decode_batch
 from raftkv.kv.commands import (
     GROWING_OPCODES,
@@ -126,11 +128,14 @@ def _refuse(_keyspace: Keyspace, _command: Command) -> object:
 _HANDLERS: Final[dict[int, Handler]] = (
     {
         int(opcode): handler
-        for opcode, handler in (HANDLERS | transactions.HANDLERS | once.HANDLERS).items()
+        for opcode, handler in (
+            HANDLERS | transactions.HANDLERS | once.HANDLERS | parts.HANDLERS | marks.HANDLERS
+        ).items()
     }
     | {int(opcode): _run_sliced(opcode) for opcode in SLICED_OPCODES}
     | {MALFORMED[0]: _refuse}
 )
+_HANDLERS[int(Opcode.WHOLE)] = parts.whole_with(_HANDLERS)
 
 
 class KvStore:
@@ -193,6 +198,23 @@ class KvStore:
     def level(self) -> int:
         """What all members understand, as `levels` says."""
         return self._keyspace.level
+
+    @property
+    def marks(self) -> list[bytes]:
+        """Names of the forwards whose requests were in the last entry."""
+        return self._keyspace.marks
+
+    @property
+    def users(self) -> Users:
+        """Who may log in, and what they may do; another value after each change."""
+        return self._keyspace.users
+
+    def take_denied(self) -> list[tuple[bytes, Refusal]]:
+        """Return what scripts were refused since the last call, with the names of their users."""
+        denied = self._keyspace.denied
+        if denied:
+            self._keyspace.denied = []
+        return denied
 
     @property
     def history(self) -> History:
@@ -362,8 +384,12 @@ class KvStore:
         keyspace.copied_bytes = 0
         keyspace.random_state = batch.seed
         keyspace.at_checkpoint = False
+        if keyspace.marks:
+            keyspace.marks = []
         keyspace.expire_due(EXPIRE_SLICE_KEYS + len(batch.commands))
         keyspace.sessions.expire_due(keyspace.lease_time_ms)
+        if keyspace.parts:
+            parts.forget_late(keyspace)
         if keyspace.undo:
             keyspace.record()
         keyspace.leases.undo.clear()

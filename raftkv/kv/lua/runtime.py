@@ -21,8 +21,8 @@ from raftkv.errors import CommandError
 # Limit: what a script may hold, and all that the ones before it have left to be collected.
 MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
 OUT_OF_MEMORY: Final = b"not enough memory"
-# Limit: scripts that are kept compiled.
-_COMPILED_MAX: Final = 1000
+# More go over as tables: slower, but there is room for any number of them.
+_WORDS_AT_ONCE: Final = 50
 # Limit: libraries that are kept loaded. They are loaded again when they are needed.
 _LOADED_MAX: Final = 100
 _SCRIPT: Final = b"@user_script"
@@ -109,11 +109,11 @@ class Runtime:
         )
         self._compile_text = sandbox[b"compile"]
         self._run = sandbox[b"run"]
+        self._run_with = sandbox[b"run_with"]
         self._run_library = sandbox[b"run_library"]
         self._registered = sandbox[b"registered"]
         self.shape: Callable[[Any], tuple[Any, ...]] = sandbox[b"shape"]
         self.unpack: Callable[..., Any] = sandbox[b"unpack"]
-        self._compiled: dict[bytes, Any] = {}
         self._libraries: dict[bytes, dict[bytes, Registered]] = {}
 
     def _load(self, name: str) -> Callable[..., Any]:
@@ -127,15 +127,10 @@ class Runtime:
         Raises:
             CommandError: It is no Lua.
         """
-        function = self._compiled.get(text)
+        function, message = self._compile_text(text, _SCRIPT)
         if function is None:
-            function, message = self._compile_text(text, _SCRIPT)
-            if function is None:
-                reason = message.decode("utf-8", "replace")
-                raise CommandError(f"ERR Error compiling script (new function): {reason}")
-            if len(self._compiled) >= _COMPILED_MAX:
-                del self._compiled[next(iter(self._compiled))]
-            self._compiled[text] = function
+            reason = message.decode("utf-8", "replace")
+            raise CommandError(f"ERR Error compiling script (new function): {reason}")
         return function
 
     def load(self, text: bytes) -> dict[bytes, Registered]:
@@ -170,23 +165,24 @@ class Runtime:
         return functions
 
     def run(
-        self, function: Any, keys: list[bytes], arguments: list[bytes], *, is_given: bool = False
+        self, function: Any, key_count: int, words: list[bytes], *, is_given: bool = False
     ) -> Any:
         """Run a compiled script and return its value, as Lua has it.
 
         Args:
             function: The script, or a function of a library.
-            keys: That it may use.
-            arguments: Likewise.
+            key_count: How many of the words are keys that it may use.
+            words: These, and its arguments.
             is_given: It takes them as its own arguments, as functions of libraries do.
 
         Raises:
             CommandError: It failed: a `LocatedError`.
             EndedError: It was ended.
         """
-        return self._value_of(
-            self._run, function, self.table_from(keys), self.table_from(arguments), is_given
-        )
+        if len(words) > _WORDS_AT_ONCE:
+            keys, arguments = map(self.table_from, (words[:key_count], words[key_count:]))
+            return self._value_of(self._run, function, is_given, keys, arguments)
+        return self._value_of(self._run_with, function, is_given, key_count, *words)
 
     def _value_of(self, run: Callable[..., Any], *given: Any) -> Any:
         """Let Lua run something, and return its value or raise what has ended it."""

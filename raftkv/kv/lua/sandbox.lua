@@ -345,7 +345,7 @@ end
 
 -- Runs a function and returns whether it came to its end, and its value or the error. Scripts
 -- find their keys and arguments around them, functions of libraries are given them.
-local function run(f, keys, arguments, is_given)
+local function run(f, is_given, keys, arguments)
   -- What earlier scripts have left behind counts for the memory that this one may take.
   if collectgarbage('count') > MUCH_KB then collectgarbage('collect') end
   globals.KEYS, globals.ARGV = nil, nil
@@ -362,6 +362,18 @@ local function run(f, keys, arguments, is_given)
   -- Also where something has caught what was not to be caught.
   if ended then return false, ended end
   return ok, value
+end
+
+-- The same with the words themselves, of which the first are keys.
+local function run_with(f, is_given, key_count, ...)
+  if select('#', ...) == 0 then return run(f, is_given, {}, {}) end
+  if key_count == 0 then return run(f, is_given, {}, {...}) end
+  local keys, arguments = {...}, {}
+  for position = key_count + 1, select('#', ...) do
+    arguments[position - key_count] = keys[position]
+    keys[position] = nil
+  end
+  return run(f, is_given, keys, arguments)
 end
 
 -- Runs the code of a library, which may only register functions.
@@ -413,6 +425,7 @@ end
 return {
   compile = compile,
   run = run,
+  run_with = run_with,
   run_library = run_library,
   registered = libraries.register.take,
   shape = shape,

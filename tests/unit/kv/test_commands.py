@@ -5,7 +5,9 @@ from __future__ import annotations
 from raftkv.kv import (
     commands,
     families,
+    marks,
     once,
+    parts,
     ranges,
     revisions,
     scan,
@@ -59,6 +61,9 @@ NUMBERS = {
     "EVAL": 320, "EVAL_RO": 321, "SCRIPTED": 322, "SCRIPT_LOAD": 323, "SCRIPT_EXISTS": 324,
     "SCRIPT_FLUSH": 325, "FUNCTION_LOAD": 326, "FUNCTION_DELETE": 327, "FUNCTION_FLUSH": 328,
     "FUNCTION_LIST": 329, "FUNCTION_DUMP": 330, "FUNCTION_STATS": 331,
+    "ACL_SETUSER": 340, "ACL_DELUSER": 341, "ACL_GETUSER": 342, "ACL_LIST": 343, "ACL_USERS": 344,
+    "ACL_DRYRUN": 345,
+    "PART": 350, "WHOLE": 351, "MARK": 360,
 }  # fmt: skip
 
 
@@ -112,7 +117,14 @@ def test_every_opcode_has_exactly_one_handler() -> None:
     assert sorted(handled) == sorted(families.HANDLERS)
     sliced = [opcode for module in (scan, revisions, ranges) for opcode in module.SLICED_HANDLERS]
     assert sorted(sliced) == sorted(families.SLICED_HANDLERS)
-    others = [*sliced, *transactions.HANDLERS, *once.HANDLERS]
+    others = [
+        *sliced,
+        *transactions.HANDLERS,
+        *once.HANDLERS,
+        *parts.HANDLERS,
+        *marks.HANDLERS,
+        Opcode.WHOLE,
+    ]
     assert sorted([*handled, *others]) == sorted(Opcode)
 
 

@@ -145,8 +145,8 @@ def test_made_up_payloads_cost_little(name: str) -> None:
 
 
 def test_names_that_entries_share_count_for_each_of_them() -> None:
-    entries = [item for _ in range(40) for item in (2, 0, 0, b"v", 4)]
-    node = pack_items([40, 0, 1, b"f" * 1_000_000, 0, *entries])
+    entries = [item for _ in range(50) for item in (2, 0, 0, b"v", 4)]
+    node = pack_items([50, 0, 1, b"f" * 1_000_000, 0, *entries])
     body = b"\x0f\x01\x10" + bytes(16) + b"\x80" + len(node).to_bytes(4, "big") + node
     assert outcome(KvStore(), seal(body, 10)) == redis_format.TOO_LARGE
 

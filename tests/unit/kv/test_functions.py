@@ -40,7 +40,7 @@ def test_the_log_gets_the_library_once_and_then_what_its_functions_change(leader
     asked = command("FCALL", "add", 1, "k", 5)
     [logged], answers = rehearsed(leader.store, leader.scripts, stamp, [asked])
     assert answers == {0: 5}
-    assert logged == (Opcode.EXEC, 0, 1, 3, Opcode.INCRBY, b"k", 5)
+    assert logged == (Opcode.INCRBY, b"k", 5)
     assert leader.take(asked, asked) == [5, 10]
     assert leader.get("k") == b"10"
 

@@ -44,7 +44,7 @@ STORE_DERIVED = {
 KEYSPACE_IN_IMAGE = {
     *("buckets", "dataset_bytes", "dataset_bytes_max", "history"),
     *("lease_time_ms", "leases", "level", "log_time_ms", "revision", "scripts"),
-    "sessions",
+    *("parts", "sessions", "users"),
 }
 KEYSPACE_DERIVED = {
     "at_checkpoint",  # begins again with each batch
@@ -54,12 +54,14 @@ KEYSPACE_DERIVED = {
     "copied_bytes",  # begins again with each batch
     "dataset_bound",  # from the limit
     "deadlines",  # from the entries
+    "denied",  # for the server of this process
     "field_deadlines",  # from the entries
     "run_script",  # only in a rehearsal
     "expired",  # empty between batches
     "expired_count",  # what happened on this node
     "garbage",  # memory to be freed
     "hits",  # what happened on this node
+    "marks",  # of the last entry
     "key_order",  # a cache
     "misses",  # what happened on this node
     "mortal_hashes",  # from the entries
@@ -437,7 +439,7 @@ def replaced(piece: bytes, old: bytes, new: bytes) -> bytes:
         (1, b"mortal", b"mortel", "wrong bucket"),
         (3, b"\x91\x03", b"\x91\x04", "number of keys"),
         (3, b"\x91\x03", b"\x92\x03", "not readable"),
-        (3, b"\x03\x00\x00\x00\x91", b"\x09\x00\x00\x00\x91", "piece kind 9"),
+        (3, b"\x03\x00\x00\x00\x91", b"\x63\x00\x00\x00\x91", "piece kind 99"),
         (0, b"\xa9compacted\x00", b"\xa9compacted\x01", "other revisions than it says"),
         (0, b"\xacchange_count\x04", b"\xacchange_count\x05", "number of changes"),
         (2, b"\x95\x04\x00\xc4", b"\x95\x05\x00\xc4", "does not fit"),

@@ -29,13 +29,17 @@ GROWTH_MAX = 10
 
 
 def seconds(work: Callable[[], object]) -> float:
-    """Return the least processor time of a few runs."""
+    """Return the least processor time of a few runs, without the collector, as on a node."""
     times = []
-    for _ in range(3):
-        gc.collect()
-        began = time.process_time()
-        work()
-        times.append(time.process_time() - began)
+    gc.collect()
+    gc.disable()
+    try:
+        for _ in range(5):
+            began = time.process_time()
+            work()
+            times.append(time.process_time() - began)
+    finally:
+        gc.enable()
     return min(times)
 
 

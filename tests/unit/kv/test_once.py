@@ -16,6 +16,7 @@ from raftkv.kv.commands import (
     INTERNAL_ERROR,
     ONCE_OPCODES,
     SESSION_OPCODES,
+    USER_OPCODES,
     WRITE_OPCODES,
     Command,
     ErrorReply,
@@ -147,8 +148,8 @@ class TestOnce:
     def test_every_write_of_clients_about_keys_can_be_executed_once(self) -> None:
         assert set(once._INSIDE) == ONCE_OPCODES
         leaders_own = {Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET}
-        leaders_own.add(Opcode.SET_LEVEL)
-        assert WRITE_OPCODES - leaders_own <= ONCE_OPCODES | SESSION_OPCODES
+        leaders_own |= {Opcode.SET_LEVEL, Opcode.PART, Opcode.WHOLE, Opcode.MARK}
+        assert WRITE_OPCODES - leaders_own <= ONCE_OPCODES | SESSION_OPCODES | USER_OPCODES
 
     def test_what_is_about_no_key_and_reads_are_not_executed_once(self) -> None:
         for opcode in set(Opcode) - ONCE_OPCODES:

@@ -320,7 +320,7 @@ def test_a_script_that_changes_too_much_is_undone() -> None:
     limits = Limits(request_bytes_max=100_000, key_bytes_max=100, value_bytes_max=10_000)
     leader = Leader(scripting(limits))
     error = leader.run("for i = 1, 1000 do redis.call('SET', i, string.rep('x', 1000)) end")
-    assert "limits.request_bytes_max" in error.message
+    assert "changes more than 100000 bytes" in error.message
     assert leader.store.key_count == 0
 
 

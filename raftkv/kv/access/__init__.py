@@ -1,0 +1,1 @@
+"""Users and what they may do: the language of rules, and the judgement of a request."""

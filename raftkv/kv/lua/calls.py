@@ -1,0 +1,478 @@
+"""What a script does to the store: its commands are carried out, and what they change is noted.
+
+Owns all that is true of the one script that runs: its database, time, protocol and chance, and
+its effects, which are the writes in it that changed something. Lua reaches the store by
+`functions` alone. Owner: `runner`. Tests: tests/unit/kv/test_scripting.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Any, Final, NamedTuple
+
+from raftkv.config import Limits
+from raftkv.errors import CommandError
+from raftkv.kv import levels
+from raftkv.kv.access.judge import CHANNEL, COMMAND, KEY, Judge
+from raftkv.kv.access.judges import Judges
+from raftkv.kv.acts import ACTS, ScriptAct
+from raftkv.kv.arguments import Parser
+from raftkv.kv.catalog import ROWS
+from raftkv.kv.commands import (
+    GROWING_OPCODES,
+    INTERNAL_ERROR,
+    OUT_OF_MEMORY,
+    WRITE_OPCODES,
+    Command,
+    Opcode,
+)
+from raftkv.kv.databases import bare_all, parse_database
+from raftkv.kv.families import HANDLERS, PARSERS, SLICED_HANDLERS
+from raftkv.kv.key_places import qualify
+from raftkv.kv.keyspace import Keyspace
+from raftkv.kv.known_scripts import digest_of
+from raftkv.kv.lua.replies import error_table, format_number, to_lua
+from raftkv.kv.lua.runtime import ScriptError
+from raftkv.kv.shebang import REDIS_VERSION
+from raftkv.kv.syntax import shape_of
+
+TOO_EARLY: Final = "ERR not available before all members have been upgraded"
+# What asks about a whole database: fields of the command in front of its number.
+_WHOLE: Final = {b"DBSIZE": 1, b"RANDOMKEY": 2, b"FLUSHDB": 1}
+# Carried out here, and not by the store.
+_OWN: Final = frozenset((b"PING", b"ECHO", b"TIME", b"SELECT", b"PUBLISH", b"SPUBLISH"))
+# They wait only if they are asked to, and say so where they cannot. Others try once.
+_BLOCKING_PERHAPS: Final = frozenset((b"XREAD", b"XREADGROUP"))
+# Limit: what one script may change. It is one entry, which cannot come in parts.
+_EFFECTS_BYTES_MAX: Final = 8 * 1024 * 1024
+# What a word counts for besides its bytes, in an entry of the log.
+_WORD_BYTES: Final = 9
+# As `drand48`, which Redis' math.random is made of.
+_CHANCE_FACTOR: Final = 0x5DEECE66D
+_CHANCE_BITS: Final = 48
+_CHANCE_MASK: Final = (1 << _CHANCE_BITS) - 1
+
+_WRONG_COUNT: Final = "ERR Wrong number of args calling Redis command from script"
+_UNKNOWN: Final = "ERR Unknown Redis command called from script"
+_NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
+_NO_WORDS: Final = "ERR Please specify at least one argument for this redis lib call"
+_WRONG_WORD: Final = "ERR Lua redis lib command arguments must be strings or integers"
+_ONLY_READS: Final = "ERR Write commands are not allowed from read-only scripts."
+_BLOCKS: Final = "ERR {} command is not allowed with BLOCK option from scripts"
+_DENIED: Final = {
+    COMMAND: "ERR The user executing the script can't run this command or subcommand",
+    KEY: "ERR The user executing the script can't access at least one of the keys mentioned in the "
+    "command arguments",
+    CHANNEL: "ERR The user executing the script can't publish to the channel mentioned in the "
+    "command",
+}
+_GROWING: Final = frozenset(map(int, GROWING_OPCODES))
+_WRITES: Final = frozenset(map(int, WRITE_OPCODES))
+_BYTES: Final = frozenset((bytes,))
+
+
+class OverError(Exception):
+    """The script has to end, whatever it catches."""
+
+
+class Word(NamedTuple):
+    """A command that scripts may call, or may not.
+
+    Attributes:
+        name: In capitals; subcommands as `CONTAINER|SUBCOMMAND`.
+        low: Smallest number of words.
+        high: Greatest number of words.
+        parse: Words -> command; None where the store is not asked.
+        is_plain: The store carries it out as it does for a client.
+        is_act: The audit trail tells of it.
+    """
+
+    name: bytes
+    low: int
+    high: int
+    parse: Parser | None
+    is_plain: bool
+    is_act: bool
+
+
+class Calls:
+    """Carries out the commands of one script after the other.
+
+    Attributes:
+        level: At which the effects are to be written.
+        messages: What scripts have published: the words of PUBLISH or SPUBLISH. Among them, what
+            the audit trail has to tell of.
+        asker: Who waits for the answer of the script.
+        effects: The commands that repeat what the script has changed.
+        size: What these count for in an entry of the log.
+        has_changed: A key is not as it was.
+        protocol: What the script has chosen with `redis.setresp`.
+        database: In which its commands are carried out.
+        may_write: Its writes are not refused.
+        was_full: The dataset exceeded its limit when it began.
+        broken: What went wrong besides the script.
+    """
+
+    def __init__(self, limits: Limits, now_ms: Callable[[], int], limit_ms: int) -> None:
+        """Start with no script.
+
+        Args:
+            limits: Of requests and values.
+            now_ms: A clock that only goes forward.
+            limit_ms: After which a script is ended.
+        """
+        self._limits = limits
+        self._now_ms = now_ms
+        self._limit_ms = limit_ms
+        self._ends_ms = 0
+        self._keyspace: Keyspace | None = None
+        self._before = 0
+        self._chance = 0
+        self._fatal: bytes | None = None
+        self._table_from: Callable[[Any], Any] = dict
+        self._judges = Judges()
+        self._judge: Judge | None = None
+        self._user = b""
+        self.level = levels.NEWEST
+        self.messages: list[list[bytes]] = []
+        self.asker: object = None
+        self.effects: list[Command] = []
+        self.size = 0
+        self.has_changed = False
+        self.protocol = 2
+        self.database = 0
+        self.may_write = False
+        self.was_full = False
+        self.broken: BaseException | None = None
+
+    def begin(
+        self,
+        keyspace: Keyspace,
+        table_from: Callable[[Any], Any],
+        database: int,
+        *,
+        may_write: bool,
+    ) -> None:
+        """Begin with a script.
+
+        Args:
+            keyspace: Of the store.
+            table_from: Makes tables of the Lua that runs it.
+            database: In which it begins.
+            may_write: Its writes are not to be refused.
+        """
+        self._keyspace, self._table_from = keyspace, table_from
+        self.database, self.may_write = database, may_write
+        if database:
+            keyspace.has_databases = True
+        self.effects, self.size, self.has_changed = [], 0, False
+        self._before = keyspace.revision
+        self.was_full = keyspace.dataset_bytes > keyspace.dataset_bound
+        self.protocol = 2
+        self._chance = keyspace.random_state & _CHANCE_MASK
+        self._judge = None
+        self._fatal = self.broken = None
+        self._ends_ms = self._now_ms() + self._limit_ms
+
+    def limit_to(self, user: int) -> None:
+        """Let the script do only what a user may do, by the newest rights.
+
+        Raises:
+            CommandError: He is gone.
+        """
+        assert self._keyspace is not None
+        self._judges.follow(self._keyspace.users)
+        self._judge = self._judges.find(user)
+        self._user = self._judges.name_of(user) or b""
+        if self._judge is None:
+            raise CommandError("NOAUTH Authentication required.")
+
+    def forget(self) -> None:
+        """Forget what the script has changed, because it was taken back."""
+        self.effects, self.size, self.has_changed = [], 0, False
+
+    def functions(self) -> dict[str, Any]:
+        """Return what Lua code may call; see `runtime.Host`."""
+        major, minor, patch = map(int, REDIS_VERSION.split("."))
+        return {
+            "call": self._call,
+            "try": self._try,
+            "reason_to_end": self._reason_to_end,
+            "message_of": _message_of,
+            "random": self._random,
+            "seed": self._seed,
+            "sha1hex": digest_of,
+            "log": lambda _level, _text: None,
+            "set_protocol": self._set_protocol,
+            "may_call": self._may_call,
+            "version": REDIS_VERSION.encode(),
+            "version_number": major << 16 | minor << 8 | patch,
+        }
+
+    def perform(self, command: Command) -> None:
+        """Carry out and note a command that changes no keys."""
+        assert self._keyspace is not None
+        HANDLERS[command[0]](self._keyspace, command)
+        self.note(command)
+
+    def note(self, command: Command) -> None:
+        """Remember a command that has changed something."""
+        self.effects.append(command)
+        size = self.size + _WORD_BYTES * len(command)
+        for word in command:
+            if type(word) is bytes:
+                size += len(word)
+        self.size = size
+        most = min(_EFFECTS_BYTES_MAX, self._limits.request_bytes_max)
+        if size > most:
+            raise OverError(f"ERR script changes more than {most} bytes: nothing of it was done")
+
+    def check_time(self) -> None:
+        """Raise an `OverError` if the script has to end."""
+        if self._fatal is not None or self._now_ms() > self._ends_ms:
+            raise OverError((self._reason_to_end() or b"").decode())
+
+    # ------------------------------------------------------------ redis.call
+
+    def _call(self, *words: Any) -> Any:
+        """redis.call"""
+        try:
+            result = self._carry_out(words)
+        except CommandError as error:
+            raise ScriptError(error.message.encode("utf-8", "surrogateescape")) from None
+        except Exception as error:
+            raise self._end(error) from None
+        if type(result) is bytes or type(result) is int:
+            return result
+        return to_lua(result, self._table_from, self.protocol)
+
+    def _try(self, *words: Any) -> Any:
+        """redis.pcall"""
+        try:
+            result = self._carry_out(words)
+        except CommandError as error:
+            return error_table(error.message, self._table_from)
+        except Exception as error:
+            raise self._end(error) from None
+        return to_lua(result, self._table_from, self.protocol)
+
+    def _end(self, error: Exception) -> Exception:
+        """Let nothing in the script go on, whatever it catches; return what to raise."""
+        if isinstance(error, OverError):
+            self._fatal = str(error).encode()
+        else:
+            self.broken = error
+            self._fatal = INTERNAL_ERROR.message.encode()
+        return ScriptError(self._fatal)
+
+    def _carry_out(self, given: tuple[Any, ...]) -> object:
+        """Carry out one command of the script.
+
+        Raises:
+            CommandError: It failed, or no script may call it.
+        """
+        if self._fatal is not None or self._now_ms() > self._ends_ms:
+            self.check_time()
+        words = _words_of(given)
+        word = _find(words)
+        keyspace = self._keyspace
+        assert keyspace is not None
+        if self._judge is not None:
+            return self._carry_out_judged(keyspace, self._judge, word, words)
+        if word.is_plain and not self.database:
+            assert word.parse is not None
+            return self._take(keyspace, word.parse(words, self._limits))
+        if word.name in _OWN:
+            return self._do_own(keyspace, word.name, words)
+        result = self._take(keyspace, self._parse(word, words))
+        self._note_act(word, words)
+        return bare_all(result) if self.database else result
+
+    def _carry_out_judged(
+        self, keyspace: Keyspace, judge: Judge, word: Word, words: list[bytes]
+    ) -> object:
+        """Carry out a command for a user who may not do everything."""
+        refusal = judge.refusal(words)
+        if refusal is not None:
+            keyspace.note_denied(self._user, refusal)
+            raise CommandError(_DENIED[refusal.reason])
+        if word.name in _OWN:
+            return self._do_own(keyspace, word.name, words)
+        command = self._parse(word, words)
+        shown = judge.shown_keys(word.name)
+        result = self._take(keyspace, command if shown is None else (*command, shown))
+        self._note_act(word, words)
+        return bare_all(result) if self.database else result
+
+    def _note_act(self, word: Word, words: list[bytes]) -> None:
+        """Let the audit trail tell of a command, once the script has taken effect."""
+        if word.is_act:
+            self.messages.append(ScriptAct(words, self.asker))
+
+    def _parse(self, word: Word, words: list[bytes]) -> Command:
+        """Return a command for the database of the script."""
+        if word.parse is None:
+            raise CommandError(_NOT_ALLOWED)
+        if word.name in _BLOCKING_PERHAPS and b"BLOCK" in map(bytes.upper, words):
+            raise CommandError(_BLOCKS.format(word.name.decode()))
+        if not self.database:
+            return word.parse(words, self._limits)
+        if word.name in _WHOLE:
+            head = word.parse(words, self._limits)[: _WHOLE[word.name]]
+            return (*head, self.database)
+        return word.parse(qualify(words, self.database), self._limits)
+
+    def _take(self, keyspace: Keyspace, command: Command) -> object:
+        """Carry out a command and note what it has changed."""
+        opcode = command[0]
+        if opcode not in _WRITES:
+            keyspace.copied_bytes = 0
+            if opcode in SLICED_HANDLERS:
+                return self._walk(SLICED_HANDLERS[Opcode(opcode)](keyspace, command))
+            return HANDLERS[opcode](keyspace, command)
+        if not self.may_write:
+            raise CommandError(_ONLY_READS)
+        if self.was_full and opcode in _GROWING:
+            raise CommandError(OUT_OF_MEMORY)
+        if levels.BEGAN.get(opcode, 0) > self.level:
+            raise CommandError(TOO_EARLY)
+        chance = keyspace.random_state
+        result = HANDLERS[opcode](keyspace, command)
+        if keyspace.revision == self._before:
+            # Nothing has changed, so there is nothing that the others would have to repeat.
+            keyspace.random_state = chance
+            return result
+        keyspace.revision = self._before
+        self.has_changed = True
+        self.note(command)
+        return result
+
+    def _walk(self, steps: Generator[None, None, object]) -> object:
+        """Take a read that looks at many keys to its end, unless time is up before."""
+        while True:
+            try:
+                next(steps)
+            except StopIteration as stop:
+                found: object = stop.value
+                return found
+            self.check_time()
+
+    def _do_own(self, keyspace: Keyspace, name: bytes, words: list[bytes]) -> object:
+        """Carry out what the store is not asked for."""
+        if name == b"TIME":
+            seconds, milliseconds = divmod(keyspace.log_time_ms, 1000)
+            return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
+        if name == b"SELECT":
+            self.database = parse_database(words[1])
+            keyspace.has_databases = keyspace.has_databases or self.database > 0
+            return "OK"
+        if name in (b"PING", b"ECHO"):
+            return words[1] if len(words) > 1 else "PONG"
+        if not self.may_write:
+            raise CommandError(_ONLY_READS)
+        self.messages.append(words)
+        return 0
+
+    # ------------------------------------------------------------ other functions
+
+    def _may_call(self, *given: Any) -> bool | None:
+        """redis.acl_check_cmd; None for what is no command."""
+        try:
+            word = _find(_words_of(given))
+        except CommandError as error:
+            return None if error.message == _UNKNOWN else True
+        if self._judge is not None and self._judge.refusal(_words_of(given)) is not None:
+            return False
+        return word.parse is not None or word.name in _OWN
+
+    def _set_protocol(self, version: int) -> None:
+        self.protocol = version
+
+    def _reason_to_end(self) -> bytes | None:
+        """Say why the script has to end; None while it may go on."""
+        if self._fatal is not None:
+            return self._fatal
+        if self._now_ms() <= self._ends_ms:
+            return None
+        return b"ERR script took longer than %d ms: nothing of it was done" % self._limit_ms
+
+    def _random(self) -> float:
+        """Return the next of the numbers that follow from the entry's seed, below 1."""
+        self._chance = (self._chance * _CHANCE_FACTOR + 0xB) & _CHANCE_MASK
+        return float((self._chance >> 17) / (1 << 31))
+
+    def _seed(self, number: float) -> None:
+        self._chance = (int(number) & 0xFFFFFFFF) << 16 | 0x330E
+
+
+def _words_of(given: tuple[Any, ...]) -> list[bytes]:
+    """Return what a script has given as the words of a request.
+
+    Raises:
+        CommandError: One is neither a number nor a text, or there is none.
+    """
+    if not given:
+        raise CommandError(_NO_WORDS)
+    if _BYTES.issuperset(map(type, given)):
+        return [*given]
+    return [one if type(one) is bytes else _number_of(one) for one in given]
+
+
+def _number_of(given: object) -> bytes:
+    """Write a number as an argument."""
+    if type(given) is int or type(given) is float:
+        return format_number(given)
+    raise CommandError(_WRONG_WORD)
+
+
+def _find(words: list[bytes]) -> Word:
+    """Return the command that a script asks for.
+
+    Raises:
+        CommandError: There is none, or not with so many words.
+    """
+    word = _WORDS.get(words[0])
+    if word is None:
+        name = words[0].upper()
+        word = _WORDS.get(name)
+        if word is None and len(words) > 1:
+            word = _WORDS.get(b"%b|%b" % (name, words[1].upper()))
+        if word is None:
+            raise CommandError(_UNKNOWN)
+    if not word.low <= len(words) <= word.high:
+        raise CommandError(_WRONG_COUNT)
+    return word
+
+
+def _all_words() -> dict[bytes, Word]:
+    """Return all commands by their names, which most scripts write in one case throughout."""
+    found: dict[bytes, Word] = {}
+    for row in ROWS:
+        if row.is_container:
+            continue
+        name = row.name.encode()
+        container = name.partition(b"|")[0]
+        arity = shape_of(row).arity
+        parse = None if "noscript" in row.flags else PARSERS.get(container)
+        special = name in _OWN or name in _BLOCKING_PERHAPS or name in _WHOLE
+        word = Word(
+            container,
+            abs(arity),
+            arity if arity > 0 else 1 << 62,
+            parse,
+            parse is not None and not special and name not in ACTS,
+            name in ACTS,
+        )
+        found[name] = found[name.lower()] = word
+    return found
+
+
+def _message_of(thrown: object) -> bytes:
+    """Return the text of an error that came through Lua."""
+    text = getattr(thrown, "text", None)
+    if isinstance(text, bytes):
+        return text
+    return INTERNAL_ERROR.message.encode()
+
+
+_WORDS: Final = _all_words()

@@ -1,0 +1,230 @@
+"""Runs one script: finds its text, lets Lua run it, and reads what it returns.
+
+Owns Lua, which is loaded with this module at the first script, and started anew when a script
+had to be ended. What a script does to the store is in `calls`. Owner: `kv.scripting`. Tests:
+tests/unit/kv/test_scripting.py, tests/unit/kv/test_functions.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from raftkv.config import Limits
+from raftkv.errors import CommandError
+from raftkv.kv import levels
+from raftkv.kv.commands import OUT_OF_MEMORY, Command, Opcode, ScriptKind
+from raftkv.kv.families import HANDLERS
+from raftkv.kv.keyspace import Keyspace
+from raftkv.kv.known_scripts import (
+    PASSING_MAX,
+    Function,
+    KnownScripts,
+    Library,
+    digest_of,
+    pack_library,
+)
+from raftkv.kv.libraries import name_of, read_payload
+from raftkv.kv.lua.calls import TOO_EARLY, Calls, OverError
+from raftkv.kv.lua.replies import ReplyReader
+from raftkv.kv.lua.runtime import EndedError, LocatedError, Runtime
+from raftkv.kv.scripts import NO_SCRIPT, UndoneError, place_of
+from raftkv.kv.shebang import read_shebang
+
+_TEXT: Final = int(ScriptKind.TEXT)
+_DIGEST: Final = int(ScriptKind.DIGEST)
+_LOAD: Final = int(ScriptKind.LOAD)
+_FUNCTION: Final = int(ScriptKind.FUNCTION)
+_LIBRARY: Final = int(ScriptKind.LIBRARY)
+_LIBRARIES: Final = int(ScriptKind.LIBRARIES)
+# Up to here, a number of Lua is a whole one if it looks so.
+_EXACT_MAX: Final = 1 << 53
+# Limit: scripts that are kept ready to run.
+_READY_MAX: Final = 1000
+
+
+class _Ready(NamedTuple):
+    """A script that was compiled.
+
+    Attributes:
+        function: For Lua.
+        only_reads: Its writes are to be refused.
+    """
+
+    function: Any
+    only_reads: bool
+
+
+class Runner:
+    """Runs the scripts of one store.
+
+    Attributes:
+        calls: What the last script did to the store.
+    """
+
+    def __init__(self, limits: Limits, now_ms: Callable[[], int], limit_ms: int) -> None:
+        """Start without Lua.
+
+        Args:
+            limits: Of requests and replies.
+            now_ms: A clock that only goes forward.
+            limit_ms: After which a script is ended.
+        """
+        self._limits = limits
+        self.calls = Calls(limits, now_ms, limit_ms)
+        self._runtime: Runtime | None = None
+        # By text; they belong to the runtime.
+        self._ready: dict[bytes, _Ready] = {}
+        # Texts that need not be remembered again as long as the known scripts are these.
+        self._known: KnownScripts | None = None
+        self._kept: set[bytes] = set()
+        # Of SCRIPT LOAD, while older members cannot know them: texts by digest.
+        self._remembered: dict[bytes, bytes] = {}
+
+    def run(self, keyspace: Keyspace, command: Command, *, may_write: bool) -> object:
+        """Run one; what it changes is in the store, and in the effects of `calls`.
+
+        Raises:
+            CommandError: It failed; what it did before stays.
+            UndoneError: It was ended, or failed as a whole.
+        """
+        _, where, text, key_count, *words = command
+        kind, database, user = place_of(where)
+        calls, runtime = self.calls, self._runtime or self._start()
+        calls.begin(keyspace, runtime.table_from, database, may_write=may_write)
+        if user is not None:
+            calls.limit_to(user)
+        try:
+            if kind <= _LOAD:
+                function = self._script(runtime, keyspace, kind, text)
+                if kind == _LOAD:
+                    return digest_of(text)
+            elif kind == _FUNCTION:
+                function = self._function(runtime, keyspace, text)
+            else:
+                is_payload = kind == _LIBRARIES
+                return self._load(runtime, keyspace, text, words[0], is_payload=is_payload)
+            value = runtime.run(function, key_count, words, is_given=kind == _FUNCTION)
+            if type(value) is int and -_EXACT_MAX <= value <= _EXACT_MAX:
+                return value
+            reader = ReplyReader(
+                runtime, calls.protocol, self._limits.output_buffer_bytes_max, calls.check_time
+            )
+            return reader.read(value)
+        except LocatedError as error:
+            name = text if kind in (_DIGEST, _FUNCTION) else digest_of(text)
+            source = "@user_function" if kind == _FUNCTION else "@user_script"
+            place = f"script: {name.decode()}, on {source}:{error.line}."
+            raise CommandError(f"{error.message} {place}") from None
+        except (EndedError, OverError) as error:
+            # Its memory is still full of what it held.
+            self._runtime = None
+            if calls.broken is not None:
+                raise calls.broken from None
+            raise UndoneError(str(error)) from None
+        except RecursionError:
+            raise UndoneError("ERR script is nested too deeply: nothing of it was done") from None
+
+    def _start(self) -> Runtime:
+        """Start Lua."""
+        self._ready.clear()
+        self._runtime = Runtime(self.calls)
+        return self._runtime
+
+    def _script(self, runtime: Runtime, keyspace: Keyspace, kind: int, text: bytes) -> Any:
+        """Return a script as a function, and remember it."""
+        calls = self.calls
+        if kind == _DIGEST:
+            known = keyspace.scripts.find(text)
+            if known is None and calls.level < levels.SAID:
+                known = self._remembered.get(text)
+            if known is None:
+                raise CommandError(NO_SCRIPT)
+            text = known
+        ready = self._ready.get(text) or self._compile(runtime, text)
+        writes = calls.may_write
+        if ready.only_reads:
+            calls.may_write = False
+        if writes and kind != _DIGEST:
+            if keyspace.scripts is not self._known:
+                self._known = keyspace.scripts
+                self._kept.clear()
+            if kind == _LOAD or text not in self._kept:
+                self._keep(keyspace, text, is_loaded=kind == _LOAD)
+        return ready.function
+
+    def _compile(self, runtime: Runtime, text: bytes) -> _Ready:
+        """Make a script ready to run."""
+        code, only_reads = read_shebang(text)
+        ready = _Ready(runtime.compile(code), only_reads)
+        if len(self._ready) >= _READY_MAX:
+            del self._ready[next(iter(self._ready))]
+        self._ready[text] = ready
+        return ready
+
+    def _keep(self, keyspace: Keyspace, text: bytes, *, is_loaded: bool) -> None:
+        """Let every node know a script by its digest from now on."""
+        if self.calls.level < levels.SAID:
+            while len(self._remembered) >= PASSING_MAX:
+                del self._remembered[next(iter(self._remembered))]
+            self._remembered[digest_of(text)] = text
+            return
+        before = keyspace.scripts
+        command = (int(Opcode.SCRIPT_LOAD), text, int(is_loaded))
+        HANDLERS[Opcode.SCRIPT_LOAD](keyspace, command)
+        if keyspace.scripts is not before:
+            self.calls.note(command)
+            self._known = keyspace.scripts
+            self._kept.clear()
+        self._kept.add(text)
+
+    # ------------------------------------------------------------ functions
+
+    def _function(self, runtime: Runtime, keyspace: Keyspace, name: bytes) -> Any:
+        """Return a function of a library."""
+        calls = self.calls
+        library = keyspace.scripts.functions.get(name.lower())
+        if library is None:
+            raise CommandError("ERR Function not found")
+        found = runtime.load(library.text)[name.lower()]
+        only_reads = b"no-writes" in found.flags
+        if not calls.may_write and not only_reads:
+            raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
+        calls.may_write = calls.may_write and not only_reads
+        return found.function
+
+    def _load(
+        self,
+        runtime: Runtime,
+        keyspace: Keyspace,
+        policy: bytes,
+        source: bytes,
+        *,
+        is_payload: bool,
+    ) -> object:
+        """Add a library, or those of a payload: all of them, or none."""
+        calls = self.calls
+        if calls.level < levels.SAID:
+            raise CommandError(TOO_EARLY)
+        if calls.was_full:
+            raise CommandError(OUT_OF_MEMORY)
+        name = b""
+        try:
+            if policy == b"FLUSH":
+                calls.perform((int(Opcode.FUNCTION_FLUSH),))
+            for text in read_payload(source, self._limits) if is_payload else (source,):
+                name = name_of(text)
+                if policy != b"REPLACE" and name in keyspace.scripts.libraries:
+                    shown = name.decode() if is_payload else f"'{name.decode()}'"
+                    raise CommandError(f"ERR Library {shown} already exists")
+                functions = [
+                    Function(one.name, one.description, one.flags)
+                    for one in runtime.load(text).values()
+                ]
+                if not functions:
+                    raise CommandError("ERR No functions registered")
+                library = Library(name, text, tuple(functions))
+                calls.perform((int(Opcode.FUNCTION_LOAD), pack_library(library)))
+        except CommandError as error:
+            raise UndoneError(error.message) from None
+        return "OK" if is_payload else name
