@@ -499,11 +499,13 @@ class RaftCore:
     def _finish(self, ready: Ready, led_term: Term | None) -> None:
         engine = self._engine
         if led_term is not None and not (engine.is_leader and engine.term == led_term):
-            engine.answer_lost_proposals()
+            engine.lose_office()
             self._reads.clear()
             engine.drop_index_requests()
             ready.reads_failed = True
             ready.reads = None
+        elif engine.awaits_fate:
+            engine.answer_lost_proposals()
         ready.records = engine.log.take_records()
         ready.sequence = engine.log.last_sequence
         ready.commit_hint = engine.commit_index

@@ -185,7 +185,23 @@ _PASSING: dict[type, dict[str, int]] = {
     ReadIndexReply: {"ticket": 0},
 }
 
-encode = _ENCODER.encode
+# From here on an encoder needs fresh memory.
+_LARGE_BYTES = 32 * 1024
+
+
+def encode(message: Message) -> bytes:
+    """Return a message as bytes.
+
+    Raises:
+        MemoryError: There is no room. The encoder itself would end the process: it writes to
+            memory that it did not get.
+    """
+    if type(message) is Append:
+        size = sum(len(entry[-1]) for entry in message.entries)
+        if size > _LARGE_BYTES:
+            # Given back at once, untouched: its buffer grows to so much while it copies.
+            bytes(4 * size)
+    return _ENCODER.encode(message)
 
 
 def subject(body: bytes) -> Message | bytes:

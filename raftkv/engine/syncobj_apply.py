@@ -34,7 +34,14 @@ _COMMANDS_PREFIX = bytes((KIND_COMMANDS,))
 
 
 class ApplyMends(ChangeMends):
-    """Proposals on their way in, committed entries on their way out."""
+    """Proposals on their way in, committed entries on their way out.
+
+    Attributes:
+        awaits_fate: Another leader may still commit what this node has proposed.
+    """
+
+    awaits_fate = False
+    _lost_ms = 0
 
     def propose(self, proposal: Proposal) -> None:
         """Append one proposal, or refuse it definitely."""
@@ -79,20 +86,38 @@ class ApplyMends(ChangeMends):
         self.apply_backlog = self.applied_index < self.commit_index
         return False
 
+    def lose_office(self) -> None:
+        """Begin to look for what becomes of proposals that another leader may still commit."""
+        self._lost_ms = self.now_ms
+        self.answer_lost_proposals()
+
     def answer_lost_proposals(self) -> None:
-        """After leaving office: nobody will report on what is still waiting."""
+        """Answer proposals of earlier terms as soon as the log says what became of them.
+
+        Terms never fall along a log: behind a committed entry of a later term, nothing of an
+        earlier one can be committed any more. Without a leader nobody would say so for long,
+        so that they are given up after an election timeout.
+        """
         waiting = self._SyncObj__commandsWaitingCommit
+        committed_term = self.log.term_at(self.commit_index) or 0
+        patience_ms = self.settings.election_timeout_max_ms
+        is_late = self.leader_id is None and self.now_ms - self._lost_ms > patience_ms
+        self.awaits_fate = False
         for index in sorted(waiting):
+            is_committed = index <= self.commit_index
             # No term where a snapshot covers the index: it may hold the proposal.
-            held = self.log.term_at(index) if index <= self.commit_index else None
+            held = self.log.term_at(index) if is_committed else None
             kept = []
             for term, token in waiting[index]:
-                if held is None:
-                    self.ready.outcomes.append(Outcome(token, False, "leadership lost"))
-                elif held != term:
+                if held == term or (self.is_leader and term == self.term):
+                    kept.append((term, token))
+                elif held is not None or (not is_committed and committed_term > term):
                     self.ready.outcomes.append(Outcome(token, True, "entry discarded"))
+                elif is_committed or is_late:
+                    self.ready.outcomes.append(Outcome(token, False, "leadership lost"))
                 else:
                     kept.append((term, token))
+                    self.awaits_fate = True
             if kept:
                 waiting[index] = kept
             else:

@@ -26,6 +26,9 @@ from raftkv.engine.syncobj_reads import ReadMends
 from raftkv.engine.syncobj_state import ContradictionError, PeerState, SafetyViolationError
 from raftkv.types import Index, NodeId, WriteSequence
 
+# In an answer that only shows a newer term; no follower takes entries from there.
+_REFUSED = Index(0)
+
 
 class ReplicationMends(ReadMends):
     """Both ends of AppendEntries, and the commit rule."""
@@ -35,7 +38,7 @@ class ReplicationMends(ReadMends):
     def on_heartbeat(self, node_id: NodeId, message: Heartbeat) -> None:
         """Follow the leader of this term; prove nothing else."""
         if message.term < self.term:
-            self._refuse_stale_leader(node_id, message.round)
+            self._refuse_stale_leader(node_id)
             return
         self._follow(node_id, message.term)
         self.note_heard(message.round)
@@ -44,7 +47,7 @@ class ReplicationMends(ReadMends):
     def on_append(self, node_id: NodeId, message: Append) -> None:
         """Take the entries that are new, and say what is durable."""
         if message.term < self.term:
-            self._refuse_stale_leader(node_id, message.round)
+            self._refuse_stale_leader(node_id)
             return
         for _, command in message.entries:
             if command[0] == KIND_CONFIGURATION:
@@ -151,9 +154,13 @@ class ReplicationMends(ReadMends):
     def _reject(self, node_id: NodeId, round_: int, index: int, *, full: bool = False) -> None:
         self._reply(node_id, round_, success=False, index=Index(index), full=full)
 
-    def _refuse_stale_leader(self, node_id: NodeId, round_: int) -> None:
-        """Show the newer term, so that a deposed leader learns of it at once."""
-        self._reply(node_id, round_, success=False, index=Index(0))
+    def _refuse_stale_leader(self, node_id: NodeId) -> None:
+        """Show the newer term, so that a deposed leader learns of it at once.
+
+        Not the round, which was one of an older term: by now its leader may have begun to
+        count anew, and lead the term of this answer.
+        """
+        self._reply(node_id, 0, success=False, index=_REFUSED)
 
     def _reply(
         self,
@@ -182,6 +189,8 @@ class ReplicationMends(ReadMends):
         state = self.peers[node_id]
         if not self.is_leader or message.term != self.term:
             return
+        if not message.success and message.index == _REFUSED:
+            return  # It answers a message of an older term, whose round 0.1.0 repeats.
         self._note_round(state, message.round)
         state.full = message.full
         if message.wall_ms:

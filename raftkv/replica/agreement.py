@@ -344,18 +344,23 @@ class Agreement:
         return {node: theirs for node, theirs in known.items() if node in voters}
 
     def _diverged(self, what: str, index: int, hashes: _Hashes) -> DamagedDataError:
-        """Leave a report that outlives this process."""
+        """Leave a report that outlives this process.
+
+        Hashes in it can be compared with each other. Where the data is encrypted, nobody can
+        guess the data by them.
+        """
+        shown = self._disk.keys.hide
         recent = list(self._states.own.items())[-50:]
         document = {
             "what": what,
             "index": index,
             "node": self._node_id,
-            "hash": hashes.own[index].hex(),
+            "hash": shown(hashes.own[index].hex()),
             "others": {
-                node: theirs.hex() for node, theirs in sorted(hashes.reports[index].items())
+                node: shown(theirs.hex()) for node, theirs in sorted(hashes.reports[index].items())
             },
-            "recent": {str(at): known.hex() for at, known in recent},
-            "images": {str(at): known.hex() for at, known in self._images.own.items()},
+            "recent": {str(at): shown(known.hex()) for at, known in recent},
+            "images": {str(at): shown(known.hex()) for at, known in self._images.own.items()},
         }
         data = json.dumps(document, indent=1).encode()
         file = self._disk.open(REPORT_NAME, create=True)

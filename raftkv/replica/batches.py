@@ -14,6 +14,7 @@ Owner: replica.replica. Tests: tests/unit/replica/test_batches.py.
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import chain
@@ -23,7 +24,9 @@ from typing import Any, Final
 from raftkv.config import Limits
 from raftkv.engine.ready import Proposal
 from raftkv.kv.codec import decodes_alike
+from raftkv.kv.commands import Opcode
 from raftkv.kv.rehearsal import SCRIPTING_OPCODES, Rehearsal, has_script
+from raftkv.replica.large_runs import LargeRuns, asker_of, bytes_of
 from raftkv.replica.ports import Stopwatch
 from raftkv.seams import TIMEOUT, Failure, Slot
 
@@ -35,14 +38,16 @@ Encode = Callable[[Sequence[Command]], bytes]
 SCRIPTS_MS: Final = 20
 
 _opcode_of = itemgetter(0)
+Run = tuple[Slot, list[Command]]
 
 
 class _PartedRun:
     """Answers of a run that was spread over several entries."""
 
-    __slots__ = ("_failure", "_results", "_slot", "_waiting")
+    __slots__ = ("_failure", "_results", "_slot", "_waiting", "asker")
 
     def __init__(self, slot: Slot, parts: int) -> None:
+        self.asker = asker_of(slot)
         self._slot: Slot | None = slot
         self._waiting = parts
         self._results: list[object] = []
@@ -124,17 +129,38 @@ class Batches:
     """Runs waiting for the next turn, and batches waiting for their fate.
 
     Attributes:
+        cuts_up: Commands that are too large for an entry go in parts.
         has_scripts: A script is in one of the runs that wait.
         uncommitted_bytes: What was proposed and is not known to be committed or lost.
     """
 
     def __init__(
-        self, limits: Limits, request_timeout_ms: int, stopwatch: Stopwatch | None = None
+        self,
+        limits: Limits,
+        request_timeout_ms: int,
+        stopwatch: Stopwatch | None = None,
+        *,
+        make_number: Callable[[], int] | None = None,
+        wake: Callable[[], None] = lambda: None,
     ) -> None:
+        """Start with nothing.
+
+        Args:
+            limits: Of entries.
+            request_timeout_ms: After which a run is answered whatever happens.
+            stopwatch: Told how long runs take.
+            make_number: Names commands that are cut up, never two alike; counts where none.
+            wake: Asks for another turn.
+        """
         self._limits = limits
+        make_number = make_number or itertools.count(1).__next__
+        self._large = LargeRuns(limits.append_bytes_max, request_timeout_ms, make_number, wake)
+        self._wake = wake
+        self._looks_until_ms = 0
+        self.cuts_up = False
         self._stopwatch = stopwatch
         self._timeout_ms = request_timeout_ms
-        self._runs: list[tuple[Slot, list[Command]]] = []
+        self._runs: list[Run] = []
         self._held_up_ms: int | None = None
         self._pending: deque[Batch] = deque()
         self._errors: list[str] = []
@@ -143,8 +169,18 @@ class Batches:
 
     @property
     def has_new(self) -> bool:
-        """Whether a run waits for the next turn."""
-        return bool(self._runs)
+        """Whether a run waits for the next turn, or has parts on their way.
+
+        Also those have to be failed as soon as this node leads no longer: what a later term
+        made of them, nobody would expect.
+        """
+        return bool(self._runs or self._large.waiting)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether so much is under way that more input would only pile up."""
+        limit = self._limits.uncommitted_bytes_max
+        return self.uncommitted_bytes >= limit // 2 or self._large.queue_bytes >= limit
 
     @property
     def new_count(self) -> int:
@@ -158,9 +194,15 @@ class Batches:
 
     def add(self, commands: list[Command], slot: Slot) -> None:
         """Take one run into the next turn's batch."""
+        if self._large.waiting and self._large.keep_behind((slot, commands)):
+            return
         self._runs.append((slot, commands))
         if not SCRIPTING_OPCODES.isdisjoint(map(_opcode_of, commands)):
             self.has_scripts = self.has_scripts or any(map(has_script, commands))
+
+    def expect_large(self, now_ms: int) -> None:
+        """Look for commands that have to be cut up before they are encoded, for some time."""
+        self._looks_until_ms = now_ms + self._timeout_ms
 
     def hold_up(self, now_ms: int) -> None:
         """Let the time of what waits begin, because it cannot be proposed in this turn."""
@@ -169,24 +211,33 @@ class Batches:
 
     def take(self, now_ms: int, encode: Encode) -> list[Proposal]:
         """Turn everything that waits into proposals."""
-        now_ms = self._waiting_since(now_ms)
-        runs, self._runs = self._runs, []
         proposals: list[Proposal] = []
-        group: list[tuple[Slot, list[Command]]] = []
+        runs, self._runs = self._runs, []
+        large = self._large
+        if self.cuts_up and now_ms < self._looks_until_ms:
+            runs = self._set_aside(runs, now_ms)
+        if large.waiting:
+            self._take_large(now_ms, encode, proposals)
+        now_ms = self._waiting_since(now_ms)
+        group: list[Run] = []
         count = 0
         for slot, commands in runs:
             if group and count + len(commands) > self._limits.batch_commands_max:
                 self._encode_group(group, now_ms, encode, proposals)
                 group, count = [], 0
+            if large.waiting and large.keep_behind((slot, commands)):
+                continue
             group.append((slot, commands))
             count += len(commands)
         if group:
             self._encode_group(group, now_ms, encode, proposals)
+        if large.is_due:
+            self._wake()
         return proposals
 
     def _encode_group(
         self,
-        group: list[tuple[Slot, list[Command]]],
+        group: list[Run],
         now_ms: int,
         encode: Encode,
         proposals: list[Proposal],
@@ -197,6 +248,13 @@ class Batches:
             commands = list(chain.from_iterable(run for _, run in group))
         payload = encode(commands)
         limits = self._limits
+        if len(payload) > limits.batch_bytes_max and self.cuts_up:
+            rest = self._set_aside(group, now_ms)
+            if len(rest) < len(group):
+                del payload
+                if rest:
+                    self._encode_group(rest, now_ms, encode, proposals)
+                return
         if len(commands) > 1 and (
             len(payload) > limits.batch_bytes_max or len(commands) > limits.batch_commands_max
         ):
@@ -208,9 +266,39 @@ class Batches:
             return
         proposals.append(Proposal(payload, self._begin(group, commands, len(payload), now_ms)))
 
+    def _set_aside(self, group: list[Run], now_ms: int) -> list[Run]:
+        """Let the runs go in parts that are too large, and return the others."""
+        rest: list[Run] = []
+        for run in group:
+            if self._large.waiting and self._large.keep_behind(run):
+                continue
+            if any(map(self._is_large, run[1])):
+                self._large.add(run, now_ms, self._is_large)
+            else:
+                rest.append(run)
+        return rest
+
+    def _is_large(self, command: Command) -> bool:
+        """Whether a command has to be cut up; what scripts are given is not in the log."""
+        return not has_script(command) and bytes_of(command) > self._limits.batch_bytes_max
+
+    def _take_large(self, now_ms: int, encode: Encode, proposals: list[Proposal]) -> None:
+        """Propose the parts that may leave, and what they make whole."""
+        parts, whole = self._large.take()
+        for run, part in parts:
+            payload = encode([part])
+            batch = self._begin([(run, [part])], [part], len(payload), now_ms)
+            proposals.append(Proposal(payload, batch))
+        if whole is not None:
+            self._encode_group([(whole.slot, whole.commands)], whole.since_ms, encode, proposals)
+            for slot, commands in whole.behind:
+                # In the next turn: a script may be among them.
+                self.add(commands, slot)
+            self._wake()
+
     def _begin(
         self,
-        group: list[tuple[Slot, list[Command]]],
+        group: list[Run],
         commands: list[Command],
         size: int,
         now_ms: int,
@@ -248,16 +336,21 @@ class Batches:
         now_ms = self._waiting_since(now_ms)
         ends_ms = clock_ms() + SCRIPTS_MS
         limits = self._limits
+        if self.cuts_up:
+            self._runs = self._set_aside(self._runs, now_ms)
+        left = _count_to_last_script(self._runs)
         waiting, self._runs = deque(self._runs), []
-        scripts = sum(any(map(has_script, commands)) for _, commands in waiting)
-        group: list[tuple[Slot, list[Command]]] = []
+        group: list[Run] = []
         entry: list[Command] = []
         answers: dict[int, object] = {}
         size = 0
-        while scripts and waiting:
+        while left:
             slot, commands = waiting.popleft()
-            scripts -= any(map(has_script, commands))
+            left -= 1
             first = len(entry)
+            # The node of the client looks for the answers in the log if this one dies.
+            is_marked = commands[0][0] == Opcode.MARK
+            rehearsal.answer_to(asker_of(slot))
             for position, command in enumerate(commands):
                 if entry and (
                     size > limits.batch_bytes_max
@@ -267,9 +360,9 @@ class Batches:
                     if position:
                         slot = _PartedRun(slot, 2)
                     waiting.appendleft((slot, commands[position:]))
-                    scripts = 0
+                    left = 0
                     break
-                rehearsed = rehearsal.perform(command)
+                rehearsed = rehearsal.perform(command, keeps_answer=is_marked)
                 if rehearsed.answers:
                     answers[len(entry)] = rehearsed.result
                 entry.append(rehearsed.command)
@@ -277,7 +370,7 @@ class Batches:
             if len(entry) > first:
                 group.append((slot, entry[first:]))
         self._runs = [*waiting]
-        self.has_scripts = any(has_script(one) for _, commands in waiting for one in commands)
+        self.has_scripts = _count_to_last_script(self._runs) > 0
         payload = encode(entry)
         batch = self._begin(group, entry, len(payload), now_ms)
         batch.answers = answers
@@ -323,15 +416,21 @@ class Batches:
         runs, self._runs = self._runs, []
         for slot, _ in runs:
             slot.fail(failure)
+        self._large.fail_all(failure)
 
     def expire(self, now_ms: int) -> None:
         """Answer batches whose time is over; they may still be applied."""
         while self._pending and self._pending[0].deadline_ms <= now_ms:
             self._answer(self._pending[0], TIMEOUT)
+        self._large.expire(now_ms)
 
     def next_deadline_ms(self) -> int | None:
         """Return when `expire` has something to do."""
-        return self._pending[0].deadline_ms if self._pending else None
+        first = self._pending[0].deadline_ms if self._pending else None
+        if not self._large.waiting:
+            return first
+        large = self._large.next_deadline_ms()
+        return large if first is None or (large is not None and large < first) else first
 
     def _answer(self, batch: Batch, failure: Failure) -> None:
         if self._close(batch):
@@ -354,14 +453,15 @@ class Batches:
         return True
 
 
-def bytes_of(command: Command) -> int:
-    """Return about how many bytes of an entry a command takes."""
-    return sum(len(word) if type(word) is bytes else 1 for word in command)
+def _count_to_last_script(runs: list[Run]) -> int:
+    """Return how many runs there are up to the last one that holds a script."""
+    for count in range(len(runs), 0, -1):
+        if any(map(has_script, runs[count - 1][1])):
+            return count
+    return 0
 
 
-def _parts(
-    group: list[tuple[Slot, list[Command]]], count: int
-) -> list[list[tuple[Slot, list[Command]]]]:
+def _parts(group: list[Run], count: int) -> list[list[Run]]:
     """Split between runs, into about so many parts, or a single run between its commands."""
     if len(group) > 1:
         size = -(-len(group) // max(2, count))

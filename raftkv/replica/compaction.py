@@ -464,7 +464,9 @@ class Compactor:
         if self._space.missing_bytes:
             return Index(index + 1)
         log = self._core.log
-        first = log.first_within(index, self._limits.snapshot_keep_log_bytes)
+        # Old keys can only be taken away when the files are gone that need them.
+        is_wanted = not self._wal.has_outdated_segments
+        first = log.first_within(index, self._limits.snapshot_keep_log_bytes if is_wanted else 0)
         needed = [at for at in (self._pinned(), self._core.fed_from()) if at is not None]
         if needed:
             bound = PINNED_SHARE * self._limits.snapshot_log_bytes

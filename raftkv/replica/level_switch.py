@@ -13,18 +13,28 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from raftkv.config import MIB, Limits
 from raftkv.engine.ready import PeerHello
 from raftkv.kv import levels
 from raftkv.kv.commands import Command, ErrorReply, Opcode
 from raftkv.kv.once import ONCE_HEAD
 from raftkv.kv.store import KvStore
 from raftkv.kv.transactions import commands_inside
+from raftkv.replica.large_runs import bytes_of
 from raftkv.replica.leader_proposals import LeaderProposal
 from raftkv.seams import Observer
 from raftkv.types import Configuration, NodeId
 
 _NOT_EXECUTED = ErrorReply("ERR not executed: a command sent together with it is not available")
+# Requests that members of versions before 0.2.0 take, unless their files say something else.
+_OLD_REQUEST_BYTES_MAX = 8 * MIB
 _COMPOUND = frozenset((int(Opcode.EXEC), int(Opcode.TXN)))
+
+
+_TOO_LARGE = (
+    "ERR not executed: until all members of the cluster have been upgraded, a request may have "
+    "{} bytes; see raft_upgrade_waits_for in RAFT STATUS"
+)
 
 
 class LevelSwitch(LeaderProposal):
@@ -34,15 +44,24 @@ class LevelSwitch(LeaderProposal):
         newest: The level that this node knows.
     """
 
-    def __init__(self, node_id: NodeId, observer: Observer, newest: int = levels.NEWEST) -> None:
+    def __init__(
+        self,
+        node_id: NodeId,
+        observer: Observer,
+        newest: int = levels.NEWEST,
+        limits: Limits = Limits(),  # noqa: B008 frozen
+    ) -> None:
         """Know nobody yet.
 
         Args:
             node_id: Of this node.
             observer: Hears when the level has risen.
             newest: See `newest`.
+            limits: Of this node: where its file says nothing, neither do those of the others.
         """
         super().__init__()
+        is_set = limits.request_bytes_max != Limits().request_bytes_max
+        self._old_bytes_max = limits.request_bytes_max if is_set else _OLD_REQUEST_BYTES_MAX
         self._node_id = node_id
         self._observer = observer
         self.newest = newest
@@ -77,6 +96,10 @@ class LevelSwitch(LeaderProposal):
         written = self.written(level)
         if written >= self.newest:
             return None
+        if written < levels.SAID and any(
+            bytes_of(command) > self._old_bytes_max for command in commands
+        ):
+            return [ErrorReply(_TOO_LARGE.format(self._old_bytes_max))] * len(commands)
         beyond = [_first_beyond(command, written) for command in commands]
         if not any(beyond):
             return None

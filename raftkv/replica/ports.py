@@ -46,6 +46,10 @@ class Listener(Protocol):
         """Every slot that this turn could fill is filled."""
         ...
 
+    def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
+        """An entry of another node had requests of these forwards in it (`kv.marks`)."""
+        ...
+
     def publish(self, messages: Sequence[list[bytes]]) -> None:
         """Scripts that have taken effect want this published: words of PUBLISH and SPUBLISH."""
         ...

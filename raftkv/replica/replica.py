@@ -83,6 +83,7 @@ from raftkv.replica.slices import Slices
 from raftkv.replica.standing import Standing
 from raftkv.replica.time_keeper import TimeKeeper
 from raftkv.seams import (
+    DISCARDED,
     NOT_LEADER,
     PEER_RAFT,
     PEER_SNAPSHOT,
@@ -109,6 +110,8 @@ from raftkv.types import (
 UPKEEP_INTERVAL_MS = 20
 # Bytes of entries from which on the collector hears of a turn: of a hundred small commands.
 BULK_BYTES_MIN = 1 << 14
+# Why a proposal certainly was and will not be committed, if another node leads now.
+_LEADER_CHANGED = (NOT_LEADER.reason, DISCARDED.reason)
 
 
 class Replica(ReadLevels):
@@ -174,7 +177,13 @@ class Replica(ReadLevels):
         self._arrivals = Arrivals(arrivals_bytes_max)
         limits = config.limits
         timeout = config.timing.request_timeout_ms
-        self._batches = Batches(limits, timeout, stopwatch)
+        self._batches = Batches(
+            limits,
+            timeout,
+            stopwatch,
+            make_number=lambda: random.getrandbits(63),
+            wake=wake,
+        )
         self._reads = Reads(timeout)
         self._batch_gathering = Gathering(gather_clients_min)
         self._read_gathering = Gathering(gather_clients_min)
@@ -249,7 +258,7 @@ class Replica(ReadLevels):
         self._placement.compare(recovered.core.committed_configuration)
         # Nobody is linked yet, and each hello will say it.
         self._placement.take_untold()
-        self._levels = LevelSwitch(config.node.id, observer, newest_level)
+        self._levels = LevelSwitch(config.node.id, observer, newest_level, limits)
         self._leader_proposals = (
             self._checkpoints,
             self._levels,
@@ -425,6 +434,7 @@ class Replica(ReadLevels):
             self._batches.fail_new(NOT_LEADER)
             return []
         proposals: list[Proposal] = []
+        self._batches.cuts_up = self.store.level >= levels.SAID
         if self._batches.has_scripts:
             if not self._scripts.may_run(self.store):
                 self._batches.hold_up(now_ms)
@@ -561,11 +571,14 @@ class Replica(ReadLevels):
                 batch = entry.token
                 if type(batch) is Batch:
                     # Its own entry, since index and term are: no need to decode it.
-                    batches.resolve(batch, store.apply(entry.index, entry.payload, batch.commands))
+                    results = store.apply(entry.index, entry.payload, batch.commands)
+                    batches.resolve(batch, results)
                     if batch.messages and self.listener is not None:
                         self.listener.publish(batch.messages)
                 else:
-                    store.apply(entry.index, entry.payload)
+                    results = store.apply(entry.index, entry.payload)
+                    if store.marks and self.listener is not None:
+                        self.listener.carried_out(store.marks, results)
             else:
                 store.skip(entry.index)
                 if entry.kind == KIND_CONFIGURATION:
@@ -573,6 +586,7 @@ class Replica(ReadLevels):
                     self._placement.compare(self._core.committed_configuration)
                 if type(entry.token) is PendingChange:
                     entry.token.resolve()
+            self.applied_term = entry.term
             agreement.note_applied(entry.index, store.state_hash)
             if store.at_checkpoint:
                 now_ms = self._clock.now_ms()
@@ -590,7 +604,8 @@ class Replica(ReadLevels):
     def _answer(self, ready: Ready, now_ms: int) -> None:
         for outcome in ready.outcomes:
             failure = Failure(outcome.reason, definite=outcome.definite)
-            if outcome.definite and outcome.reason == NOT_LEADER.reason:
+            if outcome.definite and outcome.reason in _LEADER_CHANGED:
+                # Surely not executed: the request finds its way to the next leader.
                 failure = NOT_LEADER
             if type(outcome.token) is Batch:
                 self._batches.fail(outcome.token, failure)

@@ -19,6 +19,7 @@ from raftkv.replica.level_switch import LevelSwitch
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Stopped
 from raftkv.replica.reads import Read, Reads
+from raftkv.replica.script_stops import ScriptStops
 from raftkv.replica.slices import Slices
 from raftkv.replica.views import ReplicaViews
 from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Failure, Slot
@@ -39,6 +40,7 @@ class ReplicaRequests(ReplicaViews):
     _handover: Handover
     _membership: Membership
     _levels: LevelSwitch
+    _scripts: ScriptStops
     _slices: Slices
     _wake: Callable[[], None]
     _draining: bool
@@ -64,8 +66,16 @@ class ReplicaRequests(ReplicaViews):
             self._refuse(commands, refusals, slot)
         else:
             self._batches.add(list(commands), slot)
-            if not self._batch_gathering.active:
+            if not self._batch_gathering.active and self._can_propose():
                 self._wake()
+
+    def expect_large(self) -> None:
+        """Look at the size of each write for a while, because a large one is on its way."""
+        self._batches.expect_large(self._clock.now_ms())
+
+    def _can_propose(self) -> bool:
+        """Whether a turn could do something for the writes that wait."""
+        return not self._batches.has_scripts or self._scripts.may_run(self.store)
 
     def _refuse(self, commands: Sequence[Command], refusals: list[ErrorReply], slot: Slot) -> None:
         """Answer commands that not all members know.

@@ -20,6 +20,7 @@ from raftkv.engine.ready import KIND_COMMANDS, RecoveredLog
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.store import KvStore
 from raftkv.replica.recovery import load_store
+from raftkv.storage.data_keys import NO_KEYS, DataKeys
 from raftkv.storage.disk import LOCK_NAME, RealDisk
 from raftkv.storage.identity import IDENTITY_NAME, Identity, read_identity
 from raftkv.storage.snapshots import DIRECTORY as SNAPSHOTS
@@ -48,10 +49,15 @@ class _Deaf:
         """Pass over it."""
 
 
-def salvage(directory: str) -> Salvaged:
+def salvage(directory: str, keys: DataKeys = NO_KEYS) -> Salvaged:
     """Read the directory of a node that does not run.
 
+    Args:
+        directory: Its `node.data_dir`.
+        keys: What its files are encrypted with.
+
     Raises:
+        ConfigError: A key is missing.
         DirectoryInUseError: The node runs.
         DamagedDataError: The identity or the newest snapshot is damaged.
         RaftKvError: This is not the directory of a node.
@@ -64,7 +70,9 @@ def salvage(directory: str) -> Salvaged:
         lock.lock()
     try:
         with tempfile.TemporaryDirectory(prefix="raftkv-") as place:
-            return _read(RealDisk(_copied(directory, os.path.join(place, "data"))))
+            disk = RealDisk(_copied(directory, os.path.join(place, "data")))
+            disk.keys = keys
+            return _read(disk)
     finally:
         if has_lock:
             lock.unlock()

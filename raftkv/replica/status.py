@@ -23,6 +23,8 @@ def build_status(
     upgrade_waits_for: tuple[NodeId, ...] = (),
     clock_error_ms: int = 0,
     address_warning: str = "",
+    certificate_warning: str = "",
+    password_warning: str = "",
     waits_to_be_added: bool = False,
 ) -> Status:
     """Return what a node knows of itself and of the others at this moment."""
@@ -68,5 +70,7 @@ def build_status(
         upgrade_waits_for=upgrade_waits_for,
         clock_error_ms=clock_error_ms,
         address_warning=address_warning,
+        certificate_warning=certificate_warning,
+        password_warning=password_warning,
         waits_to_be_added=waits_to_be_added,
     )

@@ -26,7 +26,7 @@ from raftkv.replica.standing import Standing
 from raftkv.replica.status import build_status
 from raftkv.replica.time_keeper import TimeKeeper
 from raftkv.seams import Clock
-from raftkv.types import Configuration, Member, NodeId, Status
+from raftkv.types import Configuration, Member, NodeId, Status, Term
 
 
 class ReplicaViews:
@@ -48,11 +48,22 @@ class ReplicaViews:
     _clock: Clock
     store: KvStore
     _last_leader: NodeId | None = None
+    # The node says it: the replica knows no certificates.
+    certificate_warning: str = ""
+    # And the front-end this: it knows who may connect.
+    password_warning: str = ""
+    # Of the last entry that was applied since the start.
+    applied_term: Term = Term(0)
 
     @property
     def node_id(self) -> NodeId:
         """Name of this node."""
         return self._config.node.id
+
+    @property
+    def term(self) -> Term:
+        """The latest term that this node knows."""
+        return Term(self._core.term)
 
     @property
     def is_leader(self) -> bool:
@@ -67,8 +78,7 @@ class ReplicaViews:
     @property
     def accepting(self) -> bool:
         """False while more input would only pile up: stop reading from clients."""
-        limit = self._config.limits.uncommitted_bytes_max // 2
-        return self._batches.uncommitted_bytes < limit and not self._handover.pending
+        return not self._batches.is_full and not self._handover.pending
 
     @property
     def dataset_is_full(self) -> bool:
@@ -143,5 +153,7 @@ class ReplicaViews:
             clock_error_ms=self._time_keeper.error_ms(self._clock.now_ms()),
             waits_to_be_added=self._membership.waits_to_be_added,
             address_warning=self._placement.warning,
+            certificate_warning=self.certificate_warning,
+            password_warning=self.password_warning,
             upgrade_waits_for=self._levels.held_back_by(self.store.level, self.configuration),
         )

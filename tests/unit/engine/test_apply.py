@@ -52,31 +52,71 @@ def test_a_full_disk_refuses_definitely_and_only_while_it_is_full() -> None:
     ]
 
 
-def test_losing_office_answers_what_is_pending_as_unknown_at_once() -> None:
-    cluster = Cluster.led_by_first()
+def lose_office(cluster: Cluster) -> None:
+    """Let A, which leads, be cut off for too long."""
     cluster.isolate("A")
-    cluster.propose("A", b"x", "token")
-    ready = cluster.step("A")
-    assert not ready.outcomes
     cluster.advance(SETTINGS.election_timeout_max_ms + 1)
+    cluster.step("A")
+    assert not cluster["A"].core.is_leader
+
+
+def test_who_lost_office_and_hears_of_no_leader_answers_as_unknown() -> None:
+    cluster = Cluster.led_by_first()
+    cluster.propose("A", b"x", "token")
+    lose_office(cluster)
+    assert answers(cluster, "A") == []
+    cluster.advance(SETTINGS.election_timeout_max_ms)
+    cluster.step("A")
+    assert answers(cluster, "A") == []
+    cluster.advance(1)
     cluster.step("A")
     assert answers(cluster, "A") == [("token", "unknown: leadership lost")]
 
 
-def test_a_proposal_answered_as_unknown_may_be_applied_and_is_not_answered_again() -> None:
+@pytest.mark.parametrize("late", [False, True])
+def test_what_the_next_leader_commits_is_answered_once(late: bool) -> None:
     cluster = Cluster.led_by_first()
     cluster.propose("A", b"x", "token")
     cluster.deliver("A", "B")
-    cluster.isolate("A")
-    cluster.advance(SETTINGS.election_timeout_max_ms + 1)
-    cluster.step("A")
+    lose_office(cluster)
+    if late:
+        cluster.advance(SETTINGS.election_timeout_max_ms + 1)
+        cluster.step("A")
     cluster.elect("B", only="BC")
     cluster.connect("A", "B")
     cluster.connect("A", "C")
     cluster.settle()
     cluster.beat(n=2)
     assert cluster["A"].applied() == [b"x"]
-    assert answers(cluster, "A") == [("token", "unknown: leadership lost")]
+    said = "unknown: leadership lost" if late else "applied"
+    assert answers(cluster, "A") == [("token", said)]
+
+
+def test_what_the_next_leader_does_not_have_is_discarded_as_soon_as_it_commits_anything() -> None:
+    cluster = Cluster.led_by_first()
+    cluster.isolate("A")
+    for number in range(3):
+        cluster.propose("A", b"%d" % number, number)
+    cluster.elect("B", only="BC")
+    cluster.settle(only="BC")
+    cluster.connect("A", "B")
+    cluster.connect("A", "C")
+    cluster.beat(n=2)
+    # Its log has one entry of the new term, and none in the place of the second and third.
+    assert cluster["B"].applied() == []
+    assert answers(cluster, "A") == [(n, "definite: entry discarded") for n in range(3)]
+
+
+def test_a_leader_that_is_elected_again_answers_what_it_proposed_before() -> None:
+    cluster = Cluster.led_by_first()
+    cluster.propose("A", b"x", "old")
+    lose_office(cluster)
+    cluster.connect("A", "B")
+    cluster.connect("A", "C")
+    cluster.elect("A")
+    cluster.propose("A", b"y", "new")
+    cluster.settle()
+    assert answers(cluster, "A") == [("old", "applied"), ("new", "applied")]
 
 
 def test_what_another_terms_entry_replaced_is_discarded_definitely() -> None:

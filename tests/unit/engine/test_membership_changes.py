@@ -325,8 +325,9 @@ class TestRollback:
         cluster["B"].auto_sync = cluster["C"].auto_sync = False
         assert ask(cluster, "A", ("add", "D")) == []
         cluster.isolate("A")
-        cluster.advance(2000)
-        cluster.step("A")
+        for _ in range(2):
+            cluster.advance(2000)
+            cluster.step("A")
         outcome = cluster["A"].outcomes[-1]
         assert (outcome.token, outcome.definite) == (("add", "D"), False)
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from raftkv.engine.messages import RoundReply
+from msgspec.structs import replace
+
+from raftkv.engine.messages import AppendReply, Heartbeat, RoundReply
 from raftkv.engine.read_index import ReadIndex
 from raftkv.engine.ready import PeerDown, ReadsReady
 from raftkv.types import Index, NodeId
@@ -25,6 +27,19 @@ def test_a_round_of_another_term_does_not_confirm_it() -> None:
     cluster = Cluster.led_by_first("ABC")
     ticket = cluster.step("A", reads=True).read_ticket
     assert cluster.inject("B", "A", RoundReply(term=0, round=ticket)).reads is None
+
+
+def test_what_was_refused_for_its_older_term_confirms_no_round() -> None:
+    """A leader that was restarted counts anew, and may lead the term of such an answer."""
+    cluster = Cluster.led_by_first("ABC")
+    ticket = cluster.step("A", reads=True).read_ticket
+    for round_ in (ticket, ticket + 1000):
+        refusal = AppendReply(term=1, round=round_, success=False, index=0, full=False)
+        assert cluster.inject("B", "A", refusal).reads is None
+    assert cluster["A"].engine.peers["B"].confirmed_round < ticket
+    cluster.inject("B", "C", Heartbeat(term=0, round=ticket))
+    (answer,) = cluster.pending("C", "B")
+    assert answer == replace(refusal, round=0, wall_ms=answer.wall_ms)
 
 
 def test_a_leader_expects_replies_while_anything_hangs_on_them() -> None:

@@ -22,6 +22,7 @@ from raftkv.replica.agreement import (
     decode,
 )
 from raftkv.seams import PEER_STATE
+from raftkv.storage.data_keys import DataKeys, make_key
 from raftkv.types import Configuration, Member, NodeId
 from tests.unit.replica.fakes import FakeNetwork, FakeObserver
 from tests.unit.storage.crashing_disk import CrashingDisk
@@ -116,6 +117,24 @@ def test_one_that_differs_from_a_quorum_leaves_a_report_and_stops(node: Node) ->
     assert report["others"] == {"b": OTHER.hex(), "c": OTHER.hex()}
     with pytest.raises(DamagedDataError):
         check_not_diverged(node.disk)
+
+
+def test_beside_encrypted_data_the_report_has_no_digest_of_it(node: Node) -> None:
+    node.disk.keys = DataKeys([make_key(b"k" * 32)])
+    node.agreement.note_applied(5, MINE)
+    node.agreement.note_image(5, MINE)
+    for peer in (B, C):
+        node.hears(peer, index=5, state_hash=OTHER)
+    with pytest.raises(DamagedDataError):
+        node.agreement.turn(2, 5, THREE)
+    file = node.disk.open(REPORT_NAME)
+    text = file.read(0, file.size()).decode()
+    assert MINE.hex() not in text
+    assert OTHER.hex() not in text
+    # Who differs from whom can still be seen.
+    report = json.loads(text)
+    assert report["others"]["b"] == report["others"]["c"] != report["hash"]
+    assert report["recent"] == {"5": report["hash"]}
 
 
 def test_images_are_judged_as_states_are(node: Node) -> None:

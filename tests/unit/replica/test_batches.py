@@ -9,8 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.config import Limits
+from raftkv.engine.ready import Outcome, Ready
 from raftkv.replica.batches import Batch, Batches
 from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
+from raftkv.types import WriteSequence
+from tests.sim.healthy_cluster import healthy, leader_of
 from tests.unit.replica.fakes import TestSlot
 
 LIMITS = Limits(batch_commands_max=4, batch_bytes_max=40)
@@ -222,3 +225,11 @@ def test_each_answered_batch_is_timed_once() -> None:
     one.fail(token(first), NOT_LEADER)
     one.resolve(token(second), ["a"])
     assert stopwatch.ended == [(2.0, 1)]
+
+
+def test_what_a_deposed_leader_gives_up_finds_its_way_to_the_next_one() -> None:
+    replica = leader_of(healthy()).replica
+    slot = TestSlot()
+    batch = replica._batches._begin([(slot, [("command",)])], [("command",)], 1, 0)
+    replica._answer(Ready(WriteSequence(0), outcomes=[Outcome(batch, True, DISCARDED.reason)]), 0)
+    assert slot.answer is NOT_LEADER

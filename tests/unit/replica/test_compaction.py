@@ -14,6 +14,8 @@ from raftkv.kv.commands import Opcode
 from raftkv.kv.image import PIECE_BYTES_MAX
 from raftkv.replica import compaction
 from raftkv.replica.compaction import PIECE_INTERVAL_MS, PRESSED_PIECES
+from raftkv.storage.data_keys import DataKeys, make_key
+from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index
 from tests.sim.cluster import Cluster, SimNode, SimSlot
@@ -53,6 +55,28 @@ def test_a_request_is_answered_with_the_index_of_a_durable_snapshot() -> None:
     assert answers == [[index]]
     name = leader.disk.names("snapshots")[-1]
     assert name.startswith(f"{index:020d}")
+
+
+def test_log_with_an_old_key_is_not_kept_for_those_who_are_late() -> None:
+    cluster, _ = led()
+    old, new = (make_key(letter * 32) for letter in (b"o", b"n"))
+    node = cluster.nodes["n1"]
+    for keys in ([old], [new, old]):
+        node.crash(power_cut=False)
+        node.disk.keys = DataKeys(keys)
+        node.start()
+        cluster.run_until(cluster.converged)
+        leader = cluster.leader()
+        assert leader is not None
+        write(cluster, leader, 5)
+    for _ in range(2):
+        answers: list[Any] = []
+        write(cluster, leader, 1)
+        cluster.run_until(cluster.converged)
+        request(node, answers)
+        cluster.run_until(lambda answers=answers: bool(answers))
+    cluster.run(1000)
+    assert list(keys_in_use(node.disk)) == [new.id.hex()]
 
 
 def test_a_request_during_an_attempt_does_not_swallow_the_one_under_way() -> None:

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftkv.config import MIB, Limits
 from raftkv.engine.ready import PeerHello
 from raftkv.kv import levels
 from raftkv.kv.commands import Opcode
@@ -122,3 +123,18 @@ def test_commands_with_a_number_are_looked_at_too_and_scripts_are_no_commands_of
     script = (int(Opcode.EVAL), 0, b"return 1", 0)
     assert switch.refusals([script], OLD) is None
     assert switch.refusals([once + script], OLD)
+
+
+@pytest.mark.parametrize(
+    ("limits", "bytes_max"), [(Limits(), 8 * MIB), (Limits(request_bytes_max=MIB), MIB)]
+)
+def test_older_members_get_no_larger_requests_than_they_take(limits, bytes_max):
+    switch = LevelSwitch(A, FakeObserver(), limits=limits)
+    switch.linked(B, hello(OLD))
+    fits = (int(Opcode.SET), b"k", b"x" * (bytes_max - 2))
+    assert switch.refusals([fits], OLD) is None
+    larger = (*fits, 0)
+    refusals = switch.refusals([fits, larger], OLD)
+    assert len(refusals) == 2
+    assert str(bytes_max) in refusals[0].message
+    assert switch.refusals([larger], NEW) is None

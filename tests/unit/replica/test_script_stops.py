@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from raftkv.config import Limits
 from raftkv.kv.codec import encode_batch
 from raftkv.kv.commands import ErrorReply, Opcode, ScriptKind
+from raftkv.kv.marks import NOT_KEPT
 from raftkv.kv.store import KvStore
 from raftkv.replica.batches import SCRIPTS_MS, Batches
 from tests.sim.cluster import Cluster, SimSlot
@@ -46,6 +49,7 @@ class Stop:
             0, rehearsal, lambda commands: encode_batch(*stamp, commands), lambda: self.clock_ms
         )
         rehearsal.close()
+        self.payload = payload
         results = self.store.apply(stamp[2], payload, batch.commands)
         self.batches.resolve(batch, results)
         return len(results)
@@ -59,6 +63,55 @@ def test_one_entry_takes_everything_up_to_the_last_script() -> None:
     assert [slot.answers for slot in slots] == [[["OK", b"1"]], [[2]], [], []]
     assert not stop.batches.has_scripts
     assert stop.batches.new_count == 2
+
+
+def test_what_the_audit_trail_tells_of_comes_with_whoever_asked() -> None:
+    stop = Stop()
+    flush = script(
+        b"redis.call('SET', 'k', 1) redis.call('FLUSHALL') redis.call('PUBLISH', 'a', 'b')"
+    )
+    stop.add(script(INCR, b"k"))
+    asker = stop.add(flush)
+    stop.take()
+    act, message = stop.scripts.messages
+    assert (act, act.asker, message) == ([b"FLUSHALL"], asker, [b"PUBLISH", b"a", b"b"])
+
+
+def test_behind_a_mark_the_log_has_the_answers_of_scripts() -> None:
+    stop = Stop()
+    other = KvStore()
+    mark = (int(Opcode.MARK), b"n2 7")
+    texts = (INCR, b"return {1, 'a', false}", b"return redis.error_reply('NO it is')")
+    slot = stop.add(mark, GET, *[script(text, b"k") for text in texts])
+    large = stop.add(mark, script(b"return string.rep('x', 70000)"))
+    stop.take()
+    results = other.apply(1, stop.payload)
+    assert slot.answer == results[:5]
+    assert results[1:5] == [None, 1, [1, b"a", None], ErrorReply("NO it is")]
+    assert large.answer[1] == b"x" * 70_000
+    assert results[6] == NOT_KEPT
+    assert other.state_hash == stop.store.state_hash
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        b"return {ok = '\xff'}",
+        b"return {err = 'NO \xff'}",
+        b"return {{ok = '\xff'}, {err = '\xc3\xa4 \xff'}}",
+        b"error('\xff')",
+        b"return redis.call('\xff')",
+    ],
+)
+def test_answers_that_are_no_text_stop_nobody(text: bytes) -> None:
+    stop, other = Stop(), KvStore()
+    command = script(text, b"k")
+    stop.add((int(Opcode.MARK), b"n2 7"), command)
+    inside = stop.add((int(Opcode.EXEC), 0, 1, len(command), *command))
+    stop.take()
+    results = other.apply(1, stop.payload)
+    assert inside.answer == [[results[1]]] == [results[2]]
+    assert other.state_hash == stop.store.state_hash
 
 
 def test_a_run_with_more_than_one_entry_takes_goes_on_in_the_next() -> None:
@@ -118,6 +171,23 @@ def test_scripts_and_writes_of_many_clients_are_one_history() -> None:
     cluster.run_until(cluster.converged)
     for node in cluster.nodes.values():
         assert node.replica.store.execute(GET) == b"20"
+
+
+def test_who_comes_while_a_stop_is_under_way_costs_no_turn() -> None:
+    cluster = healthy()
+    leader = leader_of(cluster)
+    others = [(leader.name, name) for name in cluster.nodes if name != leader.name]
+    cluster.network.stall(others)
+    answers = [ask(cluster, script(INCR, b"k"))]
+    leader.replica.turn()
+    woken: list[None] = []
+    wake, leader.replica._wake = leader.replica._wake, lambda: woken.append(None)
+    answers += [ask(cluster, script(INCR, b"k")) for _ in range(10)]
+    assert not woken
+    leader.replica._wake = wake
+    cluster.network.heal()
+    cluster.run_until(lambda: all(answers))
+    assert [answer[0][0] for answer in answers] == [*range(1, 12)]
 
 
 def test_a_script_that_its_leader_could_not_commit_has_done_nothing() -> None:
