@@ -21,6 +21,7 @@ import re
 
 import hiredis
 
+from raftkv.growing_bytes import GrowingBytes
 from raftkv.resp.inline import UnbalancedQuotesError, split_inline
 
 Request = list[bytes]
@@ -35,6 +36,9 @@ _DOLLAR = 0x24
 # An empty request, which the scan below keeps out of the data: seeing it come
 # out of the reader proves that the chunk ended where a request ended.
 _END = b"*0\r\n"
+# What every connection with TLS begins with, and no request does.
+_TLS_RECORD = b"\x16\x03"
+TLS_PROBLEM = "this port speaks no TLS"
 _INTEGER = re.compile(rb"-?(?:0|[1-9][0-9]{0,18})\Z")
 _join = b"".join
 
@@ -75,7 +79,6 @@ class RequestParser:
         "_skip",
         "_tail",
         "_value",
-        "_value_left",
         "carried",
         "error",
     )
@@ -97,8 +100,7 @@ class RequestParser:
         self._arguments: Request = []
         self._missing = 0  # arguments still to come
         self._bytes_left = 0  # of the size limit
-        self._value = bytearray()  # of a bulk string that is partly here
-        self._value_left = -1  # bytes of it still to come; -1 between bulk strings
+        self._value: GrowingBytes | None = None  # a bulk string that is partly here
         self._skip = 0  # of the line end behind a bulk string
         self._tail = b""  # a line without its end
 
@@ -107,13 +109,14 @@ class RequestParser:
         """What the request that is only partly here takes in memory."""
         size = len(self._tail)
         if self._missing:
-            size += self._bytes_max - self._bytes_left - max(0, self._value_left)
+            size += self._bytes_max - self._bytes_left
+            size -= 0 if self._value is None else self._value.missing
             size += _ARGUMENT_BYTES * len(self._arguments)
         return size
 
     def forget(self) -> None:
         """Let go of that request; nothing may be parsed any more."""
-        self._arguments, self._value, self._tail = [], bytearray(), b""
+        self._arguments, self._value, self._tail = [], None, b""
         self._missing = 0
 
     def parse(self, data: bytes) -> list[Request]:
@@ -199,16 +202,14 @@ class RequestParser:
 
     def _continue_value(self, data: bytes) -> int:
         """Feed a bulk string that was cut; return where it ends, or -1 if it does not."""
-        if self._value_left >= 0:
-            take = self._value_left
+        if self._value is not None:
+            take = self._value.missing
             if len(data) < take:
-                self._value += data
-                self._value_left -= len(data)
+                self._value.add(data)
                 return -1
-            self._value += memoryview(data)[:take]
-            self._arguments.append(bytes(self._value))
-            self._value = bytearray()
-            self._value_left = -1
+            self._value.add(data[:take])
+            self._arguments.append(self._value.finish())
+            self._value = None
             self._skip = 2
             position = take
         else:
@@ -256,8 +257,8 @@ class RequestParser:
             self._arguments.append(data[position:end])
             self._skip = end + 2 - len(data)
             return -1
-        self._value = bytearray(memoryview(data)[position:])
-        self._value_left = end - len(data)
+        self._value = GrowingBytes(length)
+        self._value.add(data[position:])
         return -1
 
     def _read_length(self, data: bytes, position: int, what: str) -> tuple[int | None, int]:
@@ -275,6 +276,8 @@ class RequestParser:
         return (int(digits) if _INTEGER.match(digits) else None), end + 2
 
     def _read_inline(self, data: bytes, position: int, requests: list[Request]) -> int:
+        if data.startswith(_TLS_RECORD, position):
+            return self._fail(TLS_PROBLEM)
         end = data.find(b"\n", position, position + LINE_BYTES_MAX + 1)
         if end < 0:
             if len(data) - position > LINE_BYTES_MAX:

@@ -24,6 +24,10 @@ class Client(Protocol):
         """Its name, for the log."""
         ...
 
+    def describe(self) -> bytes:
+        """Return its line of CLIENT LIST."""
+        ...
+
     def send(self, parts: Sequence[bytes]) -> None:
         """Take replies, or messages between them."""
         ...
@@ -54,6 +58,10 @@ class GoneClient:
         """Keep its name, for the log."""
         self.origin = origin
         self.writable = True
+
+    def describe(self) -> bytes:
+        """It is in no list."""
+        return b""
 
     def send(self, parts: Sequence[bytes]) -> None:
         """Drop replies."""

@@ -2,7 +2,8 @@
 
 Redis' `maxmemory-clients`: one client may hold a request that is not complete, or leave
 replies unread, up to limits of its own; many of them could take all that the process has.
-Then those that hold the most are disconnected until the rest fits.
+Then those that hold the most are disconnected until the rest fits. One that is just sending or
+reading gives its memory back by itself, and is counted with a part of it.
 
 Only clients that hold something are looked at. They report themselves when a request
 does not end with what was read, or when they take no more replies, so that all others
@@ -21,6 +22,8 @@ from typing import Protocol
 _SMALL_BYTES = 16 * 1024
 # Clients whose memory is added up in one tick, on average: a tenth of a millisecond.
 _TICK_CLIENTS = 256
+# What somebody who is busy holds counts as one part in so many of it.
+_BUSY_SHARE = 4
 # Of what the process may have, clients get one part in so many: the data, its history and
 # the log need the rest.
 _PROCESS_SHARE = 4
@@ -32,6 +35,11 @@ _CGROUP_LIMITS = (
 
 class Holder(Protocol):
     """A client that holds memory."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether it takes its replies, and has sent something in the last second."""
+        ...
 
     def held_bytes(self) -> int:
         """How much it holds at present."""
@@ -80,7 +88,7 @@ class ClientMemory:
             self._evict(sizes)
 
     def _evict(self, sizes: list[tuple[int, Holder]]) -> None:
-        sizes.sort(key=lambda one: one[0], reverse=True)
+        sizes.sort(key=_weight, reverse=True)
         count = 0
         for size, holder in sizes:
             if self.held_bytes <= self.bytes_max:
@@ -90,6 +98,11 @@ class ClientMemory:
             self.held_bytes -= size
             count += 1
         self._evicted(count)
+
+
+def _weight(one: tuple[int, Holder]) -> int:
+    size, holder = one
+    return size // _BUSY_SHARE if holder.is_busy else size
 
 
 def clients_memory_possible() -> int:

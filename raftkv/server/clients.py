@@ -26,7 +26,7 @@ _CLIENTS_POSSIBLE = 1 << 30
 _TELL_FULL_SECONDS = 60
 # Limit: what large reads bring in one pass of the loop, apart from one for each client.
 # The loop would read megabytes from each of them before anything is carried out.
-READ_BYTES_A_PASS = 8 * 1024 * 1024
+READ_BYTES_A_PASS = 1024 * 1024
 # Limit: connections closed in one pass of the loop, which is a millisecond.
 CLOSES_A_PASS = 32
 # Limit: of those who have left and are still open, so many make room for others.

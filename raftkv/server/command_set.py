@@ -13,6 +13,7 @@ from raftkv.kv.arguments import Parser
 from raftkv.kv.runs import RUN_PARSERS
 from raftkv.server import (
     handlers_about,
+    handlers_acl,
     handlers_client,
     handlers_cluster,
     handlers_command,
@@ -59,6 +60,7 @@ HANDLERS: dict[str, Handler] = {
     **handlers_flow.HANDLERS,
     **handlers_tracking.HANDLERS,
     **handlers_about.HANDLERS,
+    **handlers_acl.HANDLERS,
 }
 
 

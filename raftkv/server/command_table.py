@@ -17,6 +17,7 @@ from copy import copy
 from typing import Any
 
 from raftkv.errors import CommandError
+from raftkv.kv.acts import acts_inside
 from raftkv.kv.arguments import Parser, RunParser
 from raftkv.kv.catalog import ROWS, Row
 from raftkv.kv.categories import categories_of
@@ -28,6 +29,7 @@ Handler = Callable[[Any, list[bytes]], object]
 _ARGUMENTS_MAX = 1 << 62
 # KV ONCE session number lowest command ...
 _ONCE_WORDS = 5
+_TRANSACTIONS = frozenset(("kv|exec", "kv|txn"))
 # Limit: Redis shows this much of an unknown command and of its arguments.
 _SHOWN_BYTES_MAX = 128
 
@@ -53,6 +55,21 @@ _KINDS = {
 }
 
 
+class RefusedRequest(list[bytes]):
+    """Stands for a request that is refused before it is looked at, in its place among others.
+
+    Attributes:
+        error: What its client is told.
+    """
+
+    __slots__ = ("error",)
+
+    def __init__(self, error: str) -> None:
+        """Be no command."""
+        super().__init__([b""])
+        self.error = error
+
+
 class CommandSpec:
     """One command or subcommand.
 
@@ -71,6 +88,7 @@ class CommandSpec:
         key_count_at: Position of the word that says how many keys follow it, or 0.
         categories: Those of access rules.
         traits: What the catalogue calls `own`.
+        is_audited: Who does it is noted, with the result: it is in no run.
         parse: For the store's commands: words -> command.
         parse_run: For the most frequent ones, in their shortest form: the same for many
             requests in a row.
@@ -78,12 +96,14 @@ class CommandSpec:
         long_form: The same command with more words than it needs, where that is carried
             out in another way.
         once_form: `KV ONCE` with this command inside, so that it is counted here.
+        audited_form: The same command with others inside of which one is audited.
         calls, rejected: Counters for INFO commandstats: carried out, and refused
             because of their words.
     """
 
     __slots__ = (
         "arity",
+        "audited_form",
         "calls",
         "categories",
         "complexity",
@@ -93,6 +113,7 @@ class CommandSpec:
         "grows",
         "handle",
         "high",
+        "is_audited",
         "key_count_at",
         "key_flags",
         "key_step",
@@ -134,6 +155,7 @@ class CommandSpec:
         self.summary = row.summary
         self.categories = categories_of(row)
         self.traits = row.traits
+        self.is_audited = "audited" in row.traits
         self.kind = int(_kind_of(row))
         self.ordered = "ordered" in row.traits
         self.grows = "denyoom" in row.flags and row.traits.isdisjoint(_GROWING_PERHAPS)
@@ -142,6 +164,7 @@ class CommandSpec:
         self.parse_run: RunParser | None = None
         self.long_form: CommandSpec | None = None
         self.once_form: CommandSpec | None = None
+        self.audited_form: CommandSpec | None = None
 
     def keys(self, arguments: list[bytes]) -> list[bytes]:
         """Return the keys among the words of a request, in order.
@@ -173,6 +196,8 @@ class CommandSpec:
             calls += self.long_form.calls
         if self.once_form is not None:
             calls += self.once_form.calls
+        if self.audited_form is not None:
+            calls += self.audited_form.total_calls
         return calls
 
     def make_long_form(self) -> None:
@@ -226,6 +251,7 @@ class CommandTable:
     Attributes:
         by_word: First word of a request, in upper and in lower case -> row. Other
             spellings go through `resolve`.
+        in_runs: The same without those that are audited.
         top: Commands that are not subcommands, in the order of the table.
     """
 
@@ -261,6 +287,7 @@ class CommandTable:
                     spec.make_long_form()
             self._add(spec)
         self._once = self.find([b"kv", b"once"])
+        self.in_runs = {word: spec for word, spec in self.by_word.items() if not spec.is_audited}
         for word, run_parser in run_parsers.items():
             self.by_word[word].parse_run = run_parser
 
@@ -308,7 +335,9 @@ class CommandTable:
             raise spec.refuse_arity()
         if spec.long_form is not None and len(arguments) > spec.low:
             return spec.long_form
-        return self._once_form(spec, arguments) if spec is self._once else spec
+        if spec is self._once:
+            return self._once_form(spec, arguments)
+        return _audited_form(spec, arguments) if spec.name in _TRANSACTIONS else spec
 
     def _once_form(self, once: CommandSpec, arguments: list[bytes]) -> CommandSpec:
         """Return the row of `KV ONCE` that counts for the command inside."""
@@ -317,9 +346,12 @@ class CommandTable:
             inner = self.find(arguments[_ONCE_WORDS:])
             if inner is None:
                 return once
+            if inner.name in _TRANSACTIONS:
+                inner = _audited_form(inner, arguments[_ONCE_WORDS:])
         if inner.once_form is None:
             inner.once_form = copy(once)
             inner.once_form.calls = 0
+            inner.once_form.is_audited = inner.is_audited
         return inner.once_form
 
     def count(self, requests: list[list[bytes]]) -> None:
@@ -341,9 +373,26 @@ class CommandTable:
         """Set all counters to zero (CONFIG RESETSTAT)."""
         for spec in self.all():
             spec.rejected = 0
-            for form in (spec, spec.long_form, spec.once_form):
-                if form is not None:
-                    form.calls = 0
+            for one in (spec, spec.audited_form):
+                for form in () if one is None else (one, one.long_form, one.once_form):
+                    if form is not None:
+                        form.calls = 0
+
+
+def _audited_form(spec: CommandSpec, arguments: list[bytes]) -> CommandSpec:
+    """Return the row of a transaction as a client writes it, which may hold an audited command.
+
+    One that EXEC has made knows what it holds, and is no plain list.
+    """
+    if type(arguments) is not list or not acts_inside(arguments):
+        return spec
+    if spec.audited_form is None:
+        form = copy(spec)
+        form.is_audited = True
+        form.calls = 0
+        form.once_form = None
+        spec.audited_form = form
+    return spec.audited_form
 
 
 def _shown(word: bytes, size_max: int) -> str:
@@ -352,6 +401,8 @@ def _shown(word: bytes, size_max: int) -> str:
 
 
 def _unknown_command(arguments: list[bytes]) -> str:
+    if isinstance(arguments, RefusedRequest):
+        return arguments.error
     shown = ""
     for argument in arguments[1:]:
         if len(shown) >= _SHOWN_BYTES_MAX:

@@ -21,12 +21,14 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Sequence
-from typing import NamedTuple, TypeAlias, cast
+from typing import TypeAlias, cast
 
-from raftkv.resp.parser import Request, RequestParser
+from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser
 from raftkv.resp.values import encode_error
+from raftkv.server.client_line import Buffers, describe
 from raftkv.server.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.mailbox import Mailbox
+from raftkv.server.metering import Quota
 from raftkv.server.request_stages import Place, Stage, StagedParser, with_stage
 from raftkv.server.selected import SelectedDatabase, with_own_names
 from raftkv.server.service import Service
@@ -34,9 +36,9 @@ from raftkv.server.session import Session
 from raftkv.server.transactions import Transaction
 
 CLIENTS_MAX_REPLY = encode_error("ERR max number of clients reached")
-EVICTED_REPLY = encode_error(
-    "ERR client evicted: clients hold more than limits.maxmemory_clients; the request that was "
-    "not complete was not executed"
+_EVICTED = (
+    "ERR client evicted: clients hold more than {}; the request that was not complete was not "
+    "executed"
 )
 
 # While requests are held or wait for a key, reading goes on so that a closed connection is
@@ -46,6 +48,8 @@ _HELD_BYTES_MAX = 256 * 1024
 _SHOWN_BYTES = 64
 # From here on a read counts for what a pass of the loop takes in.
 LARGE_READ_BYTES = 16 * 1024
+# From here on the replica is told that a large request is coming.
+_LARGE_REQUEST_BYTES = 512 * 1024
 # What a client may leave unread before its requests are no longer read.
 _HIGH_WATER_BYTES = 64 * 1024
 # How long a client may take nothing while more than the limit waits for it.
@@ -74,24 +78,6 @@ def _keep_alive(opened: socket.socket, idle_seconds: int) -> None:
                 opened.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
-class Buffers(NamedTuple):
-    """What one connection has in its buffers.
-
-    Attributes:
-        descriptor: Of the socket; -1 for none.
-        request_bytes: Of a request that is not complete.
-        reply_bytes: Of replies that wait for an earlier one.
-        unsent_bytes: Handed to the socket, and not taken by the client.
-        is_read: More requests are read.
-    """
-
-    descriptor: int
-    request_bytes: int
-    reply_bytes: int
-    unsent_bytes: int
-    is_read: bool
-
-
 class ClientConnection(asyncio.Protocol):
     """The protocol object of one accepted socket; implements `client.Client`.
 
@@ -110,10 +96,15 @@ class ClientConnection(asyncio.Protocol):
         writable: The client takes its replies.
         resting: It is read again in the next pass of the loop only.
         is_paused: It is read again when a pause is over.
+        quotas: What it counts for; none where its user and address have no limits.
+        certificate_name: Common name in the certificate that the client has shown, if any.
     """
+
+    certificate_name = ""
 
     __slots__ = (
         "_held_bytes",
+        "_is_delayed",
         "_output_max",
         "_parser",
         "_reading",
@@ -129,6 +120,7 @@ class ClientConnection(asyncio.Protocol):
         "mailbox",
         "number",
         "opened_second",
+        "quotas",
         "resting",
         "service",
         "session",
@@ -157,7 +149,8 @@ class ClientConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._reading = True
         self.writable = True
-        self.resting = self.is_paused = False
+        self.resting = self.is_paused = self._is_delayed = False
+        self.quotas: tuple[Quota, ...] = ()
         self._stalled_ms = 0
         self._stalled_bytes = 0
         self._held_bytes = 0
@@ -186,12 +179,17 @@ class ClientConnection(asyncio.Protocol):
             _keep_alive(opened, clients.keepalive_seconds)
         self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES)
         self.service.connected(self)
-        self.update_reading()
+        # Later: uvloop begins to read when this returns, whether it was told to pause or not.
+        is_welcome = self.service.replica.accepting
+        if not is_welcome and self.service.agenda.call_soon(self.update_reading) is None:
+            self.update_reading()
 
     def connection_lost(self, error: Exception | None) -> None:
         """Drop what was not carried out; answers that still come go nowhere."""
         self._transport = None
         self._let_go()
+        if self.quotas:
+            self.service.quotas.forget(self)
         self.mailbox.clear()
         self.transaction.discard()
         if isinstance(self._parser, StagedParser):
@@ -209,11 +207,15 @@ class ClientConnection(asyncio.Protocol):
         self.service.statistics.bytes_received += size
         if size >= LARGE_READ_BYTES:
             clients.note_large_read(self, size)
+            if self._parser.held_bytes >= _LARGE_REQUEST_BYTES:
+                self.service.replica.expect_large()
         self.active_second = clients.seconds
         if stream.is_stopped and stream.waits_long:
             self._held_bytes += size
         try:
             requests = self._parser.parse(data)
+            if self.quotas:
+                requests = self.service.quotas.admit(self, requests, size)
             if requests:
                 # What is no command may be long.
                 self.last_word = requests[-1][0][:_SHOWN_BYTES]
@@ -235,6 +237,8 @@ class ClientConnection(asyncio.Protocol):
         try:
             if isinstance(self._parser, StagedParser):
                 requests = self._parser.pass_on(requests)
+            if self.quotas:
+                requests = self.service.quotas.admit(self, requests, 0)
             stream.take(requests)
             stream.flush()
         except Exception as error:
@@ -246,6 +250,8 @@ class ClientConnection(asyncio.Protocol):
             self.service.clients.memory.holders.add(self)
         elif not self.stream.ending:
             self.service.statistics.protocol_errors += 1
+            if self._parser.error.endswith(TLS_PROBLEM):
+                self.service.observer.event("tls_on_plain_port", client=self.client_address)
             self.stream.farewell = encode_error(f"ERR {self._parser.error}")
             self.stream.finish()
 
@@ -257,6 +263,9 @@ class ClientConnection(asyncio.Protocol):
             stream.quit()
             stream.release()
         if stream.is_idle:
+            if self.quotas:
+                # Its place is free for whoever comes next.
+                self.service.quotas.forget(self)
             # In its turn: when a thousand leave at once, all others wait for each of them.
             self.service.clients.close_soon(self)
         else:
@@ -308,6 +317,7 @@ class ClientConnection(asyncio.Protocol):
             self.writable
             and not self.resting
             and not self.is_paused
+            and not self._is_delayed
             and not stream.ending
             and self.service.replica.accepting
             and (not stream.is_stopped or (waits_long and self._held_bytes <= _HELD_BYTES_MAX))
@@ -337,6 +347,11 @@ class ClientConnection(asyncio.Protocol):
         self.is_paused = paused
         self.update_reading()
 
+    def set_delayed(self, delayed: bool) -> None:
+        """Do the same for the sake of a rate."""
+        self._is_delayed = delayed
+        self.update_reading()
+
     @property
     def _is_told(self) -> bool:
         """Whether messages may come."""
@@ -363,6 +378,10 @@ class ClientConnection(asyncio.Protocol):
         """Address of the client, for the log."""
         return self.client_address
 
+    def describe(self) -> bytes:
+        """Return the line of CLIENT LIST, without its end."""
+        return describe(self).rstrip()
+
     def send(self, parts: Sequence[bytes]) -> None:
         """Write replies, unless the client has left too many unread."""
         transport = self._transport
@@ -377,6 +396,8 @@ class ClientConnection(asyncio.Protocol):
             size = sum(map(len, parts))
             data = b"".join(parts) if size <= _JOINED_BYTES_MAX else b""
         self.service.statistics.bytes_sent += size
+        if self.quotas:
+            self.service.quotas.sent(self, size)
         if (
             size > self._unchecked_max or not self.writable
         ) and transport.get_write_buffer_size() + size > self._output_max:
@@ -416,6 +437,11 @@ class ClientConnection(asyncio.Protocol):
             is_read=self._reading,
         )
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether it takes its replies, and has sent something in the last second."""
+        return self.writable and self.active_second + 1 >= self.service.clients.seconds
+
     def held_bytes(self) -> int:
         """What this client holds: a request that is not complete, others, and replies."""
         transport = self._transport
@@ -431,10 +457,14 @@ class ClientConnection(asyncio.Protocol):
     # ------------------------------------------------------------ the end
 
     def evict(self) -> None:
-        """Disconnect because clients hold too much, with a word if it can be heard."""
+        """Disconnect because clients hold too much together."""
+        self.evict_for("limits.maxmemory_clients")
+
+    def evict_for(self, limit: str) -> None:
+        """Disconnect because more than a limit is held, with a word if it can be heard."""
         transport = self._transport
         if transport is not None and self.writable and self.stream.is_idle:
-            transport.write(EVICTED_REPLY)
+            transport.write(encode_error(_EVICTED.format(limit)))
             self.stream.ending = True
             self.update_reading()
             self._parser.forget()

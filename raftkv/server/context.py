@@ -10,8 +10,10 @@ from dataclasses import dataclass
 
 from raftkv.config import Config
 from raftkv.seams import Clock, Observer
+from raftkv.server.accounts import Accounts
 from raftkv.server.agenda import Agenda
 from raftkv.server.command_table import CommandTable
+from raftkv.server.denials import Denials
 from raftkv.server.holding import Holding
 from raftkv.server.ports import Replica
 from raftkv.server.situation import Situation
@@ -32,6 +34,8 @@ class Context:
         situation: Who leads, and whether the node is about to stop.
         agenda: Lets streams write at the end of a turn, or soon.
         holding: Tries requests again that wait for a leader.
+        accounts: Who the clients are.
+        denials: What was refused to them.
     """
 
     replica: Replica
@@ -43,3 +47,5 @@ class Context:
     situation: Situation
     agenda: Agenda
     holding: Holding
+    accounts: Accounts
+    denials: Denials

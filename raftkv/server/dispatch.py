@@ -17,24 +17,31 @@ from typing import Final, Protocol
 
 from raftkv.config import OVERHEAD_BYTES
 from raftkv.errors import CommandError
+from raftkv.kv.access_commands import UnpreparedError
 from raftkv.kv.commands import OUT_OF_MEMORY, Command, InfoKind, Opcode
+from raftkv.kv.rehearsal import as_user, has_script
 from raftkv.kv.slots import key_slot
 from raftkv.resp.values import encode, encode_error
 from raftkv.server.allowance import OVERLOADED
+from raftkv.server.audit import AuditedRun, note_for
 from raftkv.server.blocking import BlockedClients, BlockedRun
+from raftkv.server.changes_of_users import ChangesOfUsers
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.context import Context
+from raftkv.server.denials import DeniedError
 from raftkv.server.forwarding import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX, forward_bytes
 from raftkv.server.handlers_blocking import blocking_pop, with_last_ids
+from raftkv.server.judgement import Judgement
 from raftkv.server.parting import Parting
 from raftkv.server.replies import NO_LEADER_REPLY, NOT_LEADER_REPLY
 from raftkv.server.router import Way, looks, route
-from raftkv.server.runs import Later, Run, SlicedRun
+from raftkv.server.runs import JudgedRun, Later, Run, SlicedRun
 from raftkv.server.stream import RequestStream
 from raftkv.server.topology import redis_address
 from raftkv.server.transactions import (
     ABORTED,
     Announcements,
+    AuditedRequest,
     Transaction,
     WatchRun,
     publishes,
@@ -100,6 +107,7 @@ class RequestDispatcher:
         blocked: BlockedClients,
         parting: Parting,
         publish: Callable[[list[bytes]], int],
+        changes_of_users: ChangesOfUsers,
     ) -> None:
         """Know who carries out what this does not.
 
@@ -109,6 +117,7 @@ class RequestDispatcher:
             blocked: Takes what waits for a key.
             parting: Hears who was redirected.
             publish: Takes the words of a PUBLISH from a transaction.
+            changes_of_users: Takes requests with passwords in them.
         """
         self._context = context
         self._table = context.table
@@ -119,6 +128,8 @@ class RequestDispatcher:
         self._blocked = blocked
         self._parting = parting
         self._publish = publish
+        self._changes_of_users = changes_of_users
+        self._judgement = Judgement(context)
         self._carriers: dict[int, Callable[[RequestStream, Single], int]] = {
             Way.HERE: self._answer_here,
             Way.PROPOSE: self._propose,
@@ -147,7 +158,15 @@ class RequestDispatcher:
         arguments = requests[position]
         try:
             spec, command = self._understand(stream, arguments)
+        except UnpreparedError:
+            self._changes_of_users.prepare(stream, arguments)
+            stream.wait(requests, position + 1)
+            return 0
         except CommandError as error:
+            if self._judgement.begins_again(stream, error, arguments):
+                stream.wait(requests, position + 1)
+                return 0
+            self._judgement.note(stream, error, "toplevel")
             return int(stream.refuse(error, arguments))
         carrier = self._carriers[route(spec, stream, self._situation)]
         return carrier(stream, (requests, position, spec, command))
@@ -164,12 +183,23 @@ class RequestDispatcher:
         if spec is None or not spec.low <= len(arguments) <= spec.high:
             spec = self._table.resolve(arguments)
         session = stream.session
+        self._judgement.check(session, arguments)
         if session.is_subscribed and session.is_restricted and spec.name not in _ALLOWED:
             raise CommandError(
                 f"ERR Can't execute '{spec.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / "
                 "PING / QUIT / RESET are allowed in this context"
             )
-        return spec, () if spec.kind == _LOCAL else spec.parse(arguments, self._limits)
+        if spec.kind == _LOCAL:
+            return spec, ()
+        command = spec.parse(arguments, self._limits)
+        judge = session.judge
+        if judge is None:
+            return spec, command
+        if (shown := judge.shown_keys(spec.name.upper().encode())) is not None:
+            command = (*command, shown)
+        elif has_script(command):
+            command = as_user(command, session.user_number)
+        return spec, command
 
     # ------------------------------------------------------------ here
 
@@ -179,9 +209,12 @@ class RequestDispatcher:
         arguments = requests[position]
         spec.calls += 1
         selected = stream.session.selected
+        note = note_for(self._context.observer, stream, arguments) if spec.is_audited else None
         try:
             value = spec.handle(stream.client, arguments)
         except CommandError as error:
+            if note is not None:
+                note(error)
             stream.reply_error(error)
             return int(not stream.quitting)
         stream.choose_words()
@@ -190,11 +223,15 @@ class RequestDispatcher:
             requests[position + 1 :] = stream.session.selected.rename(requests[position + 1 :])
         if isinstance(value, Later):
             run = Run(stream, [arguments], 0, 1)
+            if note is not None:
+                run = AuditedRun(stream, [arguments], 0, note)
             run.forwarded = value.forwarded
             stream.begin_alone(run)
             value.start(run)
             stream.wait(requests, position + 1)
             return 0
+        if note is not None:
+            note(value)
         stream.replies.add(encode(value, stream.session.protocol))
         return int(not stream.quitting)
 
@@ -213,7 +250,7 @@ class RequestDispatcher:
                 self._blocked.begin(blocked, command)
                 stream.wait(requests, position + 1)
                 return 0
-        run = Run(stream, requests, position, position + 1)
+        run = _run_of(stream, single)
         run.logged = True
         self._replica.propose([command], stream.begin(run))
         return 1
@@ -279,7 +316,8 @@ class RequestDispatcher:
     ) -> None:
         position = spec.first_key or (spec.key_count_at and spec.key_count_at + 1)
         slot = key_slot(arguments[position]) if 0 < position < len(arguments) else 0
-        stream.replies.add(encode_error(f"MOVED {slot} {redis_address(leader.client)}"))
+        address = self._situation.addresses.of(leader, tls=stream.session.is_tls)
+        stream.replies.add(encode_error(f"MOVED {slot} {redis_address(address)}"))
         if self._situation.is_settling and not stream.session.readonly:
             self._parting.redirected(stream)
 
@@ -296,7 +334,7 @@ class RequestDispatcher:
                 break
             spec.calls += 1
             commands.append(command)
-        run = Run(stream, requests, position, position + len(commands))
+        run = JudgedRun(stream, requests, position, position + len(commands))
         run.forwarded = True
         self._replica.read_by_index(commands, stream.begin(run))
         return len(commands)
@@ -311,7 +349,7 @@ class RequestDispatcher:
             blocked = self._blocked_run(stream, requests[position], command)
         if blocked is not None:
             run: Run = blocked
-        elif spec.kind in _FORWARDED_ALONE:
+        elif spec.kind in _FORWARDED_ALONE or _is_audited(spec, requests[position]):
             run = _run_of(stream, single)
         else:
             run = Run(stream, requests, position, self._forward_end(stream, requests, position))
@@ -347,7 +385,11 @@ class RequestDispatcher:
                     spec, _ = self._understand(stream, arguments)
                 except CommandError:
                     break
-                if spec.kind in _NEVER_BEHIND or looks(spec, stream, leads=False):
+                if (
+                    _is_audited(spec, arguments)
+                    or spec.kind in _NEVER_BEHIND
+                    or looks(spec, stream, leads=False)
+                ):
                     break
             position += 1
         return position
@@ -391,16 +433,24 @@ class RequestDispatcher:
         arguments = requests[position]
         try:
             spec = self._table.resolve(arguments)
+            self._judgement.check(stream.session, arguments)
             if spec.name == "exec":
                 return self._execute(stream, transaction, requests, position)
             if spec.name not in _AT_ONCE:
                 self._enqueue(stream, transaction, spec, arguments)
                 return 1
         except CommandError as error:
+            if self._judgement.begins_again(stream, error, arguments):
+                stream.wait(requests, position + 1)
+                return 0
             transaction.has_failed = True
+            self._judgement.note(stream, error, "multi")
             if arguments[0].lower() == b"exec":
                 transaction.discard()
                 stream.choose_words()
+                if isinstance(error, DeniedError):
+                    text = f"EXECABORT Transaction discarded because of: {error.message}"
+                    error = CommandError(text)
             return int(stream.refuse(error, arguments) and not stream.quitting)
         if spec.kind == _WATCH:
             stream.reply_error(CommandError("ERR WATCH inside MULTI is not allowed"))
@@ -453,12 +503,16 @@ class RequestDispatcher:
             self._answer_moved(stream, self._table.resolve(first), first, leader)
         else:
             self._table.count(queue)
+            noted = [words for words in queue if self._table.resolve(words).is_audited]
+            for words in filter(publishes, queue):
+                # The others are judged again as one request.
+                self._judgement.check(stream.session, words)
             if any(map(publishes, queue)):
                 if stream.announcements is None:
                     stream.announcements = Announcements(self._publish)
-                request = stream.announcements.separate(queue, watched)
+                request = stream.announcements.separate(queue, watched, noted)
             else:
-                request = request_of(queue, watched)
+                request = request_of(queue, watched, noted)
             stream.take([request])
             if stream.is_stopped:
                 stream.wait_last(requests[position + 1 :])
@@ -471,9 +525,16 @@ class RequestDispatcher:
         return None if stream.session.proxied or situation.leads else situation.leader
 
 
+def _is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:
+    return spec.is_audited or type(arguments) is AuditedRequest
+
+
 def _run_of(stream: RequestStream, single: Single) -> Run:
     """Return the slot for one request; WATCH wants to see the result itself."""
     requests, position, spec, _ = single
+    if _is_audited(spec, requests[position]):
+        note = note_for(stream.context.observer, stream, requests[position])
+        return AuditedRun(stream, requests, position, note)
     if spec.kind == _WATCH and stream.transaction is not None:
         return WatchRun(stream, requests, position, stream.transaction)
     return Run(stream, requests, position, position + 1)

@@ -19,15 +19,20 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from raftkv.config import ARGUMENT_OVERHEAD_BYTES
+from raftkv.kv import levels
+from raftkv.kv.access.users import DEFAULT
+from raftkv.kv.marks import name_of
 from raftkv.resp.parser import RequestParser
 from raftkv.resp.values import encode_error
-from raftkv.seams import NOT_LEADER, Network
+from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, Network
 from raftkv.server.blocking import BlockedRun
 from raftkv.server.client import Client
 from raftkv.server.command_table import Kind
 from raftkv.server.context import Context
+from raftkv.server.lost_forwards import LostForwards, propose_marked
 from raftkv.server.replies import NOT_LEADER_REPLY
 from raftkv.server.runs import Run
 from raftkv.server.session import Session, relayed_session
@@ -40,10 +45,15 @@ PEER_FORWARD_REPLY = 17
 # Body of a forward: version, RESP version of the replies, two zero bytes, forward
 # number; then the requests as RESP arrays of bulk strings.
 _FORWARD = struct.Struct("<BBxxQ")
+# In front of the requests in version 2: the number of their user, or `_NOBODY` where none has
+# logged in, and the term in which they may be carried out.
+_ORIGIN = struct.Struct("<QQ")
+_NOBODY = (1 << 64) - 1
 # Body of a reply: version, outcome, 1 when more frames of it follow, a zero byte,
 # forward number; then a piece of the replies.
 _REPLY = struct.Struct("<BBBxQ")
 _VERSION = 1
+_WITH_ORIGIN = 2
 
 _ANSWERED = 0
 _REFUSED = 1  # nothing was carried out: that node does not lead
@@ -61,6 +71,9 @@ REPLIES_BYTES_MAX = 16 * 1024 * 1024
 _QUEUE_SHARE = 4
 _WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
 _TOO_LARGE_REASON = "reply too large to be proxied"
+_LINK_LOST = "link to the leader lost"
+# What a leader answers that has stepped down with the commands on their way.
+_DEPOSED = encode_error(f"UNKNOWN {LEADERSHIP_LOST.reason}")
 
 
 def forward_bytes(request: Sequence[bytes]) -> int:
@@ -104,12 +117,16 @@ class Forwarder:
         self._context = context
         self._network = network
         self._open_stream = open_stream
-        self._number = 0
+        # Above all numbers of earlier processes on this node.
+        self._number = context.clock.wall_ms() << 20
         self._forwards: dict[int, _Forward] = {}
         # What is being carried out here for other nodes, by node and number.
         self._relayed: dict[tuple[NodeId, int], RelayedClient] = {}
+        # Forwards that came before this node, which leads, had applied its log.
+        self._early: list[tuple[NodeId, bytes]] = []
         self._down: set[NodeId] = set()
         self.pending_bytes: dict[NodeId, int] = {}
+        self.lost = LostForwards(context.replica, lambda run: self._give_up(run, _LINK_LOST))
 
     # ------------------------------------------------------------ origin
 
@@ -131,14 +148,33 @@ class Forwarder:
         self._forwards[self._number] = forward
         self.pending_bytes[node] = pending + size
         run.forwarded = True
-        parts = [_FORWARD.pack(_VERSION, run.protocol, self._number)]
+        parts = self._head(run)
         for request in run.requests[run.first : run.end]:
             parts.append(b"*%d\r\n" % len(request))
             parts += [b"$%d\r\n%b\r\n" % (len(word), word) for word in request]
+        if type(run) is Run and not self._has_older():
+            self.lost.expect(self._number, run)
         context.statistics.forwards_sent += 1
         self._network.send(node, PEER_FORWARD, b"".join(parts))
         self._network.flush()
         return True
+
+    def _head(self, run: Run) -> list[bytes]:
+        """Return what stands in front of the requests of a run.
+
+        Members of versions that know no users take the first form only. While there are some,
+        there is one user, and the node of the client alone judges him.
+        """
+        if self._has_older():
+            return [_FORWARD.pack(_VERSION, run.protocol, self._number)]
+        session = run.asker.session
+        user = session.user_number if session.is_logged_in else _NOBODY
+        head = _FORWARD.pack(_WITH_ORIGIN, run.protocol, self._number)
+        return [head, _ORIGIN.pack(user, self._context.replica.term)]
+
+    def _has_older(self) -> bool:
+        """Whether there may be members of versions before 0.2.0."""
+        return self._context.replica.store.level < levels.SAID
 
     def _deadline_ms(self, run: Run) -> int:
         """Return when a forward is given up; 0 for one that waits until its link is lost."""
@@ -165,7 +201,8 @@ class Forwarder:
         self._down.add(node)
         for number, forward in list(self._forwards.items()):
             if forward.node == node:
-                self._lose(number, "link to the leader lost")
+                self._lose(number, _LINK_LOST)
+        self._early = [(origin, body) for origin, body in self._early if origin != node]
         for origin, number in list(self._relayed):
             if origin == node:
                 self._relayed.pop((origin, number)).stop_waiting()
@@ -177,11 +214,18 @@ class Forwarder:
         for number, forward in list(self._forwards.items()):
             if 0 < forward.deadline_ms <= now_ms:
                 self._lose(number, "timeout")
+        if self.lost:
+            self.settle()
 
     def _finish(self, number: int) -> _Forward:
         forward = self._forwards.pop(number)
         self.pending_bytes[forward.node] -= forward.size
         return forward
+
+    def settle(self) -> None:
+        """Answer lost forwards of which the log has said what became of them."""
+        context = self._context
+        self.lost.settle(context.clock.now_ms(), context.config.timing.request_timeout_ms)
 
     def _lose(self, number: int, reason: str) -> None:
         """Answer a forward whose replies will not come."""
@@ -192,6 +236,13 @@ class Forwarder:
             run.drop()
             run.asker.quit()
             return
+        if reason == _LINK_LOST and self.lost.lose(number):
+            return
+        self.lost.answered(number)
+        self._give_up(run, reason)
+
+    def _give_up(self, run: Run, reason: str) -> None:
+        """Say that nobody knows what became of the writes of a run."""
         replies: list[bytes] = []
         for request in run.requests[run.first : run.end]:
             spec = self._context.table.find(request)
@@ -227,8 +278,17 @@ class Forwarder:
         if outcome == _TOO_LARGE:
             self._lose(number, _TOO_LARGE_REASON)
         elif outcome == _REFUSED:
+            self.lost.answered(number)
             self._finish(number).run.fail(NOT_LEADER)
+        elif (
+            outcome == _ANSWERED_UNKNOWN
+            and any(_DEPOSED in piece for piece in forward.pieces)
+            and self.lost.lose(number)
+        ):
+            # A leader that was deposed does not know; the log will.
+            self._finish(number)
         else:
+            self.lost.answered(number)
             run = self._finish(number).run
             if outcome == _ANSWERED_UNKNOWN:
                 run.asker.poison()
@@ -237,29 +297,62 @@ class Forwarder:
 
     # ------------------------------------------------------------ leader
 
+    def take_early(self) -> None:
+        """Carry out what came before this node was ready to lead, or refuse it."""
+        early, self._early = self._early, []
+        for node, body in early:
+            self.received(node, PEER_FORWARD, body)
+
     def _carry_out(self, node: NodeId, body: bytes) -> None:
+        if self._context.situation.is_catching_up and self._context.replica.is_leader:
+            self._early.append((node, body))
+            return
         version, protocol, number = _FORWARD.unpack_from(body)
-        if version != _VERSION or protocol not in (2, 3):
+        if version not in (_VERSION, _WITH_ORIGIN) or protocol not in (2, 3):
             raise ValueError(f"version {version} of a forward, protocol {protocol}")
         if len(body) == _FORWARD.size:
             self._cancelled(node, number)
             return
+        start = _FORWARD.size
         config = self._context.config
+        session = relayed_session(config, protocol)
+        accounts = self._context.accounts
+        user_number, term, mark = _NOBODY, 0, b""
+        if version == _WITH_ORIGIN:
+            user_number, term = _ORIGIN.unpack_from(body, start)
+            start += _ORIGIN.size
+            mark = name_of(node, number)
+        if user_number != _NOBODY:
+            accounts.log_in(session, accounts.name_of(user_number) or b"", user_number)
+        elif self._context.replica.store.level < levels.SAID:
+            accounts.log_in(session, DEFAULT, 0)
+        elif accounts.is_open:
+            accounts.admit(session)
+        else:
+            # The node that sends it has not heard yet that a password is needed.
+            self.reply(node, number, _REFUSED, ())
+            return
         limits = config.limits
         parser = RequestParser(
             request_bytes_max=limits.request_bytes_max,
             request_arguments_max=limits.request_arguments_max,
         )
-        requests = parser.parse(body[_FORWARD.size :])
+        requests = parser.parse(body[start:])
         if parser.error is not None or not requests:
             raise ValueError(parser.error or "a forward without requests")
         self._context.statistics.forwards_received += 1
-        if not self._context.replica.is_leader:
+        if not self._context.situation.leads or (mark and term != self._context.replica.term):
+            # Once the sender has applied an entry of a later term, nothing of this one may follow.
             self.reply(node, number, _REFUSED, ())
             return
         client = RelayedClient(self, node, number, len(requests))
         self._relayed[node, number] = client
-        client.carry_out(self._open_stream(client, relayed_session(config, protocol)), requests)
+        stream = self._open_stream(client, session)
+        if mark:
+            stream.propose = partial(
+                propose_marked, self._context.replica, term, mark, len(requests)
+            )
+        client.carry_out(stream, requests)
 
     def _cancelled(self, node: NodeId, number: int) -> None:
         client = self._relayed.get((node, number))
@@ -335,6 +428,10 @@ class RelayedClient:
     def origin(self) -> str:
         """Name of the node that forwarded, for the log."""
         return self._node
+
+    def describe(self) -> bytes:
+        """The node that it is connected to knows it."""
+        return self._node.encode()
 
     def send(self, parts: Sequence[bytes]) -> None:
         """Collect replies, unless they are too much for one forward."""

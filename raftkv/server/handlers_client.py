@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from raftkv.errors import CommandError
 from raftkv.kv.arguments import integer_argument
 from raftkv.resp.values import Verbatim
+from raftkv.server.client_line import describe
 from raftkv.server.connection import ClientConnection
 from raftkv.types import NoList
 
@@ -68,82 +69,6 @@ def check_client_name(name: bytes) -> None:
     """Raise Redis' error unless the name is printable ASCII without spaces."""
     if not _is_plain(name):
         raise CommandError(_NAME_ERROR)
-
-
-def _flags(connection: ClientConnection) -> bytes:
-    """Return the letters that Redis has for the state of a client."""
-    session = connection.session
-    tracked = connection.service.tracking.of(connection)
-    states = {
-        b"O": connection in connection.service.monitors,
-        b"P": session.is_subscribed,
-        b"r": session.readonly,
-        b"x": connection.transaction.queue is not None,
-        b"b": connection.stream.blocked is not None,
-        b"c": connection.stream.ending,
-        b"t": tracked is not None,
-        b"R": tracked is not None and tracked.is_redirect_broken,
-        b"B": tracked is not None and tracked.modes.broadcasts,
-    }
-    return b"".join(letter for letter, holds in states.items() if holds) or b"N"
-
-
-def _last_command(connection: ClientConnection) -> bytes:
-    """Return the name of the newest request, if it is a command."""
-    word = connection.last_word.lower()
-    return word if word in connection.service.table.by_word else b"NULL"
-
-
-def describe(connection: ClientConnection, command: bytes = b"") -> bytes:
-    """Return the line of CLIENT LIST for one connection.
-
-    Args:
-        connection: Any of this node.
-        command: What it asks now, with its subcommand; of others only the first word is known.
-    """
-    session, mailbox = connection.session, connection.mailbox
-    seconds = connection.service.clients.seconds
-    queue = connection.transaction.queue
-    tracked = connection.service.tracking.of(connection)
-    buffers = connection.buffers()
-    events = b"r" * buffers.is_read + b"w" * (buffers.unsent_bytes > 0)
-    fields: dict[str, int | bytes] = {
-        "id": connection.number,
-        "addr": connection.client_address.encode(),
-        "laddr": connection.local_address.encode(),
-        "fd": buffers.descriptor,
-        "name": session.name,
-        "age": seconds - connection.opened_second,
-        "idle": seconds - connection.active_second,
-        "flags": _flags(connection),
-        "db": session.database,
-        "sub": len(mailbox.channels),
-        "psub": len(mailbox.patterns),
-        "ssub": len(mailbox.shard_channels),
-        "multi": -1 if queue is None else len(queue),
-        "qbuf": buffers.request_bytes,
-        "qbuf-free": 0,
-        "argv-mem": 0,
-        "multi-mem": connection.transaction.queued_bytes,
-        "rbs": 0,
-        "rbp": 0,
-        "obl": buffers.reply_bytes,
-        "oll": 0,
-        "omem": buffers.unsent_bytes,
-        "tot-mem": connection.held_bytes() + connection.transaction.queued_bytes,
-        "events": events,
-        "cmd": command or _last_command(connection),
-        "user": b"default",
-        "redir": -1 if tracked is None else tracked.modes.redirect,
-        "resp": session.protocol,
-        "lib-name": session.library_name,
-        "lib-ver": session.library_version,
-    }
-    shown = (
-        b"%b=%b" % (name.encode(), value if isinstance(value, bytes) else b"%d" % value)
-        for name, value in fields.items()
-    )
-    return b" ".join(shown) + b"\n"
 
 
 def _parse_number(word: bytes, error: str) -> int:
@@ -272,8 +197,9 @@ def handle_kill(connection: ClientConnection, arguments: list[bytes]) -> object:
         elif option == b"type":
             connections = _of_type(connections, value)
         elif option == b"user":
-            if value != b"default":
+            if connection.service.accounts.find(value) is None:
                 raise CommandError(f"ERR No such user '{text}'")
+            connections = [other for other in connections if other.session.user == value]
         elif option == b"skipme" and value.lower() in (b"yes", b"no"):
             skips_caller = value.lower() == b"yes"
         else:

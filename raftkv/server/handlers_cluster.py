@@ -41,7 +41,7 @@ def handle_slots(connection: ClientConnection, arguments: list[bytes]) -> object
     """CLUSTER SLOTS"""
     nodes = [
         [node.host.encode(), node.port, node.cluster_id.encode(), []]
-        for node in shard_nodes(connection.service.situation)
+        for node in shard_nodes(connection.service.situation, tls=connection.session.is_tls)
     ]
     return [[0, _LAST_SLOT, *nodes]]
 
@@ -62,7 +62,7 @@ def handle_shards(connection: ClientConnection, arguments: list[bytes]) -> objec
             ),
             b"health": b"online" if node.is_reachable else b"fail",
         }
-        for node in shard_nodes(connection.service.situation)
+        for node in shard_nodes(connection.service.situation, tls=connection.session.is_tls)
     ]
     return [{b"slots": [0, _LAST_SLOT], b"nodes": nodes}]
 
@@ -81,7 +81,7 @@ def _node_line(node: ShardNode, master_id: str, term: int) -> str:
 
 def handle_nodes(connection: ClientConnection, arguments: list[bytes]) -> object:
     """CLUSTER NODES"""
-    nodes = shard_nodes(connection.service.situation)
+    nodes = shard_nodes(connection.service.situation, tls=connection.session.is_tls)
     term = connection.service.replica.status().term
     master_id = nodes[0].cluster_id if nodes else "-"
     text = "".join(f"{_node_line(node, master_id, term)}\n" for node in nodes)

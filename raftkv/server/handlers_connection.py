@@ -1,26 +1,39 @@
 """Commands about the connection itself: HELLO, AUTH, PING, ECHO, SELECT, RESET, QUIT.
 
-A handler takes the stream and the words of the request, changes the
-connection's own state at most, and returns the reply. There are no users and
-passwords in this version: the one user is Redis' `default`, without password.
+A handler takes the connection and the words of the request, changes the connection's own state at
+most, and returns the reply, or what will have it: passwords are checked by `logins`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from typing import cast
+
 from raftkv.errors import CommandError
 from raftkv.kv import levels
+from raftkv.kv.access.judge import AUTH, Refusal
+from raftkv.kv.access.users import DEFAULT
 from raftkv.kv.databases import parse_database
 from raftkv.kv.shebang import REDIS_VERSION as REDIS_VERSION
+from raftkv.seams import Slot
+from raftkv.server.accounts import STRANGER
 from raftkv.server.connection import ClientConnection
 from raftkv.server.handlers_client import check_client_name
 from raftkv.server.handlers_flow import choose_replies
+from raftkv.server.logins import WRONG_PASSWORD, Login
 from raftkv.server.replies import Replies
+from raftkv.server.runs import Later, Run
 
 _ONE_DATABASE = (
     "ERR there is only database 0 before all members of the cluster have been upgraded: see "
     "raft_upgrade_waits_for in RAFT STATUS"
 )
-_WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
+_NOT_LOGGED_IN = (
+    "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH "
+    "<user> <pass> option can be used to authenticate the client and select the RESP protocol "
+    "version at the same time"
+)
 _NO_PASSWORD = (
     "ERR AUTH <password> called without any password configured for the default user. "
     "Are you sure your configuration is correct?"
@@ -65,6 +78,7 @@ def handle_reset(connection: ClientConnection, arguments: list[bytes]) -> object
     choose_replies(connection, Replies)
     connection.transaction.discard()
     connection.session.reset()
+    connection.service.let_in(connection)
     return "RESET"
 
 
@@ -81,25 +95,70 @@ def handle_select(connection: ClientConnection, arguments: list[bytes]) -> objec
     return "OK"
 
 
-def _authenticate(user: bytes, password: bytes) -> None:
-    if user != b"default":
-        raise CommandError(_WRONG_PASSWORD)
+def _log_in(
+    connection: ClientConnection,
+    name: bytes,
+    password: bytes,
+    finish: Callable[[Run], object],
+    slot: Slot,
+    *,
+    names_nobody: bool = False,
+) -> None:
+    """Check a password, make the connection one of its user, and answer.
+
+    Args:
+        connection: Of the client.
+        name: Of the user.
+        password: As the client has sent it.
+        finish: Returns the answer.
+        slot: Takes it.
+        names_nobody: The client has sent a password alone, which is wrong where none is needed.
+    """
+    service = connection.service
+    run = cast(Run, slot)
+
+    def answer(outcome: int | CommandError) -> None:
+        if names_nobody and service.accounts.users.by_name[DEFAULT].needs_no_password:
+            run.resolve([CommandError(_NO_PASSWORD)])
+            return
+        if isinstance(outcome, int):
+            service.accounts.log_in(connection.session, name, outcome)
+            if refusal := service.quotas.place(connection):
+                run.resolve([CommandError(refusal)])
+                service.end(connection)
+            else:
+                run.resolve([finish(run)])
+            return
+        if outcome.message == WRONG_PASSWORD:
+            service.denials.add(
+                Refusal(AUTH, name), user=name, context="toplevel", describe=connection.describe
+            )
+        run.resolve([outcome])
+
+    address = connection.client_address.rpartition(":")[0]
+    service.logins.begin(Login(address, name, password, answer))
 
 
 def handle_auth(connection: ClientConnection, arguments: list[bytes]) -> object:
     """AUTH [username] password"""
     if len(arguments) > 3:
         raise CommandError("ERR syntax error")
-    if len(arguments) == 2:
-        raise CommandError(_NO_PASSWORD)
-    _authenticate(arguments[1], arguments[2])
-    return "OK"
+    service = connection.service
+    names_nobody = len(arguments) == 2
+    if names_nobody and service.situation.leads:
+        # Another node may not have heard yet that there is a password.
+        if service.accounts.users.by_name[DEFAULT].needs_no_password:
+            raise CommandError(_NO_PASSWORD)
+    name = DEFAULT if names_nobody else arguments[1]
+    log_in = partial(_log_in, connection, name, arguments[-1], lambda _: "OK")
+    return Later(partial(log_in, names_nobody=names_nobody))
 
 
 def handle_hello(connection: ClientConnection, arguments: list[bytes]) -> object:
     """HELLO [protover [AUTH username password] [SETNAME clientname]]"""
     protocol = connection.session.protocol
-    name = None
+    name: bytes | None = None
+    login: list[bytes] = []
     if len(arguments) > 1:
         try:
             protocol = parse_integer(arguments[1])
@@ -112,7 +171,7 @@ def handle_hello(connection: ClientConnection, arguments: list[bytes]) -> object
         option = arguments[position].upper()
         rest = len(arguments) - position - 1
         if option == b"AUTH" and rest >= 2:
-            _authenticate(arguments[position + 1], arguments[position + 2])
+            login = arguments[position + 1 : position + 3]
             position += 3
         elif option == b"SETNAME" and rest >= 1:
             name = arguments[position + 1]
@@ -121,14 +180,28 @@ def handle_hello(connection: ClientConnection, arguments: list[bytes]) -> object
         else:
             shown = arguments[position].decode("utf-8", "surrogateescape")
             raise CommandError(f"ERR Syntax error in HELLO option '{shown}'")
-    if name is not None:
-        connection.rename(name)
-    connection.session.protocol = protocol
+
+    def begin(run: Run | None = None) -> object:
+        if name is not None:
+            connection.rename(name)
+        connection.session.protocol = protocol
+        if run is not None:
+            run.protocol = protocol
+        return _greeting(connection)
+
+    if login:
+        return Later(partial(_log_in, connection, login[0], login[1], begin))
+    if connection.session.judge is STRANGER:
+        raise CommandError(_NOT_LOGGED_IN)
+    return begin()
+
+
+def _greeting(connection: ClientConnection) -> dict[bytes, object]:
     leads = connection.service.replica.is_leader
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),
-        b"proto": protocol,
+        b"proto": connection.session.protocol,
         b"id": connection.number,
         b"mode": b"cluster",
         b"role": b"master" if leads else b"replica",

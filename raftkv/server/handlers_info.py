@@ -15,11 +15,12 @@ from collections.abc import Callable
 
 from raftkv.kv.commands import Opcode
 from raftkv.resp.values import Verbatim
-from raftkv.server.connection import ClientConnection, ClientService
+from raftkv.server.connection import ClientConnection
 from raftkv.server.handlers_connection import REDIS_VERSION
-from raftkv.server.handlers_raft import status_fields
+from raftkv.server.handlers_raft import status_of
 from raftkv.server.process_memory import SYSTEM_BYTES, peak_bytes, resident_bytes
 from raftkv.server.topology import cluster_node_id, shard_nodes, split_host_port
+from raftkv.types import Member
 
 Fields = dict[str, object]
 
@@ -32,7 +33,8 @@ def _human(size: int) -> str:
     return f"{size / 1024**power:.2f}{'BKMGT'[power]}"
 
 
-def _server(service: ClientService) -> Fields:
+def _server(connection: ClientConnection) -> Fields:
+    service = connection.service
     from raftkv import __version__
 
     now_ms = service.clock.now_ms()
@@ -52,7 +54,8 @@ def _server(service: ClientService) -> Fields:
     }
 
 
-def _clients(service: ClientService) -> Fields:
+def _clients(connection: ClientConnection) -> Fields:
+    service = connection.service
     return {
         "connected_clients": len(service.clients),
         "maxclients": service.clients.places,
@@ -64,7 +67,8 @@ def _clients(service: ClientService) -> Fields:
     }
 
 
-def _memory(service: ClientService) -> Fields:
+def _memory(connection: ClientConnection) -> Fields:
+    service = connection.service
     resident, peak = resident_bytes(), peak_bytes()
     status = service.replica.status()
     return {
@@ -87,7 +91,8 @@ def _memory(service: ClientService) -> Fields:
     }
 
 
-def _persistence(service: ClientService) -> Fields:
+def _persistence(connection: ClientConnection) -> Fields:
+    service = connection.service
     status = service.replica.status()
     saving = status.saving
     return {
@@ -105,7 +110,8 @@ def _persistence(service: ClientService) -> Fields:
     }
 
 
-def _stats(service: ClientService) -> Fields:
+def _stats(connection: ClientConnection) -> Fields:
+    service = connection.service
     statistics = service.statistics
     status = service.replica.status()
     hits, misses, expired = service.key_counts(status)
@@ -117,7 +123,7 @@ def _stats(service: ClientService) -> Fields:
         "total_net_output_bytes": statistics.bytes_sent,
         "instantaneous_input_kbps": f"{service.rates.bytes_received / 1024:.2f}",
         "instantaneous_output_kbps": f"{service.rates.bytes_sent / 1024:.2f}",
-        "rejected_connections": statistics.connections_refused,
+        "rejected_connections": statistics.connections_refused + statistics.connections_limited,
         "total_error_replies": statistics.error_replies,
         "expired_keys": expired,
         "evicted_keys": 0,
@@ -134,13 +140,17 @@ def _stats(service: ClientService) -> Fields:
         "messages_pushed": statistics.messages_pushed,
         "connections_closed_slow": statistics.connections_closed_slow,
         "connections_closed_idle": statistics.connections_closed_idle,
+        "connections_limited": statistics.connections_limited,
+        "requests_limited": statistics.requests_limited,
+        "reads_delayed": statistics.reads_delayed,
         "protocol_errors": statistics.protocol_errors,
         "forwards_sent": statistics.forwards_sent,
         "forwards_received": statistics.forwards_received,
     }
 
 
-def _replication(service: ClientService) -> Fields:
+def _replication(connection: ClientConnection) -> Fields:
+    service = connection.service
     replica = service.replica
     status = replica.status()
     nodes = shard_nodes(service.situation)
@@ -156,13 +166,14 @@ def _replication(service: ClientService) -> Fields:
             offset = peer.match_index if peer is not None else 0
             # Seconds, as in Redis: monitoring takes it for that. Entries are in `raftkv status`.
             lag = peer.silent_ms // 1000 if peer is not None else 0
+            host, port = _host_and_port(connection, node.member)
             fields[f"slave{position}"] = (
-                f"ip={node.host},port={node.port},state={state},offset={offset},lag={lag}"
+                f"ip={host},port={port},state={state},offset={offset},lag={lag}"
             )
     else:
         master = nodes[0] if nodes and not nodes[0].is_self else None
-        fields["master_host"] = master.host if master is not None else ""
-        fields["master_port"] = master.port if master is not None else 0
+        host, port = ("", 0) if master is None else _host_and_port(connection, master.member)
+        fields["master_host"], fields["master_port"] = host, port
         fields["master_link_status"] = "up" if replica.has_leader else "down"
         fields["slave_repl_offset"] = status.last_index
         fields["slave_read_only"] = 1
@@ -172,26 +183,27 @@ def _replication(service: ClientService) -> Fields:
     return fields
 
 
-def _cpu(service: ClientService) -> Fields:
+def _cpu(_: ClientConnection) -> Fields:
     usage = resource.getrusage(resource.RUSAGE_SELF)
     return {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"}
 
 
-def _commandstats(service: ClientService) -> Fields:
+def _commandstats(connection: ClientConnection) -> Fields:
     # Why no durations: a command has none of its own, it is carried out in batches.
     return {
         f"cmdstat_{spec.name}": f"calls={spec.total_calls},usec=0,usec_per_call=0.00,"
         f"rejected_calls={spec.rejected},failed_calls=0"
-        for spec in service.table.all()
+        for spec in connection.service.table.all()
         if spec.total_calls or spec.rejected
     }
 
 
-def _cluster(service: ClientService) -> Fields:
+def _cluster(_: ClientConnection) -> Fields:
     return {"cluster_enabled": 1}
 
 
-def _keyspace(service: ClientService) -> Fields:
+def _keyspace(connection: ClientConnection) -> Fields:
+    service = connection.service
     status = service.replica.status()
     fields: Fields = {}
     counts = service.replica.read_stale((int(Opcode.DBSIZE), None))
@@ -201,11 +213,11 @@ def _keyspace(service: ClientService) -> Fields:
     return fields
 
 
-def _raft(service: ClientService) -> Fields:
-    return dict(status_fields(service.replica.status()))
+def _raft(connection: ClientConnection) -> Fields:
+    return dict(status_of(connection))
 
 
-_SECTIONS: dict[str, Callable[[ClientService], Fields]] = {
+_SECTIONS: dict[str, Callable[[ClientConnection], Fields]] = {
     "server": _server,
     "clients": _clients,
     "memory": _memory,
@@ -239,7 +251,7 @@ def handle_info(connection: ClientConnection, arguments: list[bytes]) -> object:
     """INFO [section ...]"""
     sections = []
     for name in _chosen(arguments[1:] or [b"default"]):
-        fields = _SECTIONS[name](connection.service)
+        fields = _SECTIONS[name](connection)
         lines = "".join(f"{field}:{value}\r\n" for field, value in fields.items())
         title = "CPU" if name == "cpu" else name.capitalize()
         sections.append(f"# {title}\r\n{lines}")
@@ -253,7 +265,7 @@ def handle_role(connection: ClientConnection, arguments: list[bytes]) -> object:
     status = replica.status()
     if replica.is_leader:
         addresses = {
-            member.id: split_host_port(member.client) for member in status.configuration.members
+            member.id: _host_and_port(connection, member) for member in status.configuration.members
         }
         return [
             b"master",
@@ -269,9 +281,16 @@ def handle_role(connection: ClientConnection, arguments: list[bytes]) -> object:
             ],
         ]
     leader = replica.leader
-    host, port = split_host_port(leader.client) if leader is not None else ("", 0)
+    host, port = _host_and_port(connection, leader) if leader is not None else ("", 0)
     state = b"connected" if replica.has_leader else b"connect"
     return [b"slave", host.encode(), port, state, status.last_index]
+
+
+def _host_and_port(connection: ClientConnection, member: Member) -> tuple[str, int]:
+    """Return where this client reaches a member, or what the log says if it cannot."""
+    addresses = connection.service.situation.addresses
+    address = addresses.of(member, tls=connection.session.is_tls)
+    return split_host_port(address or member.client)
 
 
 def handle_time(connection: ClientConnection, arguments: list[bytes]) -> object:

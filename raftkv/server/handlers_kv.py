@@ -30,6 +30,7 @@ from raftkv.kv.commands import (
 from raftkv.kv.databases import parse_database
 from raftkv.kv.families import PARSERS
 from raftkv.kv.numbers import parse_integer
+from raftkv.kv.prefixes import prefix_end
 from raftkv.kv.scripts import SCRIPT_COMMANDS, SCRIPT_KIND_BITS
 from raftkv.server.command_table import CommandTable, check_inside
 from raftkv.server.connection import ClientConnection
@@ -314,12 +315,6 @@ def _parse_range(words: list[bytes], limits: Limits) -> Command:
     for key in (start, end, position):
         check_key(key, limits)
     return (int(Opcode.KV_RANGE), max(start, position), end, limit, revision, int(flags))
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    """Return the first key behind all with a prefix; empty where there is none behind."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes((kept[-1] + 1,)) if kept else b""
 
 
 def _revision(word: bytes) -> int:

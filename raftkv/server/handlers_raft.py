@@ -8,16 +8,26 @@ another node answers MOVED, also in proxy routing, since they are for operators.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import cast
 
 from raftkv.config import is_node_id, split_address
 from raftkv.errors import CommandError
 from raftkv.kv import levels
 from raftkv.seams import Slot
 from raftkv.server.connection import ClientConnection
-from raftkv.server.runs import Later
+from raftkv.server.runs import Later, Run
 from raftkv.server.session import Session
 from raftkv.server.topology import redis_address
-from raftkv.types import ChangeKind, Index, MembershipChange, NodeId, Role, Status, Term
+from raftkv.types import (
+    ChangeKind,
+    Index,
+    Member,
+    MembershipChange,
+    NodeId,
+    Role,
+    Status,
+    Term,
+)
 
 _NO_LEADER = "CLUSTERDOWN no leader elected"
 
@@ -48,19 +58,25 @@ TRANSFER [<id>]
     Hand leadership over, to a certain voter or the most advanced one.
 SNAPSHOT
     Write a snapshot of this node and return the index that it covers.
+RESETUSER [<username> <record> <proof>]
+    For `raftkv acl reset`: give a user a new password by the secret of the nodes.
 HELP
     Print this help."""
 
 
-def status_fields(status: Status) -> dict[str, str | int]:
-    """Return the facts of INFO raft and RAFT STATUS, in order."""
-    leader = status.leader
+def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
+    """Return the facts of both, in order.
+
+    Args:
+        status: As the replica gives it.
+        leader_address: Where the client reaches the leader.
+    """
     return {
         "raft_node_id": status.node_id,
         "raft_role": status.role.value,
         "raft_term": status.term,
         "raft_leader_id": status.leader_id or "",
-        "raft_leader_addr": leader.client if leader is not None else "",
+        "raft_leader_addr": leader_address,
         "raft_commit_index": status.commit_index,
         "raft_applied_index": status.applied_index,
         "raft_last_index": status.last_index,
@@ -86,17 +102,25 @@ def status_fields(status: Status) -> dict[str, str | int]:
         "raft_clock_error_ms": status.clock_error_ms,
         "raft_clock_warning": status.clock_warning,
         "raft_address_warning": status.address_warning,
+        "raft_certificate_warning": status.certificate_warning,
+        "raft_password_warning": status.password_warning,
         "raft_level": status.level,
         "raft_upgrade_waits_for": ",".join(status.upgrade_waits_for),
     }
 
 
+def status_of(connection: ClientConnection) -> dict[str, str | int]:
+    """Return the facts of INFO raft and RAFT STATUS for one client, in order."""
+    status = connection.service.replica.status()
+    address = "" if status.leader is None else _address_of(connection, status.leader)
+    return _status_fields(status, address)
+
+
 def handle_status(connection: ClientConnection, arguments: list[bytes]) -> object:
     """RAFT STATUS"""
-    fields = status_fields(connection.service.replica.status())
     return {
         name.encode(): value if isinstance(value, int) else value.encode()
-        for name, value in fields.items()
+        for name, value in status_of(connection).items()
     }
 
 
@@ -108,7 +132,7 @@ def handle_members(connection: ClientConnection, arguments: list[bytes]) -> obje
     for member in status.configuration.members:
         fields: dict[bytes, object] = {
             b"id": member.id.encode(),
-            b"client": member.client.encode(),
+            b"client": (_address_of(connection, member) or member.client).encode(),
             b"peer": member.peer.encode(),
             b"voter": int(member.voter),
             b"leader": int(member.id == status.leader_id),
@@ -121,6 +145,12 @@ def handle_members(connection: ClientConnection, arguments: list[bytes]) -> obje
                 fields[b"match_index"] = peer.match_index
         members.append(fields)
     return members
+
+
+def _address_of(connection: ClientConnection, member: Member) -> str:
+    """Return where this client, with or without TLS, reaches a member."""
+    addresses = connection.service.situation.addresses
+    return addresses.of(member, tls=connection.session.is_tls)
 
 
 def _choice(arguments: list[bytes]) -> bytes | None:
@@ -206,6 +236,18 @@ def handle_snapshot(connection: ClientConnection, arguments: list[bytes]) -> obj
     return Later(connection.service.replica.take_snapshot)
 
 
+def handle_resetuser(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """RAFT RESETUSER [username record proof]"""
+    resets = connection.service.resets
+    if len(arguments) == 2:
+        return resets.challenge(connection.number)
+    if len(arguments) != 5:
+        raise CommandError("ERR wrong number of arguments for 'raft|resetuser' command")
+    _, _, name, record, proof = arguments
+    resets.check(connection.number, name, record, proof)
+    return Later(lambda slot: resets.begin(name, record, connection.origin, cast(Run, slot)))
+
+
 def _by_leader(connection: ClientConnection, start: Callable[[Slot], None]) -> Later:
     """Let this node do it if it leads, or say who does."""
     if connection.service.replica.is_leader:
@@ -213,7 +255,10 @@ def _by_leader(connection: ClientConnection, start: Callable[[Slot], None]) -> L
     leader = connection.service.situation.leader
     if leader is None:
         raise CommandError(_NO_LEADER)
-    raise CommandError(f"MOVED 0 {redis_address(leader.client)}")
+    address = _address_of(connection, leader)
+    if not address:
+        raise CommandError(f"ERR ask {leader.id}, which leads, and has no port for this client")
+    raise CommandError(f"MOVED 0 {redis_address(address)}")
 
 
 def handle_transfer(connection: ClientConnection, arguments: list[bytes]) -> object:
@@ -282,6 +327,7 @@ HANDLERS = {
     "raft|token": handle_token,
     "raft|after": handle_after,
     "raft|snapshot": handle_snapshot,
+    "raft|resetuser": handle_resetuser,
     "raft|member": handle_member,
     "raft|transfer": handle_transfer,
     "raft|help": handle_help,

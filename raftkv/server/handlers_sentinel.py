@@ -49,7 +49,7 @@ def _fields(node: ShardNode, name: bytes, flags: bytes) -> dict[bytes, object]:
 
 
 def _master_fields(connection: ClientConnection) -> dict[bytes, object]:
-    nodes = shard_nodes(connection.service.situation)
+    nodes = shard_nodes(connection.service.situation, tls=connection.session.is_tls)
     quorum = connection.service.replica.configuration.quorum
     return _fields(nodes[0], MASTER_NAME, b"master") | {
         b"role-reported": b"master",
@@ -69,7 +69,7 @@ def _require_master(connection: ClientConnection, name: bytes) -> None:
 
 def handle_get_master(connection: ClientConnection, arguments: list[bytes]) -> object:
     """SENTINEL GET-MASTER-ADDR-BY-NAME name"""
-    nodes = shard_nodes(connection.service.situation)
+    nodes = shard_nodes(connection.service.situation, tls=connection.session.is_tls)
     if not nodes or arguments[2] != MASTER_NAME:
         return NULL_ARRAY
     return [nodes[0].host.encode(), b"%d" % nodes[0].port]
@@ -90,7 +90,7 @@ def handle_master(connection: ClientConnection, arguments: list[bytes]) -> objec
 def handle_replicas(connection: ClientConnection, arguments: list[bytes]) -> object:
     """SENTINEL REPLICAS name"""
     _require_master(connection, arguments[2])
-    master, *others = shard_nodes(connection.service.situation)
+    master, *others = shard_nodes(connection.service.situation, tls=connection.session.is_tls)
     replicas: list[object] = [
         _fields(node, f"{node.host}:{node.port}".encode(), b"slave")
         | {
@@ -110,7 +110,7 @@ def handle_sentinels(connection: ClientConnection, arguments: list[bytes]) -> ob
     _require_master(connection, arguments[2])
     sentinels: list[object] = [
         _fields(node, node.cluster_id.encode(), b"sentinel")
-        for node in shard_nodes(connection.service.situation)
+        for node in shard_nodes(connection.service.situation, tls=connection.session.is_tls)
         if not node.is_self
     ]
     return sentinels

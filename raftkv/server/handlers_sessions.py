@@ -22,6 +22,7 @@ from raftkv.server.command_table import CommandTable, Kind
 _COMMAND_AT: Final = 5
 _ONCE: Final = int(Opcode.ONCE)
 _WRITE: Final = int(Kind.WRITE)
+_OF_USERS: Final = ("acl|setuser", "acl|deluser")
 NOT_ONCE: Final = "ERR Command cannot be executed once"
 _BY_ID: Final = {
     b"KEEPALIVE": Opcode.SESSION_KEEPALIVE,
@@ -41,7 +42,7 @@ def parse_once(table: CommandTable, words: list[bytes], limits: Limits) -> Comma
     spec = table.by_word.get(inner[0])
     if spec is None or not spec.low <= len(inner) <= spec.high:
         spec = table.resolve(inner)
-    if spec.kind != _WRITE:
+    if spec.kind != _WRITE or spec.name in _OF_USERS:
         raise CommandError(NOT_ONCE)
     command = spec.parse(inner, limits)
     if command[0] not in ONCE_OPCODES:

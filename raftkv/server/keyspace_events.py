@@ -6,8 +6,8 @@ They are made from the history, not from commands, so that they are the same on 
 node, leader or not: an event says what became of a key, in the word that Redis has for
 the most common way to get there.
 
-Published to the subscribers of this node only, at most once. Owns the choice; called by
-the hub of the watches with each change.
+Published to those subscribers of this node who may read the key, at most once. Owns the choice;
+called by the hub of the watches with each change.
 """
 
 from __future__ import annotations
@@ -87,9 +87,9 @@ class KeyspaceEvents:
     def _publish(self, key: bytes, event: bytes) -> None:
         database, key = database_of(key), bare(key)
         if "K" in self.flags:
-            self._subscriptions.deliver(b"__keyspace@%d__:%b" % (database, key), event)
+            self._subscriptions.deliver(b"__keyspace@%d__:%b" % (database, key), event, key=key)
         if "E" in self.flags:
-            self._subscriptions.deliver(b"__keyevent@%d__:%b" % (database, event), key)
+            self._subscriptions.deliver(b"__keyevent@%d__:%b" % (database, event), key, key=key)
 
 
 def events_of(change: Change) -> list[tuple[str, bytes]]:

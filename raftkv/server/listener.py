@@ -1,6 +1,6 @@
-"""The clients' server socket: accept, count, drain, close.
+"""The clients' server sockets: accept, count, drain, close.
 
-`ClientListener` is what the composition root builds. It owns the socket and the one timer
+`ClientListener` is what the composition root builds. It owns the sockets and the one timer
 of the front-end, whose parts the service puts together, and passes on what the peer links
 bring. Failures of accept() are the event loop's to retry; they never close the listener.
 
@@ -13,15 +13,20 @@ import asyncio
 import contextlib
 import dataclasses
 import secrets
+import ssl
+from collections.abc import Callable
 
 from raftkv.config import Config
 from raftkv.seams import PEER_PUBLISH, Clock, Observer
 from raftkv.server.command_set import standard_commands
 from raftkv.server.command_table import CommandTable
 from raftkv.server.connection import ClientConnection, ClientService
+from raftkv.server.encrypted import EncryptedConnection
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
+from raftkv.server.recertified import Recertified
 from raftkv.server.service import Service
 from raftkv.server.statistics import Statistics
+from raftkv.transport.listener import Listener
 from raftkv.types import NodeId
 
 TICK_S = 0.05
@@ -35,6 +40,7 @@ class ClientListener:
 
     Attributes:
         service: What the connections share; the replica reports to it.
+        encrypted: Takes the clients with TLS, where there is a port for them.
     """
 
     def __init__(
@@ -47,8 +53,20 @@ class ClientListener:
         *,
         table: CommandTable | None = None,
         write_times: WriteTimes | None = None,
+        tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
-        """Put the front-end together and set `replica.listener`; opens nothing yet."""
+        """Put the front-end together and set `replica.listener`; opens nothing yet.
+
+        Args:
+            replica: For the service.
+            network: For the service.
+            config: For the service.
+            clock: For the service.
+            observer: For the service, and for failures of accept().
+            table: Other commands than the standard ones.
+            write_times: For the service.
+            tls: Returns the context for the next client of `listen.client_tls`.
+        """
         self.service: ClientService = Service(
             replica=replica,
             network=network,
@@ -61,6 +79,17 @@ class ClientListener:
         )
         replica.listener = self.service
         self._server: asyncio.Server | None = None
+        self.encrypted: Listener | None = None
+        self._recertified: Recertified | None = None
+        if tls is not None:
+            self.encrypted = Listener(
+                config.listen.client_tls,
+                lambda: EncryptedConnection(self.service),
+                observer,
+                failure_event="client_accept_failed",
+                tls=tls,
+            )
+            self._recertified = Recertified(tls, self._encrypted_clients)
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -93,25 +122,42 @@ class ClientListener:
         return [socket.getsockname()[:2] for socket in sockets]
 
     async def start(self) -> None:
-        """Listen on `listen.client`.
+        """Listen on `listen.client`, unless there is none.
 
         Raises:
             OSError: The address cannot be bound.
         """
-        host, _, port = self.service.config.listen.client.rpartition(":")
         loop = asyncio.get_running_loop()
         service = self.service
-        self._server = await loop.create_server(
-            lambda: ClientConnection(service), host.strip("[]") or None, int(port), backlog=_BACKLOG
-        )
-        service.port = self.addresses[0][1]
         service.agenda.call_soon = loop.call_soon
         service.agenda.call_later = loop.call_later
+        if service.config.listen.client:
+            host, _, port = service.config.listen.client.rpartition(":")
+            self._server = await loop.create_server(
+                lambda: ClientConnection(service), host.strip("[]") or None, int(port),
+                backlog=_BACKLOG,
+            )  # fmt: skip
+            service.port = self.addresses[0][1]
         self._timer = loop.call_later(TICK_S, self._tick)
+
+    async def start_encrypted(self) -> None:
+        """Listen on `listen.client_tls`, unless there is none.
+
+        Raises:
+            OSError: The address cannot be bound.
+        """
+        if self.encrypted is not None:
+            await self.encrypted.start()
 
     def _tick(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
+        seconds = self.service.clients.seconds
         self.service.tick()
+        if self._recertified is not None and self.service.clients.seconds != seconds:
+            self._recertified.second_passed(self.service.clients.seconds)
+
+    def _encrypted_clients(self) -> list[EncryptedConnection]:
+        return [one for one in self.service.clients.all() if isinstance(one, EncryptedConnection)]
 
     async def drain(self, timeout_s: float) -> None:
         """Take no new work, answer what is on its way, close every client.
@@ -122,6 +168,8 @@ class ClientListener:
         clients = self.service.clients
         if self._server is not None:
             self._server.close()
+        if self.encrypted is not None:
+            self.encrypted.stop()
         self.service.drain()
         if clients.by_number:
             clients.emptied = asyncio.Event()
@@ -130,7 +178,9 @@ class ClientListener:
         await self.stop()
 
     async def stop(self) -> None:
-        """Close the socket and every connection at once."""
+        """Close the sockets and every connection at once."""
+        if self.encrypted is not None:
+            self.encrypted.stop()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -149,8 +199,9 @@ class ClientListener:
             return
         self.service.forwarder.received(node, kind, body)
 
-    def peer_up(self, node: NodeId) -> None:
-        """A link was established."""
+    def peer_up(self, node: NodeId, client_tls: str = "", *, is_tls_only: bool = False) -> None:
+        """A link was established; the node has said where its clients connect with TLS."""
+        self.service.situation.addresses.learn(node, client_tls, is_plain=not is_tls_only)
         self.service.peer_up(node)
 
     def peer_down(self, node: NodeId) -> None:

@@ -96,6 +96,11 @@ class Mailbox:
         # Of messages since the client last took everything.
         self._message_bytes = self._watch_bytes = 0
 
+    @property
+    def is_tls(self) -> bool:
+        """Whether the client came over TLS."""
+        return self._stream.session.is_tls
+
     def _changed(self, size: int) -> None:
         """Take note of a subscription more or less, which takes so many bytes."""
         self._senders.allowance.used_bytes += size
@@ -216,6 +221,11 @@ class Mailbox:
     def has_room(self) -> bool:
         """Whether the client takes what it is sent, as far as one knows."""
         return self.is_writable and self._watch_bytes < _ROOM_BYTES
+
+    def may_know(self, key: bytes) -> bool:
+        """Whether the user may read a key."""
+        judge = self._stream.session.judge
+        return judge is None or judge.may_read(key)
 
     def push(self, message: Encoded) -> None:
         """Send a message of a channel, or a monitor its line, unless this client is too slow."""

@@ -2,7 +2,8 @@
 
 Requests are told as they arrive, so those of a transaction stand between MULTI and EXEC. Those that
 are refused because of their words, and those of administrators, are left out, as in Redis;
-passwords are hidden. While nobody monitors, nothing here is called.
+passwords are hidden. Nobody is told a request that he might not send himself. While nobody
+monitors, nothing here is called.
 
 A monitor that reads too slowly is closed like a subscriber (`mailbox`).
 """
@@ -18,6 +19,7 @@ from raftkv.seams import Clock
 from raftkv.server.command_table import CommandTable
 from raftkv.server.mailbox import Mailbox
 from raftkv.server.request_stages import Place, Stage
+from raftkv.server.session import Session
 from raftkv.server.shown_requests import cut, inside, without_secrets
 
 # Limits: what is shown of a request. To show a value of megabytes would hold up everybody.
@@ -41,10 +43,12 @@ class Monitored(Protocol):
     Attributes:
         client_address: Shown with its requests.
         mailbox: Takes what it is told if it monitors itself.
+        session: Says what it may know then.
     """
 
     client_address: str
     mailbox: Mailbox
+    session: Session
 
     def set_stage(self, place: Place, stage: Stage | None) -> None:
         """Let its requests be seen, or no longer."""
@@ -113,7 +117,9 @@ class Monitors:
                 continue
             line = Line(b"%b %b\r\n" % (head, _quoted(words)))
             for reader in list(self._readers):
-                reader.mailbox.push(line)
+                judge = reader.session.judge
+                if judge is None or judge.refusal(words) is None:
+                    reader.mailbox.push(line)
         return requests
 
 

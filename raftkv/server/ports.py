@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Sequence
 from typing import Any, Protocol
 
+from raftkv.kv.access.judge import Refusal
+from raftkv.kv.access.users import Users
 from raftkv.kv.history import History
 from raftkv.seams import Network, Slot
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
@@ -40,6 +42,10 @@ class PeerLinks(Network, Protocol):
         """Bytes sent to that node which the operating system has not taken."""
         ...
 
+    def has_signed(self, text: bytes, proof: bytes) -> bool:
+        """Whether somebody who knows a secret of the members means a text."""
+        ...
+
 
 class ReplicaListener(Protocol):
     """What a replica reports, from the thread that owns the state."""
@@ -56,8 +62,35 @@ class ReplicaListener(Protocol):
         """Every slot of this turn is filled: write each connection's answers once."""
         ...
 
+    def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
+        """An entry of another node had requests of these forwards in it (`kv.marks`)."""
+        ...
+
     def publish(self, messages: Sequence[list[bytes]]) -> None:
         """Scripts that have taken effect want this published: words of PUBLISH and SPUBLISH."""
+        ...
+
+
+class Store(Protocol):
+    """What this node has applied, as far as it is looked at directly."""
+
+    @property
+    def applied_index(self) -> int:
+        """Last log index whose effects are inside."""
+        ...
+
+    @property
+    def level(self) -> int:
+        """What all members understand, as `kv.levels` says."""
+        ...
+
+    @property
+    def users(self) -> Users:
+        """Who may log in, and what they may do."""
+        ...
+
+    def take_denied(self) -> Sequence[tuple[bytes, Refusal]]:
+        """Return what scripts were refused since the last call, with the names of their users."""
         ...
 
 
@@ -65,6 +98,22 @@ class Replica(Protocol):
     """The replicated store as one node's clients see it."""
 
     listener: ReplicaListener | None
+    password_warning: str
+
+    @property
+    def term(self) -> Term:
+        """The latest term that this node knows."""
+        ...
+
+    @property
+    def applied_term(self) -> Term:
+        """Term of the last entry that was applied."""
+        ...
+
+    @property
+    def store(self) -> Store:
+        """What this node has applied; another one after a snapshot."""
+        ...
 
     @property
     def node_id(self) -> NodeId:
@@ -104,6 +153,10 @@ class Replica(Protocol):
     @property
     def history(self) -> History:
         """The last changes that this node has applied; another one after a snapshot."""
+        ...
+
+    def expect_large(self) -> None:
+        """Look at the size of each write for a while, because a large one is on its way."""
         ...
 
     def propose(self, commands: Sequence[Command], slot: Slot) -> None:

@@ -9,6 +9,8 @@ four kinds:
 * those that somebody would rely on: only the value in force is accepted, and the error says what
   decides instead;
 * those that Redis itself does not change.
+
+Redis has no limits for single users and addresses. Theirs have the names of the config, with `-`.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from typing import Final, NamedTuple
 from raftkv.errors import CommandError
 from raftkv.kv.databases import DATABASES
 from raftkv.kv.values import LISTPACK_BYTES_MAX, LISTPACK_ENTRIES_MAX
+from raftkv.limits import Caps, exceptions_in
 from raftkv.server.connection import ClientService
 from raftkv.server.keyspace_events import parse_flags, show_flags
 
@@ -142,6 +145,23 @@ def _change_events(service: ClientService, text: str) -> Change:
 _OF_DATASET: Final = "the leader's limits.maxmemory decides, on all nodes alike"
 _OF_LOG: Final = "every write is in the log on disk before it is answered, as durability.sync says"
 
+
+def _change_exceptions(service: ClientService, text: str) -> Change:
+    exceptions_in(text)
+    return lambda: service.quotas.change_exceptions(text, service.clients.all())
+
+
+def _cap(owner: str, name: str) -> Setting:
+    """Return a limit of every user or address, which Redis does not have."""
+    high = 1_000_000 if name == "clients_max" else 1 << 50
+
+    def prepare(service: ClientService, text: str) -> Change:
+        number = _parse_number(text, 0, high)
+        return lambda: service.quotas.change(owner, name, number, service.clients.all())
+
+    return Setting(lambda service: str(getattr(service.quotas.of_all[owner], name)), prepare)
+
+
 SETTINGS: Final[dict[str, Setting]] = {
     "activedefrag": _given(lambda _: "no", "the allocator of this process moves nothing"),
     "activerehashing": _idle_switch("no"),
@@ -234,3 +254,11 @@ SETTINGS: Final[dict[str, Setting]] = {
     "zset-max-ziplist-entries": _idle_number(LISTPACK_ENTRIES_MAX),
     "zset-max-ziplist-value": _idle_number(LISTPACK_BYTES_MAX),
 }
+SETTINGS["user-exceptions"] = Setting(lambda service: service.quotas.exceptions, _change_exceptions)
+SETTINGS.update(
+    {
+        f"{owner}_{name}".replace("_", "-"): _cap(owner, name)
+        for owner in ("address", "user")
+        for name in Caps._fields
+    }
+)

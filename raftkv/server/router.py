@@ -56,6 +56,10 @@ class Node(Protocol):
         """Another node that is believed to lead."""
         ...
 
+    def leader_address(self, *, tls: bool) -> str:
+        """Return where a client with or without TLS reaches it; empty if it cannot."""
+        ...
+
     @property
     def is_full(self) -> bool:
         """Whether commands that may make the dataset larger would be refused."""
@@ -144,7 +148,7 @@ def _route_to_leader(kind: int, stream: Stream, node: Node) -> Way:
         if node.draining:
             return Way.REFUSE_DRAINING
         return Way.HOLD if stream.is_patient else Way.REFUSE_LEADERLESS
-    if not session.proxied:
+    if not session.proxied and node.leader_address(tls=session.is_tls):
         return Way.REDIRECT
     if stream.is_late:
         return Way.REFUSE_LEADERLESS

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
+from raftkv.errors import CommandError
 from raftkv.resp.values import SLICE_ELEMENTS, encode_slices
 from raftkv.seams import READ_TIMEOUT, TIMEOUT, Clock, Failure, Slot
 from raftkv.server.session import Session
@@ -33,6 +34,10 @@ class Asker(Protocol):
 
     def run_finished(self, run: Run) -> None:
         """Take note that a run has its results or a failure."""
+        ...
+
+    def refresh_rights(self) -> None:
+        """Let the rights of its client be those that this node has applied."""
         ...
 
     def quit(self) -> None:
@@ -104,6 +109,26 @@ class Run:
         self.asker.run_finished(self)
 
 
+class JudgedRun(Run):
+    """Reads that this node's store answers once the leader has said how far it has to be.
+
+    What their user may do is decided anew by what is applied then: this node may have been
+    behind when they came.
+    """
+
+    def resolve(self, results: Sequence[object]) -> None:
+        """Take one result a request, of those that are still allowed."""
+        self.asker.refresh_rights()
+        judge = self.asker.session.judge
+        if judge is not None:
+            refusals = (judge.refusal(words) for words in self.requests[self.first : self.end])
+            results = [
+                result if refusal is None else CommandError(refusal.message)
+                for result, refusal in zip(results, refusals, strict=True)
+            ]
+        super().resolve(results)
+
+
 class SlicedRun(Run):
     """The run of one read of the whole store, whose answer is encoded in slices."""
 
@@ -124,10 +149,11 @@ class TimedSlot:
     answered when what is left of it is over, and what the replica says then is dropped.
     """
 
-    __slots__ = ("_deadline_ms", "_run")
+    __slots__ = ("_deadline_ms", "_run", "asker")
 
     def __init__(self, run: Run, deadline_ms: int) -> None:
         """Stand for a run until a clock time."""
+        self.asker = run.asker
         self._run: Run | None = run
         self._deadline_ms = deadline_ms
 

@@ -35,7 +35,7 @@ class SelectedDatabase:
                 self._select(words)
             elif name == b"RESET":
                 self._database = 0
-            elif self._database:
+            elif self._database and name:  # Without a name it is no command, but a refusal.
                 words = qualify(words, self._database)
             renamed.append(words)
         return renamed

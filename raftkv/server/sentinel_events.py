@@ -2,7 +2,8 @@
 
 Clients in Sentinel mode listen to these channels on one of the nodes and look for
 the master anew when something comes. Every node publishes what it sees itself, to
-its own subscribers only: the others see for themselves.
+its own subscribers only: the others see for themselves. Whoever came over TLS is told
+addresses for TLS, as far as this node knows them.
 
 `+switch-master` is followed by a `+slave` for each other member, as it is with
 Redis: node-redis listens to the latter only.
@@ -10,6 +11,7 @@ Redis: node-redis listens to the latter only.
 
 from __future__ import annotations
 
+from raftkv.server.addresses import ClientAddresses
 from raftkv.server.ports import Replica
 from raftkv.server.subscriptions import Subscriptions
 from raftkv.server.topology import redis_address, split_host_port
@@ -22,8 +24,11 @@ MASTER_NAME = b"raftkv"
 class SentinelEvents:
     """Publishes to the subscribers of one node."""
 
-    def __init__(self, replica: Replica, subscriptions: Subscriptions) -> None:
+    def __init__(
+        self, replica: Replica, addresses: ClientAddresses, subscriptions: Subscriptions
+    ) -> None:
         """Start without a master."""
+        self._addresses = addresses
         self._replica = replica
         self._subscriptions = subscriptions
         self._master: Member | None = None
@@ -42,11 +47,12 @@ class SentinelEvents:
         self._master = leader
         if before is None:
             return
-        words = (MASTER_NAME, *_host_and_port(before), *_host_and_port(leader))
-        self._publish(b"+switch-master", words)
-        for member in replica.configuration.members:
-            if member.id != leader.id:
-                self._publish(b"+slave", self._described(member))
+        for tls in (False, True):
+            words = (MASTER_NAME, *self._place(before, tls), *self._place(leader, tls))
+            self._publish(b"+switch-master", words, tls)
+            for member in replica.configuration.members:
+                if member.id != leader.id:
+                    self._publish(b"+slave", self._described(member, tls), tls)
 
     def peer_up(self, node: NodeId) -> None:
         """A member can be reached."""
@@ -59,21 +65,25 @@ class SentinelEvents:
     def _tell(self, channel: bytes, node: NodeId) -> None:
         member = self._replica.configuration.member(node)
         if member is not None:
-            self._publish(channel, self._described(member))
+            for tls in (False, True):
+                self._publish(channel, self._described(member, tls), tls)
 
-    def _described(self, member: Member) -> tuple[bytes, ...]:
+    def _described(self, member: Member, tls: bool) -> tuple[bytes, ...]:
         """Return the words by which a Sentinel names an instance."""
-        host, port = _host_and_port(member)
+        host, port = self._place(member, tls)
         master = self._master
         if master is None or master.id == member.id:
             return (b"master", MASTER_NAME, host, port)
-        name = redis_address(member.client).encode()
-        return (b"slave", name, host, port, b"@", MASTER_NAME, *_host_and_port(master))
+        name = redis_address(self._address(member, tls)).encode()
+        return (b"slave", name, host, port, b"@", MASTER_NAME, *self._place(master, tls))
 
-    def _publish(self, channel: bytes, words: tuple[bytes, ...]) -> None:
-        self._subscriptions.deliver(channel, b" ".join(words))
+    def _publish(self, channel: bytes, words: tuple[bytes, ...], tls: bool) -> None:
+        self._subscriptions.deliver(channel, b" ".join(words), tls=tls)
 
+    def _place(self, member: Member, tls: bool) -> tuple[bytes, bytes]:
+        host, port = split_host_port(self._address(member, tls))
+        return host.encode(), b"%d" % port
 
-def _host_and_port(member: Member) -> tuple[bytes, bytes]:
-    host, port = split_host_port(member.client)
-    return host.encode(), b"%d" % port
+    def _address(self, member: Member, tls: bool) -> str:
+        """Return where such a client reaches a member, or what the log says if it cannot."""
+        return self._addresses.of(member, tls=tls) or member.client

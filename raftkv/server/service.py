@@ -15,32 +15,44 @@ from typing import Generic, Protocol, TypeVar
 
 from raftkv.config import Config
 from raftkv.errors import CommandError
+from raftkv.kv.acts import ScriptAct
 from raftkv.kv.history import Change, History
 from raftkv.resp.parser import Request
+from raftkv.resp.values import encode_error
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Clock, Observer
+from raftkv.server.accounts import Accounts
 from raftkv.server.agenda import Agenda
 from raftkv.server.allowance import Allowance
+from raftkv.server.audit import note_script
 from raftkv.server.blocking import BlockedClients
+from raftkv.server.changes_of_users import ChangesOfUsers
 from raftkv.server.client import Client
 from raftkv.server.clients import Clients, OpenClient
 from raftkv.server.command_table import CommandTable
 from raftkv.server.context import Context
+from raftkv.server.denials import Denials
 from raftkv.server.dispatch import RequestDispatcher
+from raftkv.server.first_password import FirstPassword, open_address
 from raftkv.server.forwarding import Forwarder
 from raftkv.server.holding import Holding
 from raftkv.server.keyspace_events import KeyspaceEvents
+from raftkv.server.logins import Logins
 from raftkv.server.mailbox import Mailbox, Senders
+from raftkv.server.metering import Quota
 from raftkv.server.monitors import Monitors
 from raftkv.server.parting import Parting
 from raftkv.server.pauses import Pauses
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.publications import Publications
+from raftkv.server.quotas import Quotas
 from raftkv.server.request_stages import Place, Stage
+from raftkv.server.resets import Resets
 from raftkv.server.saves import Saves
 from raftkv.server.sentinel_events import SentinelEvents
 from raftkv.server.session import Session
 from raftkv.server.situation import Situation
 from raftkv.server.slow_runs import SlowRuns
+from raftkv.server.standing_rights import first_refusal
 from raftkv.server.statistics import Rates, Statistics
 from raftkv.server.stream import RequestStream
 from raftkv.server.subscriptions import Subscriptions
@@ -59,8 +71,12 @@ class Connected(OpenClient, Protocol):
         client_address: Its `host:port`.
         session: What it has set.
         transaction: What it has queued and watches.
+        certificate_name: Common name in the certificate that it has shown, if any.
+        quotas: What it counts for.
     """
 
+    certificate_name: str
+    quotas: tuple[Quota, ...]
     session: Session
     transaction: Transaction
 
@@ -76,8 +92,16 @@ class Connected(OpenClient, Protocol):
         """Read no more of its requests, or go on."""
         ...
 
+    def set_delayed(self, delayed: bool) -> None:
+        """Do the same for the sake of a rate."""
+        ...
+
     def take(self, requests: list[Request]) -> None:
         """Carry out what was held back."""
+        ...
+
+    def evict_for(self, limit: str) -> None:
+        """Disconnect because more than a limit is held."""
         ...
 
     def step_down(self) -> None:
@@ -105,6 +129,11 @@ class Service(Generic[C]):
         senders: What mailboxes need of these.
         publications: Messages between nodes.
         forwarder: Requests that the leader carries out for clients of other nodes.
+        accounts: Who the clients are, and what they may do.
+        denials: What was refused to them.
+        logins: Checks passwords.
+        resets: Gives users new passwords by the secret of the nodes.
+        quotas: What each user and each address may take.
         saves: Snapshots that clients ask for.
         slow_runs: Requests that took long.
         monitors: Clients that are told all requests.
@@ -153,6 +182,20 @@ class Service(Generic[C]):
         self.holding = Holding(self.situation, timing.request_timeout_ms)
         self.parting = Parting(clock)
         self.allowance = Allowance(limits.uncommitted_bytes_max)
+        self._first_password = FirstPassword(config.security.password_file, replica)
+        self.accounts = Accounts(replica, self._first_password)
+        self.accounts.on_change = self._admit_all
+        self.denials = Denials(clock, self.statistics)
+        self.logins = Logins(
+            accounts=self.accounts,
+            replica=replica,
+            clock=clock,
+            agenda=self.agenda,
+            leader_wait_ms=timing.leader_wait_ms,
+        )
+        self.quotas = Quotas(
+            limits, table=table, clock=clock, statistics=self.statistics, observer=observer
+        )
         self.clients: Clients[C] = Clients(
             limits,
             seconds=self.started_ms // 1000,
@@ -162,6 +205,7 @@ class Service(Generic[C]):
         )
         self._build_messages()
         self._build_streams(network)
+        self._warn_if_open()
 
     def _build_messages(self) -> None:
         self.subscriptions = Subscriptions()
@@ -177,7 +221,9 @@ class Service(Generic[C]):
         self.watches.on_gap = self.tracking.changes_missed
         self._watches_rest = False
         self._keyspace_events = KeyspaceEvents(self.subscriptions)
-        self._sentinel_events = SentinelEvents(self.replica, self.subscriptions)
+        self._sentinel_events = SentinelEvents(
+            self.replica, self.situation.addresses, self.subscriptions
+        )
         self.senders = Senders(
             subscriptions=self.subscriptions,
             watches=self.watches,
@@ -198,6 +244,11 @@ class Service(Generic[C]):
             situation=self.situation,
             agenda=self.agenda,
             holding=self.holding,
+            accounts=self.accounts,
+            denials=self.denials,
+        )
+        self.resets = Resets(
+            self.config, network, self.denials, self.open_stream, self.agenda.flush_soon
         )
         self.publications = Publications(self._context, self.subscriptions, network)
         self.forwarder = Forwarder(self._context, network, self.open_stream)
@@ -208,6 +259,7 @@ class Service(Generic[C]):
             blocked=self.blocked,
             parting=self.parting,
             publish=self.publications.publish_words,
+            changes_of_users=ChangesOfUsers(self.accounts, self.logins, self.agenda),
         )
 
     def open_stream(
@@ -217,7 +269,8 @@ class Service(Generic[C]):
         return RequestStream(self._context, self._dispatcher, client, session, transaction)
 
     def connected(self, client: C) -> None:
-        """Let those who see all requests see those of one more client."""
+        """Give one more client its rights, and let those who see all requests see its own."""
+        self.let_in(client)
         if self.pauses:
             self.pauses.include(client)
         if self.monitors:
@@ -228,6 +281,53 @@ class Service(Generic[C]):
         self.pauses.forget(client)
         self.monitors.remove(client, [*self.clients.all()])
         self.tracking.end(client)
+
+    def let_in(self, client: C) -> None:
+        """Let a client be the user whose name is in its certificate, or nobody in particular.
+
+        It ends if there is no place for one more of that user, or of its address.
+        """
+        name = client.certificate_name.encode()
+        user = self.accounts.find(name) if name else None
+        if user is not None and user.is_on:
+            self.accounts.log_in(client.session, name, user.number)
+        else:
+            self.accounts.admit(client.session)
+        if refusal := self.quotas.place(client):
+            client.stream.farewell = encode_error(refusal)
+            client.stream.finish_soon()
+
+    def _warn_if_open(self) -> None:
+        """Say whether other machines get in without a password."""
+        address = open_address(self.config) if self.accounts.is_open else ""
+        if address and not self.replica.password_warning:
+            self.observer.event("no_password", address=address)
+        self.replica.password_warning = address and (
+            f"whoever reaches {address} can read and write everything: set a password with "
+            "ACL SETUSER default"
+        )
+
+    def _admit_all(self) -> None:
+        """Give every client the rights that its user has now, or end its connection."""
+        self._warn_if_open()
+        for client in self.clients.all():
+            if not self.accounts.admit(client.session):
+                self.end(client)
+                continue
+            self.quotas.place(client, always=True)
+            tracked = self.tracking.of(client)
+            refusal = first_refusal(client, monitors=client in self.monitors, tracked=tracked)
+            if refusal is not None:
+                self.end(client)
+            elif (run := client.stream.blocked) is not None and client.session.judge is not None:
+                refusal = client.session.judge.refusal(run.requests[run.first])
+                if refusal is not None:
+                    self.blocked.end(run, CommandError(refusal.message))
+
+    def end(self, client: C) -> None:
+        """End a connection once what was carried out for it is answered."""
+        client.stream.quit()
+        client.stream.flush_soon()
 
     # ------------------------------------------------------------ counters and settings
 
@@ -275,7 +375,18 @@ class Service(Generic[C]):
     # ------------------------------------------------------------ from the replica
 
     def turn_ended(self) -> None:
-        """Let those who wait try again, tell watches, then write each stream's answers once."""
+        """Let those who wait try again, tell watches, then write each stream's answers once.
+
+        Before anybody is told of a change of rights, it counts for all clients.
+        """
+        self.accounts.follow()
+        for user, refusal in self.replica.store.take_denied():
+            self.denials.add(refusal, user=user, context="lua")
+        if self.situation.is_catching_up and self.situation.catch_up():
+            self.forwarder.take_early()
+            self.holding.retry()
+        if self.forwarder.lost:
+            self.forwarder.settle()
         if (self.watches.count or self.watches.on_change is not None) and not self._watches_rest:
             self._tell_watches()
         self.blocked.serve()
@@ -287,14 +398,22 @@ class Service(Generic[C]):
         if self.tracking.clients:
             self.tracking.make_room()
 
+    def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
+        """Remember what became of requests that this node has forwarded."""
+        self.forwarder.lost.carried_out(marks, results)
+
     def publish(self, messages: Sequence[list[bytes]]) -> None:
-        """Publish what scripts have published that have taken effect."""
+        """Publish what scripts have published that have taken effect, and note their acts."""
         for words in messages:
-            self.publications.publish_words(words)
+            if isinstance(words, ScriptAct):
+                note_script(self.observer, words)
+            else:
+                self.publications.publish_words(words)
 
     def leader_changed(self) -> None:
         """Close redirected clients of a node that stepped down; route held requests."""
         if self.situation.leader_changed():
+            self.forwarder.take_early()
             self.blocked.end_all(NOT_LEADER)
             for client in self.clients.all():
                 client.step_down()
@@ -383,8 +502,11 @@ class Service(Generic[C]):
         self.pauses.tick(now_ms)
         self.holding.retry()
         self.holding.refuse_late(now_ms)
+        self.logins.tick(now_ms)
+        self._first_password.tick(leads=self.situation.leads)
         self.blocked.tick(now_ms)
         self.clients.tick()
+        self.quotas.tick(now_ms, self.clients.memory.holders)
         self.forwarder.expire(now_ms)
         self.holding.expire(now_ms)
         self.tracking.tick()
@@ -396,3 +518,4 @@ class Service(Generic[C]):
             commands = sum(spec.total_calls for spec in self.table.all())
             self.rates.note(now_ms, commands, self.statistics)
             self.clients.second_passed(now_ms)
+            self.quotas.second_passed(now_ms)

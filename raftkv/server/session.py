@@ -9,6 +9,8 @@ Knows neither sockets nor other clients. What is between MULTI and EXEC is in `t
 from __future__ import annotations
 
 from raftkv.config import Config
+from raftkv.kv.access.judge import Judge
+from raftkv.kv.access.users import DEFAULT
 from raftkv.server.selected import SelectedDatabase
 from raftkv.types import Index
 
@@ -31,6 +33,12 @@ class Session:
         database: What SELECT has chosen.
         selected: Renames the keys of its requests, once it has selected another one than 0.
         is_relayed: Another node sent the requests, for a client of its own.
+        user: The name of its user.
+        user_number: That of the user, which tells him from a later one of the same name.
+        is_logged_in: It has proved to be that user; else it is `default`.
+        judge: Decides what it may do; None if that is everything. `accounts` sets it.
+        is_tls: Its client came over TLS, and can use such addresses only.
+        is_page: Its client is a page in a browser, and can go to no other client port.
     """
 
     __slots__ = (
@@ -38,8 +46,12 @@ class Session:
         "bound_ms",
         "database",
         "floor_index",
+        "is_logged_in",
+        "is_page",
         "is_relayed",
         "is_subscribed",
+        "is_tls",
+        "judge",
         "lease_reads",
         "library_name",
         "library_version",
@@ -49,22 +61,28 @@ class Session:
         "readonly",
         "selected",
         "stale_reads",
+        "user",
+        "user_number",
     )
 
     def __init__(self, config: Config) -> None:
         """Start with the routing and the read level of the config."""
         self._config = config
         self.library_name = self.library_version = b""
-        self.is_subscribed = self.is_relayed = False
+        self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
         self.selected: SelectedDatabase | None = None
+        self.judge: Judge | None = None
         self.reset()
 
     def reset(self) -> None:
         """Go back to the start, as RESET does: the library keeps its name."""
         self.protocol = 2
         self.database = 0
+        self.user = DEFAULT
+        self.user_number = 0
+        self.is_logged_in = False
         self.name = b""
-        self.proxied = self._config.writes.on_follower == "proxy"
+        self.proxied = self.is_page or self._config.writes.on_follower == "proxy"
         self.readonly = False
         self.floor_index = Index(0)
         self.choose_default_reads()

@@ -8,6 +8,10 @@ from __future__ import annotations
 from typing import Final
 
 _HIDDEN: Final = b"(redacted)"
+# ACL SETUSER name ...
+_RULES_AT: Final = 3
+# In the names of Redis' settings that are secret, such as `requirepass`.
+_SECRETS: Final = (b"pass", b"auth")
 # KV ONCE session number lowest command ...
 _ONCE_WORDS: Final = 5
 # Limits of the slow log of Redis.
@@ -27,6 +31,14 @@ def without_secrets(words: list[bytes]) -> list[bytes]:
     name = words[0].upper()
     if name == b"AUTH":
         return [words[0], *[_HIDDEN] * (len(words) - 1)]
+    if name == b"ACL" and len(words) > _RULES_AT and words[1].upper() == b"SETUSER":
+        return [*words[:_RULES_AT], *[_HIDDEN] * (len(words) - _RULES_AT)]
+    if name == b"CONFIG":
+        # There is no such setting, but who writes it believes so.
+        return [
+            _HIDDEN if place and any(one in words[place - 1].lower() for one in _SECRETS) else word
+            for place, word in enumerate(words)
+        ]
     if name == b"HELLO":
         shown = list(words)
         for position, word in enumerate(words):

@@ -11,6 +11,7 @@ no I/O; called only on the thread that owns the state.
 from __future__ import annotations
 
 from raftkv.seams import Clock
+from raftkv.server.addresses import ClientAddresses
 from raftkv.server.ports import Replica
 from raftkv.types import Member, NodeId
 
@@ -26,6 +27,8 @@ class Situation:
         replica: Knows the members, and which of them leads.
         linked: Members to which a link is up.
         draining: No new work is taken; the node is about to stop.
+        is_catching_up: It leads, and has not applied all that was in its log when it began.
+        addresses: Where clients reach the members.
     """
 
     def __init__(self, replica: Replica, clock: Clock, election_timeout_ms_max: int) -> None:
@@ -33,6 +36,9 @@ class Situation:
         self.replica = replica
         self.linked: set[NodeId] = set()
         self.draining = False
+        self.is_catching_up = False
+        self._own_index = 0
+        self.addresses = ClientAddresses()
         self._clock = clock
         self._patience_ms = _ELECTIONS * election_timeout_ms_max
         self._lost_links_ms: dict[NodeId, int] = {}
@@ -44,8 +50,11 @@ class Situation:
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads."""
-        return self.replica.is_leader
+        """Whether this node leads, and knows all that was decided before.
+
+        Until then it could let pass what a user may do no longer.
+        """
+        return self.replica.is_leader and not self.is_catching_up
 
     @property
     def is_full(self) -> bool:
@@ -67,6 +76,11 @@ class Situation:
         if leader is None or leader.id == replica.node_id or self.is_just_lost(leader.id):
             return None
         return leader
+
+    def leader_address(self, *, tls: bool) -> str:
+        """Return where a client of that kind reaches this leader; empty if it cannot."""
+        leader = self.leader
+        return "" if leader is None else self.addresses.of(leader, tls=tls)
 
     # ------------------------------------------------------------ changes
 
@@ -98,6 +112,17 @@ class Situation:
         if leader is not None and leader.id != self._leader_id:
             self._leader_since_ms = self._clock.now_ms()
         self._leader_id = None if leader is None else leader.id
+        if leads and not self._was_leader:
+            self._own_index = self.replica.status().last_index
+            self.is_catching_up = True
+            self.catch_up()
         stepped_down = self._was_leader and not leads
         self._was_leader = leads
         return stepped_down
+
+    def catch_up(self) -> bool:
+        """Look whether a new leader has applied enough by now; return whether that is news."""
+        if self.replica.store.applied_index < self._own_index:
+            return False
+        self.is_catching_up = False
+        return True

@@ -20,12 +20,22 @@ MEANINGS = {
     "connections_accepted": "Clients that connected and were let in.",
     "connections_refused": "Clients turned away because of limits.clients_max, or for want "
     "of descriptors.",
+    "connections_limited": "Clients turned away because of limits.address_clients_max or "
+    "limits.user_clients_max.",
     "connections_closed_slow": "Clients cut off because of limits.output_buffer_bytes_max or "
     "limits.push_buffer_bytes_max.",
-    "connections_evicted": "Clients disconnected because of limits.maxmemory_clients.",
+    "connections_evicted": "Clients disconnected because of limits.maxmemory_clients, or of "
+    "limits.address_buffer_bytes_max or limits.user_buffer_bytes_max.",
     "connections_closed_idle": "Clients closed because of limits.idle_seconds_max.",
     "protocol_errors": "Clients closed because of bytes that are not the protocol.",
     "error_replies": "Requests refused before they reached the store.",
+    "requests_limited": "Requests refused because their user or address was a second behind a "
+    "rate of the limits.",
+    "reads_delayed": "Times that a client was not read for a while because of such a rate.",
+    "denied_logins": "Wrong passwords.",
+    "denied_commands": "Requests refused because their user may not use the command.",
+    "denied_keys": "Requests refused because their user may not use a key.",
+    "denied_channels": "Requests refused because their user may not use a channel.",
     "forwards_sent": "Batches of requests sent to the leader for a client.",
     "forwards_received": "Batches of requests carried out for another node.",
     "messages_published": "Messages that clients of this node published.",
@@ -45,12 +55,21 @@ class Statistics:
         connections_accepted: Clients that connected and were let in.
         connections_refused: Clients turned away because of `limits.clients_max`, or for want
             of descriptors.
+        connections_limited: Turned away because of `limits.address_clients_max` or
+            `limits.user_clients_max`.
         connections_closed_slow: Closed because of `limits.output_buffer_bytes_max` or
             `limits.push_buffer_bytes_max`.
-        connections_evicted: Disconnected because of `limits.maxmemory_clients`.
+        connections_evicted: Disconnected because of `limits.maxmemory_clients`, or of the
+            buffers of a user or an address.
         connections_closed_idle: Closed because of `limits.idle_seconds_max`.
         protocol_errors: Closed because of bytes that are not the protocol.
         error_replies: Requests refused before they reached the store.
+        requests_limited: Refused because their user or address was a second behind a rate.
+        reads_delayed: Times that a client was not read for a while because of a rate.
+        denied_logins: Wrong passwords.
+        denied_commands: Refused because the user may not use the command.
+        denied_keys: Refused because the user may not use a key.
+        denied_channels: Refused because the user may not use a channel.
         forwards_sent: Batches of requests sent to the leader for a client.
         forwards_received: Batches of requests carried out for another node.
         messages_published: By clients of this node.
@@ -63,11 +82,18 @@ class Statistics:
 
     connections_accepted: int = 0
     connections_refused: int = 0
+    connections_limited: int = 0
     connections_closed_slow: int = 0
     connections_evicted: int = 0
     connections_closed_idle: int = 0
     protocol_errors: int = 0
     error_replies: int = 0
+    requests_limited: int = 0
+    reads_delayed: int = 0
+    denied_logins: int = 0
+    denied_commands: int = 0
+    denied_keys: int = 0
+    denied_channels: int = 0
     forwards_sent: int = 0
     forwards_received: int = 0
     messages_published: int = 0

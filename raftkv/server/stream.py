@@ -21,6 +21,7 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError
+from raftkv.kv.access.judge import Judge
 from raftkv.kv.commands import Command
 from raftkv.resp.values import encode_error
 from raftkv.seams import Slot
@@ -31,7 +32,7 @@ from raftkv.server.context import Context
 from raftkv.server.replies import Replies
 from raftkv.server.runs import Run
 from raftkv.server.session import Session
-from raftkv.server.transactions import Announcements, Transaction
+from raftkv.server.transactions import Announcements, AuditedRequest, Transaction
 
 # A page in a browser can send requests to this port, each line of which would be carried out
 # as a command. Redis ends such a connection here, too.
@@ -41,11 +42,18 @@ _WRITE = int(Kind.WRITE)
 # The words of a stream of which no request may be in a run.
 _NO_WORDS: Final[dict[bytes, CommandSpec]] = {}
 
+_HOLDERS: Final = frozenset(("kv|exec", "kv|once", "kv|eval", "kv|eval_ro"))
+
 # Reads in front of a write that arrived in the same chunk go through the log
 # with it instead of holding it up for a round; more of them are worth the round.
 _READS_LOGGED_MAX = 64
 
 EARLIER_UNKNOWN_REPLY = encode_error("NOTAPPLIED earlier command unknown")
+
+
+def _holds_scripts(spec: CommandSpec) -> bool:
+    """Whether a request may be or hold a script, which has to know its user."""
+    return spec.group == "scripting" or spec.name in _HOLDERS
 
 
 class Dispatcher(Protocol):
@@ -79,6 +87,8 @@ class RequestStream:
         was_forwarded: Another node has answered something of this stream.
         announcements: What transactions on their way publish; None without any.
         dirty: It is on the list of those that will write.
+        propose: Asks that commands take effect through the log.
+        judged_again: A request whose refusal stands, because this node was not behind.
     """
 
     __slots__ = (
@@ -88,6 +98,7 @@ class RequestStream:
         "_limits",
         "_pipeline_max",
         "_replica",
+        "_situation",
         "_words",
         "announcements",
         "blocked",
@@ -100,6 +111,8 @@ class RequestStream:
         "is_held",
         "is_patient",
         "is_stopped",
+        "judged_again",
+        "propose",
         "quitting",
         "replies",
         "session",
@@ -131,10 +144,13 @@ class RequestStream:
         self.was_forwarded = False
         self.announcements: Announcements | None = None
         self.dirty = False
+        self.judged_again: list[bytes] | None = None
         self._dispatcher = dispatcher
         self._replica = context.replica
+        self.propose = context.replica.propose
+        self._situation = context.situation
         # What may be in a run, by first word.
-        self._words = context.table.by_word
+        self._words = context.table.in_runs
         self._limits = context.config.limits
         self._pipeline_max = self._limits.pipeline_commands_max
         self.replies = Replies(self._pipeline_max)
@@ -147,7 +163,7 @@ class RequestStream:
         is_plain = not self.session.is_restricted and (
             transaction is None or transaction.queue is None
         )
-        self._words = self.context.table.by_word if is_plain else _NO_WORDS
+        self._words = self.context.table.in_runs if is_plain else _NO_WORDS
 
     # ------------------------------------------------------------ requests in
 
@@ -160,7 +176,7 @@ class RequestStream:
         elif self.replies.has_unknown:
             for _ in requests:
                 self.replies.add(EARLIER_UNKNOWN_REPLY)
-        elif self._replica.is_leader:
+        elif self._situation.leads:
             position = self._gather(requests, 0)
             if position < len(requests):
                 self._take_rest(requests, position, leads=True)
@@ -189,6 +205,8 @@ class RequestStream:
         replies = self.replies
         session = self.session
         end = min(len(requests), first + self._pipeline_max - replies.unanswered)
+        if session.judge is not None:
+            end = self._end_of_allowed(session.judge, requests, first, end)
         position = first
         logged = replies.writes_pending > 0
         commands: list[Command] = []
@@ -230,7 +248,7 @@ class RequestStream:
         if logged:
             run.logged = True
             replies.expect(run)
-            self._replica.propose(commands, slot)
+            self.propose(commands, slot)
         elif session.lease_reads and not replies.reads_pending:
             # One that waits for its round must not be overtaken.
             replies.expect(run)
@@ -240,14 +258,39 @@ class RequestStream:
             self._replica.read(commands, slot)
         return run.end
 
+    def _end_of_allowed(
+        self, judge: Judge, requests: list[list[bytes]], first: int, end: int
+    ) -> int:
+        """Return the position of the first request that is not for a run, or `end`.
+
+        That is one that its user may not send, or whose scripts need to know him.
+        """
+        beginnings = judge.beginnings
+        for position in range(first, end):
+            arguments = requests[position]
+            allowed = beginnings.get(arguments[0])
+            if allowed and len(arguments) > 1 and arguments[1].startswith(allowed):
+                continue
+            spec = self._words.get(arguments[0])
+            if spec is None or not spec.low <= len(arguments) <= spec.high:
+                spec = self._find_unusual(arguments)
+            if spec is WRONG or _holds_scripts(spec) or judge.refusal(arguments) is not None:
+                return position
+        return end
+
     def _find_unusual(self, arguments: list[bytes]) -> CommandSpec:
-        """Look up a name in mixed case or with a subcommand; `WRONG` for a bad request."""
+        """Look up a name in mixed case or with a subcommand.
+
+        Returns:
+            `WRONG` for a bad request, and for one that is in no run.
+        """
         if not self._words:
             return WRONG
         try:
-            return self.context.table.resolve(arguments)
+            spec = self.context.table.resolve(arguments)
         except CommandError:
             return WRONG
+        return WRONG if spec.is_audited or type(arguments) is AuditedRequest else spec
 
     # ------------------------------------------------------------ for the dispatcher
 
@@ -385,6 +428,10 @@ class RequestStream:
         if not self.dirty:
             self.dirty = True
             self.context.agenda.dirty.append(self)
+
+    def refresh_rights(self) -> None:
+        """Let the rights of its client be those that this node has applied."""
+        self.context.accounts.follow()
 
     def poison(self) -> None:
         """The outcome of something in this stream is unknown: carry out nothing more."""

@@ -49,8 +49,17 @@ class Message:
 class Listener(Protocol):
     """A connection, as far as messages are concerned."""
 
+    @property
+    def is_tls(self) -> bool:
+        """Whether it uses TLS."""
+        ...
+
     def push(self, message: Message) -> None:
         """Take a message that answers nothing; must not raise."""
+        ...
+
+    def may_know(self, key: bytes) -> bool:
+        """Whether the client may be told of a key."""
         ...
 
 
@@ -97,8 +106,23 @@ class Subscriptions:
             if kind is self.patterns:
                 del self._matchers[name]
 
-    def deliver(self, channel: bytes, text: bytes, *, sharded: bool = False) -> int:
+    def deliver(
+        self,
+        channel: bytes,
+        text: bytes,
+        *,
+        sharded: bool = False,
+        key: bytes | None = None,
+        tls: bool | None = None,
+    ) -> int:
         """Send a message to everybody here who listens to its channel.
+
+        Args:
+            channel: Its channel.
+            text: What it says.
+            sharded: The channel is one of SSUBSCRIBE.
+            key: What it tells of: only those hear it who may read that.
+            tls: Only those hear it who use TLS, or only the others.
 
         Returns:
             How many messages that makes: one for each subscription, as in Redis.
@@ -107,18 +131,20 @@ class Subscriptions:
         count = 0
         if listeners:
             word = b"smessage" if sharded else b"message"
-            count += _push_to(listeners, Message(word, channel, text))
+            count += _push_to(listeners, Message(word, channel, text), key, tls)
         if self._matchers and not sharded:
             matching = [name for name, matches in self._matchers.items() if matches(channel)]
             for pattern in matching:
                 # One that was cut off meanwhile may have been the last of its pattern.
                 if (listeners := self.patterns.get(pattern)) is not None:
-                    count += _push_to(listeners, Message(b"pmessage", pattern, channel, text))
+                    message = Message(b"pmessage", pattern, channel, text)
+                    count += _push_to(listeners, message, key, tls)
         return count
 
 
-def _push_to(listeners: _Listeners, message: Message) -> int:
+def _push_to(listeners: _Listeners, message: Message, key: bytes | None, tls: bool | None) -> int:
     # A copy: who is too slow is taken out at once.
     for listener in list(listeners):
-        listener.push(message)
+        if (key is None or listener.may_know(key)) and tls in (None, listener.is_tls):
+            listener.push(message)
     return len(listeners)

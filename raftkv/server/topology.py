@@ -58,8 +58,13 @@ def redis_address(address: str) -> str:
     return f"{host}:{port}"
 
 
-def shard_nodes(situation: Situation) -> list[ShardNode]:
-    """Return every member, the master first, then by name."""
+def shard_nodes(situation: Situation, *, tls: bool | None = None) -> list[ShardNode]:
+    """Return every member that clients of a kind can reach, the master first, then by name.
+
+    Args:
+        situation: What this node knows.
+        tls: Whether the clients come over TLS; None for all members, as the log names them.
+    """
     replica = situation.replica
     status = replica.status()
     members = replica.configuration.members
@@ -75,10 +80,18 @@ def shard_nodes(situation: Situation) -> list[ShardNode]:
         # leader, or redirected to it.
         own = replica.configuration.member(replica.node_id)
         master_id = (own or members[0]).id
+    addresses = {member.id: member.client for member in members}
+    if tls is not None:
+        addresses = {member.id: situation.addresses.of(member, tls=tls) for member in members}
+        if master_id is not None and not addresses.get(master_id):
+            # This node passes on what such a client sends.
+            master_id = replica.node_id
     connected = {peer.id: peer.connected for peer in status.peers}
     nodes = []
     for member in sorted(members, key=lambda member: (member.id != master_id, member.id)):
-        host, port = split_host_port(member.client)
+        if not addresses[member.id]:
+            continue
+        host, port = split_host_port(addresses[member.id])
         is_self = member.id == replica.node_id
         up = replica.has_leader if member.id == master_id else connected.get(member.id, True)
         nodes.append(

@@ -136,8 +136,13 @@ class TrackedClient:
     # ------------------------------------------------------------ what it is told
 
     def note(self, key: bytes) -> None:
-        """Let it forget a key, when it is its turn to be told."""
-        self._due.add(key)
+        """Let it forget a key, when it is its turn to be told.
+
+        What it has asked for and was refused, it cannot know, and is not to hear of.
+        """
+        judge = self.connection.session.judge
+        if judge is None or judge.may_read(key):
+            self._due.add(key)
 
     def note_all(self) -> None:
         """Let it forget everything."""

@@ -169,9 +169,29 @@ class Transaction:
         self._allowance.used_bytes += held
 
 
-def request_of(queue: list[list[bytes]], watched: dict[bytes, int]) -> list[bytes]:
+class TransactionRequest(list[bytes]):
+    """A transaction that EXEC has made one request of."""
+
+    __slots__ = ()
+
+
+class AuditedRequest(TransactionRequest):
+    """The same, with those of its commands that have to be noted."""
+
+    __slots__ = ("noted",)
+
+    noted: list[list[bytes]]
+
+
+def request_of(
+    queue: list[list[bytes]], watched: dict[bytes, int], noted: list[list[bytes]]
+) -> list[bytes]:
     """Return the transaction as one request."""
-    request = [b"KV", b"EXEC", b"%d" % len(watched)]
+    request: list[bytes] = TransactionRequest()
+    if noted:
+        request = AuditedRequest()
+        request.noted = noted
+    request += (b"KV", b"EXEC", b"%d" % len(watched))
     for key, revision in watched.items():
         request += (key, b"%d" % revision)
     request.append(b"%d" % len(queue))
@@ -230,10 +250,12 @@ class Announcements:
         # the commands and its words.
         self._messages: dict[int, tuple[list[bytes], _Messages]] = {}
 
-    def separate(self, queue: list[list[bytes]], watched: dict[bytes, int]) -> list[bytes]:
+    def separate(
+        self, queue: list[list[bytes]], watched: dict[bytes, int], noted: list[list[bytes]]
+    ) -> list[bytes]:
         """Return a transaction as one request, and remember what it publishes."""
         messages = [(place, words) for place, words in enumerate(queue) if publishes(words)]
-        request = request_of([words for words in queue if not publishes(words)], watched)
+        request = request_of([words for words in queue if not publishes(words)], watched, noted)
         if messages:
             self._messages[id(request)] = (request, messages)
         return request

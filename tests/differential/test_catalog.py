@@ -24,7 +24,7 @@ def test_every_command_of_the_store_is_drawn() -> None:
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2))])
 def test_random_requests_get_the_replies_of_redis(redis_server: str, seed: int) -> None:
     with both_protocols(redis_server) as sides:
-        outcome = compare(sides, 6000, seed)
+        outcome = compare(sides, 7000, seed)
     assert outcome.hit_share >= 0.6
     assert outcome.transactions > 100
     assert outcome.scripts > 100

@@ -10,9 +10,6 @@ from typing import Final
 
 # Names, and with `|` subcommands of the first of them -> why.
 ABSENT: Final = {
-    "ACL ACL|CAT|DELUSER|DRYRUN|GENPASS|GETUSER|HELP|LIST|LOAD|LOG|SAVE|SETUSER|USERS|WHOAMI": (
-        "there are no users ([what protects a cluster](../security.md))"
-    ),
     "BGREWRITEAOF": "the log loses by itself what a snapshot holds",
     "CLUSTER|ADDSLOTS|ADDSLOTSRANGE|BUMPEPOCH|COUNT-FAILURE-REPORTS|DELSLOTS|DELSLOTSRANGE"
     "|FLUSHSLOTS|GETKEYSINSLOT|LINKS|MYSHARDID|REPLICAS|SAVECONFIG|SET-CONFIG-EPOCH|SETSLOT"

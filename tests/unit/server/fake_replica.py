@@ -15,12 +15,13 @@ from dataclasses import dataclass, field
 from raftkv.config import Config, ListenConfig, NodeConfig
 from raftkv.kv import levels
 from raftkv.kv.codec import encode_batch
-from raftkv.kv.commands import ErrorReply
+from raftkv.kv.commands import ErrorReply, Opcode
 from raftkv.kv.history import History
 from raftkv.kv.rehearsal import has_script
 from raftkv.kv.store import KvStore
 from raftkv.seams import Failure, Slot
 from raftkv.server.ports import Command, ReplicaListener
+from raftkv.transport.secret import sign
 from raftkv.types import (
     Configuration,
     Index,
@@ -56,6 +57,9 @@ def config_for(member: Member, others: tuple[Member, ...], **sections: object) -
         members=others,
         **sections,  # type: ignore[arg-type]
     )
+
+
+PEER_SECRET = b"s" * 32
 
 
 class FakeClock:
@@ -97,6 +101,9 @@ class FakeNetwork:
         if not self.is_holding:
             self.deliver()
 
+    def has_signed(self, text: bytes, proof: bytes) -> bool:
+        return proof == sign(PEER_SECRET, text)
+
     def queued_bytes(self, node: NodeId) -> int:
         return sum(len(body) for target, _, body in self.frames if target == node)
 
@@ -112,12 +119,15 @@ class SharedStore:
 
     def __init__(self, clock: FakeClock | None = None) -> None:
         self.store = KvStore()
+        # All members know everything.
+        self.store._keyspace.level = levels.NEWEST
         self.clock = clock or FakeClock()
         self.awaited: list[Container[bytes]] = []
         self.store.await_keys(self)
         self.scripting = scripting()
         self.store.run_scripts_with(self.scripting)
         self.published: list[list[bytes]] = []
+        self.replicas: list[FakeReplica] = []
 
     def __contains__(self, key: object) -> bool:
         """Whether the front-end of any node waits for a key."""
@@ -154,6 +164,8 @@ class FakeReplica:
         self.accepting = True
         self.automatic = automatic
         self.term = 1
+        self.applied_term = Term(1)
+        shared.replicas.append(self)
         self.saving = Saving()
         self.proposed: list[tuple[list[Command], Slot]] = []
         self.reading: list[tuple[list[Command], Slot]] = []
@@ -168,6 +180,7 @@ class FakeReplica:
         self.indexed: list[tuple[list[Command], Slot]] = []
         self.awaited: list[tuple[Term, Index, Slot]] = []
         self.stale_ms: int | None = 0
+        self.password_warning = ""
 
     # ---------------------------------------------------------- what a server calls
 
@@ -176,7 +189,8 @@ class FakeReplica:
         return self.shared.store.dataset_is_full
 
     def propose(self, commands: Sequence[Command], slot: Slot) -> None:
-        self.asked.append(("propose", list(commands)))
+        asked = [command for command in commands if command[0] != Opcode.MARK]
+        self.asked.append(("propose", asked))
         self.proposed.append((list(commands), slot))
         self._schedule()
 
@@ -186,11 +200,18 @@ class FakeReplica:
         self._schedule()
 
     @property
+    def store(self) -> KvStore:
+        return self.shared.store
+
+    @property
     def history(self) -> History:
         return self.shared.store.history
 
     def read_stale(self, command: Command) -> object:
         return self.shared.store.execute(command)
+
+    def expect_large(self) -> None:
+        """Nothing to look for: every command is one entry."""
 
     def read_leased(self, commands: Sequence[Command], slot: Slot) -> None:
         if not self.leased:
@@ -276,6 +297,7 @@ class FakeReplica:
             dataset_bytes=store.dataset_bytes,
             dataset_bytes_max=store.dataset_bytes_max,
             disk_full=False,
+            password_warning=self.password_warning,
             admitted=True,
             saving=self.saving,
             ttl_ms_average=store.average_ttl_ms,
@@ -334,6 +356,9 @@ class FakeReplica:
         if not proposed:
             return
         results = self.shared.apply([command for run, _ in proposed for command in run])
+        for other in self.shared.replicas:
+            if other is not self and other.listener is not None:
+                other.listener.carried_out(self.shared.store.marks, results)
         position = 0
         for run, slot in proposed:
             slot.resolve(results[position : position + len(run)])
@@ -346,6 +371,14 @@ class FakeReplica:
         reading, self.reading = self.reading, []
         for run, slot in reading:
             slot.resolve([self.shared.store.execute(command) for command in run])
+
+    def answer_indexed(self) -> None:
+        """The leader has said how far the log is, and this node's store is as far."""
+        indexed, self.indexed = self.indexed, []
+        for run, slot in indexed:
+            slot.resolve([self.shared.store.execute(command) for command in run])
+        if indexed:
+            self.end_turn()
 
     def fail_all(self, failure: Failure) -> None:
         """Fail everything that was asked and end the turn."""

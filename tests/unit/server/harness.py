@@ -13,7 +13,7 @@ from typing import Any, cast
 
 import hiredis
 
-from raftkv.config import Config, Limits, ReadsConfig, TimingConfig, WritesConfig
+from raftkv.config import Config, Limits, ReadsConfig, SecurityConfig, TimingConfig, WritesConfig
 from raftkv.server.connection import ClientConnection
 from raftkv.server.listener import ClientListener
 from raftkv.types import Configuration, NodeId
@@ -42,7 +42,8 @@ def pipeline(*lines: str) -> bytes:
 class FakeTransport:
     """Remembers what was written and how the flow was controlled."""
 
-    def __init__(self) -> None:
+    def __init__(self, address: str = "127.0.0.1") -> None:
+        self.address = address
         self.written = bytearray()
         self.writes = 0
         self.reading = True
@@ -83,7 +84,7 @@ class FakeTransport:
     def get_extra_info(self, name: str) -> Any:
         if name == "socket":
             return None
-        return ("127.0.0.1", 50000 if name == "peername" else 7001)
+        return (self.address, 50000) if name == "peername" else ("127.0.0.1", 7001)
 
     def pause_reading(self) -> None:
         assert self.reading
@@ -106,9 +107,9 @@ class FakeTransport:
 class Client:
     """One connection and what came back on it."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, address: str = "127.0.0.1") -> None:
         self.node = node
-        self.transport = FakeTransport()
+        self.transport = FakeTransport(address)
         self.connection = ClientConnection(node.listener.service)
         self.connection.connection_made(cast(asyncio.Transport, self.transport))
         self._reader = hiredis.Reader(replyError=str)
@@ -156,6 +157,7 @@ class Node:
         level: str = "linearizable",
         limits: Limits | None = None,
         timing: TimingConfig | None = None,
+        security: SecurityConfig | None = None,
     ) -> None:
         everyone = members([7001 + position for position in range(count)], host)
         configuration = Configuration("c" * 32, everyone)
@@ -173,6 +175,7 @@ class Node:
             writes=WritesConfig(on_follower=on_follower),
             limits=limits or Limits(),
             timing=timing or TimingConfig(),
+            security=security or SecurityConfig(),
         )
         self.listener = ClientListener(
             self.replica, self.network, self.config, self.clock, self.observer
@@ -185,8 +188,8 @@ class Node:
     def service(self) -> Any:
         return self.listener.service
 
-    def client(self) -> Client:
-        return Client(self)
+    def client(self, address: str = "127.0.0.1") -> Client:
+        return Client(self, address)
 
     def wait(self, milliseconds: int) -> None:
         """Let time pass and the listener's timer fire."""

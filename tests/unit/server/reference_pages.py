@@ -184,7 +184,8 @@ timeout is in seconds, maybe with a fraction, and is judged every 50 ms; 0 is no
   does: its library connects again. The pop may have been executed.
 * When the leader steps down its waiting clients are sent on, with what is left of their timeout:
   `MOVED` and the end of the connection, or by proxy to the next leader. A pop that is on its way at
-  that moment is `UNKNOWN leadership lost`. A node that stops answers `NOTAPPLIED shutting down`.
+  that moment is answered once it is in the log of the next leader, or sent on. A node that stops
+  answers `NOTAPPLIED shutting down`.
 * `CLIENT UNBLOCK` ends a wait of a client of the same node. All waiting clients together wait for
   at most `limits.blocked_keys_max` keys; one more is `NOTAPPLIED overloaded`, with nothing popped.
 * A key that holds another type when the client comes is `WRONGTYPE`; one that gets another type
@@ -294,8 +295,8 @@ digests on every node, also after a change of leader: all that came by `SCRIPT L
 
 * A script may take half of the shortest election timeout (150 ms by default) and 64 MiB. After
   that it ends with an error, and nothing of it was done. So `SCRIPT KILL` never finds one.
-* It may change as much as fits `limits.request_bytes_max`. Inside `MULTI` and `KV ONCE` its result
-  may have 1 MiB.
+* It may change 8 MiB, or `limits.request_bytes_max` if that is less. Inside `MULTI` and `KV ONCE`
+  its result may have 1 MiB.
 * Writes of others wait while it runs. Divide long work into several scripts.
 * `redis.call('TIME')` is [log time](../concepts/guarantees.md#time), in milliseconds.
 * `redis.call` takes the commands that Redis allows there, but none of `KV`, and of those that a
@@ -307,6 +308,27 @@ digests on every node, also after a change of leader: all that came by `SCRIPT L
 node. The same limits hold for them, and while a library is loaded. What it keeps in variables of
 its own is no data: it is lost with the leader, or earlier. `FUNCTION RESTORE` adds all libraries
 of a payload or none.
+
+## Users
+
+Users, rules and errors are those of Redis 7: `ACL SETUSER ann on >secret ~app:* +@read`, then `AUTH
+ann secret`. Users belong to the cluster, so a change counts on all nodes, and also for connections
+that are open ([how a cluster is protected](../security.md)). It differs from Redis in this:
+
+* `KV` and `RAFT` have categories of their own. `KV EXEC`, `KV EVAL` and what else holds another
+  request are judged by what is inside, and keys by their names in any database.
+* Nobody is shown a key that he may not read. `KEYS` and `SCAN` leave it out, and so do `MONITOR`
+  and keyspace events. `RANDOMKEY`, `KV RANGE`, a watch of a prefix and `CLIENT TRACKING ... BCAST`
+  need a rule that covers all keys they could tell of: `~app:*` for `KV RANGE PREFIX app:1`.
+* As soon as the user `default` needs a password, connections that have not logged in need it, too.
+  A connection ends if it listens to something that its user may not know any more.
+* `EXEC` is refused as a whole if one of its commands is not allowed any more.
+* `ACL LIST` and `ACL GETUSER` show `$` and a salted hash for each password, which `ACL SETUSER`
+  takes, but Redis does not; `#` and Redis' hash are taken as well. Rules about commands are shown
+  in the order in which they were given.
+* `ACL LOG` has what the asked node has refused. What scripts were refused is on the leader, without
+  the address of the client.
+* `ACL SAVE` has nothing to do, and `ACL LOAD` nothing to load.
 
 ## Watches
 
@@ -440,11 +462,12 @@ process cannot know about its allocator is 0, and its ratios are 1.
 * `CLIENT LIST` shows in `cmd` the subcommand of the caller only. Sizes of buffers that this server
   does not have are 0.
 * `CONFIG SET` changes `maxclients`, `maxmemory-clients`, `timeout`, `tcp-keepalive`,
-  `notify-keyspace-events`, `slowlog-log-slower-than`, `slowlog-max-len` and
-  `latency-monitor-threshold`, until the node stops. Names without a meaning here, such as `hz` and
-  `zset-max-listpack-entries`, are accepted and change nothing. What a client may rely on
-  (`appendfsync`, `save`, `maxmemory-policy`, ...) takes only the value in force, and the error says
-  what decides. `CONFIG GET` always shows what is in force.
+  `notify-keyspace-events`, `slowlog-log-slower-than`, `slowlog-max-len`,
+  `latency-monitor-threshold` and the [limits of users and
+  addresses](../security.md#limits-of-users-and-addresses), until the node stops. Names without a
+  meaning here, such as `hz` and `zset-max-listpack-entries`, are accepted and change nothing.
+  What a client may rely on (`appendfsync`, `save`, `maxmemory-policy`, ...) takes only the value in
+  force, and the error says what decides. `CONFIG GET` always shows what is in force.
 * In `INFO`, `used_memory` is what the process takes, and `used_memory_dataset` what `maxmemory`
   bounds. The fields `rdb_...` tell of this node's snapshots, which hold what its log no longer
   does. Offsets of the replication are entries of the log. `keyspace_hits` and `keyspace_misses`

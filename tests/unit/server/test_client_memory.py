@@ -44,6 +44,19 @@ def test_who_holds_the_most_of_an_unfinished_request_goes_with_a_word() -> None:
     assert len(node.observer.events) == 1
 
 
+def test_who_is_just_sending_goes_after_those_who_do_nothing() -> None:
+    node = Node(limits=Limits(maxmemory_clients=BOUND))
+    idle, busy = node.client(), node.client()
+    unfinished(idle, 450_000)
+    node.wait(2000)
+    rest = unfinished(busy, 600_000)
+    node.wait(50)
+    assert (idle.transport.closed, busy.transport.closed) == (True, False)
+    busy.send(rest)
+    node.replica.turn()
+    assert busy.replies() == [b"OK"]
+
+
 def test_unread_replies_count_and_whoever_reads_them_is_forgotten() -> None:
     node = Node(limits=Limits(maxmemory_clients=BOUND))
     slow, other = node.client(), node.client()

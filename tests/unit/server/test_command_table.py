@@ -104,6 +104,8 @@ REQUESTS = {
     "KV|LEASE": ["KV LEASE GRANT 1000", "KV LEASE TTL 7 KEYS", "KV LEASE ATTACH 7 a b"],
     "KV|SET": ["KV SET k v LEASE 7", "KV SET k v LEASE 7 EX 5 NX", "KV SET k v LEASE 7 IFEQ w"],
     "EVAL": [],
+    # Needs preparation.
+    "ACL|SETUSER": [],
     "EVALSHA": ["EVALSHA c3f8721cbb97f72bc19e972846bd7aaf91901658 1 k token"],
     "KV|ONCE": ["KV ONCE 1 2 1 SET k v", "kv once 1 2 2 kv exec 0 1 2 incr k"],
     "KV|DBSIZE": ["KV DBSIZE 3"],
@@ -258,9 +260,7 @@ WRONG = [
 def test_errors_are_those_of_redis(line: str, redis: RedisConnection) -> None:
     theirs = redis.call(*line.encode().split(b" "))
     assert isinstance(theirs, Failed)
-    client = Node().client()
-    client.send(encode(*line.split(" ")))
-    assert client.replies() == [theirs.text]
+    assert Node().client().ask(encode(*line.split(" "))) == theirs.text
 
 
 UNKNOWN = [

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from raftkv.config import Limits
-from raftkv.seams import DISCARDED, NOT_LEADER, TIMEOUT
+from raftkv.kv.store import KvStore
+from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
 from raftkv.server.forwarding import PEER_FORWARD, PEER_FORWARD_REPLY, RelayedClient
 from raftkv.server.stream import RequestStream
 from raftkv.setting_rules import check_relations
@@ -433,7 +434,7 @@ class TestLost:
         cluster["n1"].network.deliver()
         assert client.replies() == []
 
-    def test_a_lost_link_answers_at_once_and_new_requests_are_held(self) -> None:
+    def test_without_news_of_a_lost_forward_its_outcome_stays_unknown(self) -> None:
         cluster = proxied()
         node = cluster["n2"]
         node.network.is_holding = True
@@ -441,6 +442,10 @@ class TestLost:
         writer.send("SET a 1")
         reader.send("GET a")
         node.listener.peer_down(N1)
+        node.wait(3999)
+        cluster.turn()
+        assert writer.replies() == reader.replies() == []
+        node.wait(1)
         assert writer.replies() == ["UNKNOWN link to the leader lost"]
         assert writer.transport.closed
         assert reader.replies() == ["NOTAPPLIED link to the leader lost"]
@@ -452,6 +457,111 @@ class TestLost:
         node.wait(50)
         cluster.turn()
         assert reader.replies() == [None]
+
+    @pytest.mark.parametrize("is_lost_first", [True, False])
+    def test_the_log_has_the_replies_that_a_dead_leader_did_not_send(
+        self, is_lost_first: bool
+    ) -> None:
+        cluster = proxied()
+        node = cluster["n2"]
+        cluster["n1"].network.is_holding = True
+        client = node.client()
+        client.send(pipeline("INCR n", "GET n", "INCR n", "LPUSH n x"))
+        if is_lost_first:
+            node.listener.peer_down(N1)
+        cluster["n1"].replica.answer_proposed()
+        if not is_lost_first:
+            assert client.replies() == []
+            node.listener.peer_down(N1)
+        node.replica.end_turn()
+        wrong = "WRONGTYPE Operation against a key holding the wrong kind of value"
+        assert client.replies() == [1, b"1", 2, wrong]
+        assert not client.transport.closed
+
+    def test_a_script_is_carried_out_once_though_its_leader_died(self) -> None:
+        cluster = proxied()
+        node = cluster["n2"]
+        cluster["n1"].network.is_holding = True
+        client = node.client()
+        client.send(encode("EVAL", "return redis.call('incr', KEYS[1])", "1", "n"))
+        node.listener.peer_down(N1)
+        cluster["n1"].replica.answer_proposed()
+        cluster.lead("n3")
+        for one in cluster.nodes.values():
+            one.replica.applied_term = one.replica.term
+        for _ in range(3):
+            cluster.turn()
+        assert client.replies() == [1]
+        assert cluster["n3"].client().ask("GET n") == b"1"
+
+    def test_what_a_dead_leader_did_not_commit_is_carried_out_by_the_next_one(self) -> None:
+        cluster = proxied()
+        node = cluster["n2"]
+        client = node.client()
+        client.send(pipeline("INCR n", "INCR n"))
+        cluster["n1"].replica.proposed.clear()
+        node.listener.peer_down(N1)
+        cluster.lead("n3")
+        cluster.turn()
+        assert client.replies() == [], "the log may still hold it"
+        for one in cluster.nodes.values():
+            one.replica.applied_term = one.replica.term
+        for _ in range(3):
+            cluster.turn()
+        assert client.replies() == [1, 2]
+
+    def test_the_log_knows_what_a_deposed_leader_does_not(self) -> None:
+        cluster = proxied()
+        client = cluster["n2"].client()
+        client.send("INCR n")
+        cluster["n1"].replica.fail_all(LEADERSHIP_LOST)
+        assert client.replies() == []
+        cluster.lead("n3")
+        for one in cluster.nodes.values():
+            one.replica.applied_term = one.replica.term
+        for _ in range(3):
+            cluster.turn()
+        assert client.replies() == [1]
+
+    def test_a_leader_refuses_what_was_meant_for_an_earlier_term(self) -> None:
+        cluster = proxied()
+        node = cluster["n2"]
+        node.network.is_holding = True
+        client = node.client()
+        client.send("INCR n")
+        cluster.lead("n1")
+        node.network.is_holding = False
+        node.network.deliver()
+        assert cluster["n1"].replica.asked == []
+        node.wait(50)
+        cluster.turn()
+        assert client.replies() == [1]
+
+    def test_nothing_of_a_forward_is_proposed_in_a_later_term(self) -> None:
+        cluster = proxied()
+        leader = cluster["n1"].replica
+        client = cluster["n2"].client()
+        client.send(pipeline("GET n", "INCR n"))
+        slots = [slot for _, slot in leader.proposed + leader.reading]
+        leader.proposed.clear()
+        leader.reading.clear()
+        leader.term += 1  # Deposed, and elected again.
+        for slot in slots:
+            slot.fail(NOT_LEADER)
+        leader.end_turn()
+        assert not leader.proposed
+        assert [str(reply) for reply in client.replies()] == ["NOTAPPLIED entry discarded"] * 2
+
+    def test_a_snapshot_does_not_say_what_became_of_a_forward(self) -> None:
+        cluster = proxied()
+        node = cluster["n2"]
+        client = node.client()
+        client.send("INCR n")
+        cluster["n1"].replica.proposed.clear()
+        node.listener.peer_down(N1)
+        cluster["n1"].replica.shared.store = KvStore()
+        node.replica.end_turn()
+        assert client.replies() == ["UNKNOWN link to the leader lost"]
 
     def test_a_link_that_stays_down_is_definite(self) -> None:
         cluster = proxied()
@@ -514,16 +624,15 @@ class TestFrames:
         cluster["n2"].network.is_holding = cluster["n1"].network.is_holding = True
         client = cluster["n2"].client()
         client.send("GET a")
-        (frame,) = cluster["n2"].network.frames
-        assert frame == (
-            "n1",
-            PEER_FORWARD,
-            bytes.fromhex("01020000 0100000000000000") + encode("GET", "a"),
-        )
+        ((node, kind, body),) = cluster["n2"].network.frames
+        assert (node, kind, body[:4]) == ("n1", PEER_FORWARD, bytes.fromhex("02020000"))
+        number, user, term = struct.unpack_from("<QQQ", body, 4)
+        assert (user, term) == ((1 << 64) - 1, cluster["n2"].replica.term)
+        assert body[28:] == encode("GET", "a")
         cluster["n2"].network.deliver()
         cluster["n1"].replica.turn()
         assert cluster["n1"].network.frames == [
-            ("n2", PEER_FORWARD_REPLY, bytes.fromhex("01000000 0100000000000000") + b"$-1\r\n")
+            ("n2", PEER_FORWARD_REPLY, struct.pack("<BBBxQ", 1, 0, 0, number) + b"$-1\r\n")
         ]
 
     @pytest.mark.parametrize(
@@ -531,7 +640,7 @@ class TestFrames:
         [
             b"",
             b"\x01\x02",
-            bytes.fromhex("02020000 0100000000000000") + encode("GET", "a"),
+            bytes.fromhex("03020000 0100000000000000") + encode("GET", "a"),
             bytes.fromhex("01090000 0100000000000000") + encode("GET", "a"),
             bytes.fromhex("01020000 0100000000000000") + b"*1\r\n:1\r\n",
             bytes.fromhex("01020000 0100000000000000") + b"*1\r\n$3\r\nG",

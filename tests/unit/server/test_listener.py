@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import resource
+import select
 import socket
 import subprocess
 import threading
@@ -327,7 +328,8 @@ class TestForeignClients:
 
 BAD_INPUT = {
     "http": (b"GET / HTTP/1.1\r\n\r\n", "ERR wrong number of arguments for 'get' command", False),
-    "binary": (b"\x16\x03\x01\x02\x00\x01\n", "ERR unknown command '\x16\x03\x01\x02'", False),
+    "binary": (b"\x16\x04\x01\x02\x00\x01\n", "ERR unknown command '\x16\x04\x01\x02'", False),
+    "tls": (b"\x16\x03\x01\x02\x00\x01", "ERR Protocol error: this port speaks no TLS", True),
     "huge array": (b"*2147483647\r\n", "ERR Protocol error: invalid multibulk length", True),
     "huge word": (b"*1\r\n$2147483647\r\n", "ERR Protocol error: invalid bulk length", True),
     "nested": (b"*1\r\n" * 5000, "ERR Protocol error: expected '$', got '*'", True),
@@ -337,7 +339,7 @@ BAD_INPUT = {
     "arity": (encode("GET"), "ERR wrong number of arguments for 'get' command", False),
     "number": (encode("INCRBY", "n", "x"), "ERR value is not an integer or out of range", False),
     "key": (encode("GET", b"k" * 70_000), "ERR key exceeds limits.key_bytes_max", False),
-    "value": (encode("SET", "k", b"v" * 5_000_000), "ERR string exceeds maximum allowed", False),
+    "value": (encode("SET", "k", b"v" * 34_000_000), "ERR string exceeds maximum allowed", False),
 }
 
 
@@ -573,3 +575,21 @@ def test_a_client_without_retries_sees_one_answer_for_one_call(cluster: LiveClus
     with redis.Redis(port=cluster.ports[0], retry=retry) as client:
         client.delete("once")
         assert [client.incr("once") for _ in range(50)] == list(range(1, 51))
+
+
+def test_who_connects_while_there_is_too_much_to_do_is_not_read() -> None:
+    with live() as cluster:
+        statistics = cluster.listeners["n1"].service.statistics
+        cluster.on_loop(lambda: cluster.replicas["n1"].accept(False))
+        with socket.create_connection(("127.0.0.1", cluster.ports[0]), WAIT_S) as client:
+            client.setblocking(False)
+            pings = memoryview(encode("PING", "x" * 1_000_000) * 40)
+            sent = 0
+            # Until the buffers of the system are full.
+            while sent < len(pings) and select.select([], [client], [], 0.5)[1]:
+                sent += client.send(pings[sent:])
+            assert sent < len(pings)
+            assert statistics.bytes_received < 1_000_000
+            cluster.on_loop(lambda: cluster.replicas["n1"].accept(True))
+            client.settimeout(WAIT_S)
+            assert client.recv(10) == b"$1000000\r\n"

@@ -415,6 +415,26 @@ class TestSentinelEvents:
         cluster.lead("n2")
         assert heard(clients[0]) == []
 
+    def test_who_came_over_tls_is_told_addresses_for_tls(self) -> None:
+        node = Node()
+        for member in "123":
+            name = NodeId(f"n{member}")
+            node.service.situation.addresses.learn(name, f"127.0.0.1:800{member}", is_plain=True)
+        plain, encrypted = (listening(node, "PSUBSCRIBE +switch-master +slave") for _ in "12")
+        encrypted.connection.session.is_tls = True
+        node.replica.lead(None)
+        node.replica.lead("n2")
+        for client, port in ((plain, 7), (encrypted, 8)):
+            assert [message[3].decode() for message in heard(client)] == [
+                f"raftkv 127.0.0.1 {port}001 127.0.0.1 {port}002",
+                f"slave 127.0.0.1:{port}001 127.0.0.1 {port}001 @ raftkv 127.0.0.1 {port}002",
+                f"slave 127.0.0.1:{port}003 127.0.0.1 {port}003 @ raftkv 127.0.0.1 {port}002",
+            ]
+            client = node.client()
+            client.connection.session.is_tls = port == 8
+            assert f"master_port:{port}002" in client.ask("INFO replication").decode()
+            assert f"raft_leader_addr:127.0.0.1:{port}002" in client.ask("INFO raft").decode()
+
     def test_so_is_a_member_that_goes_and_comes(self) -> None:
         node = Node()
         client = listening(node, "PSUBSCRIBE [-+]sdown")

@@ -14,7 +14,12 @@ from tests.unit.server.reference_pages import PAGE, TITLES, commands_page
 from tests.unit.server.test_command_table import TABLE
 
 ERRORS = (PAGE.parent / "errors.md").read_text()
-FAILURES = [value for value in vars(seams).values() if isinstance(value, seams.Failure)]
+FAILURES = [
+    value
+    for value in vars(seams).values()
+    # For clients, the replica makes "not leader" of a discarded entry.
+    if isinstance(value, seams.Failure) and value is not seams.DISCARDED
+]
 
 
 def test_the_page_on_commands_is_the_table() -> None:

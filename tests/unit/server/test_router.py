@@ -28,6 +28,10 @@ class FakeNode:
     can_read_by_index: bool = False
     draining: bool = False
 
+    def leader_address(self, *, tls: bool) -> str:
+        """The other nodes have no port for TLS."""
+        return "" if tls or self.leader is None else self.leader.client
+
 
 @dataclass
 class FakeStream:
@@ -90,6 +94,9 @@ DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], Way]] = [
     ("GET a", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Way.READ_BY_INDEX),
     ("SET a 1", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Way.FORWARD),
     ("KEYS *", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Way.FORWARD),
+    # A client that cannot connect to the leader.
+    ("SET a 1", FOLLOWER, "tls", {}, Way.FORWARD),
+    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "tls", {}, Way.READ_BY_INDEX),
     # Nobody leads.
     ("GET a", ALONE, "", {}, Way.HOLD),
     ("SET a 1", ALONE, "proxy", {}, Way.HOLD),
@@ -110,6 +117,7 @@ def session_of(setting: str) -> Session:
     session = Session(CONFIG)
     session.readonly = setting == "readonly"
     session.proxied = setting == "proxy"
+    session.is_tls = setting == "tls"
     if setting == "stale":
         session.choose_reads("stale")
     return session

@@ -202,7 +202,7 @@ def test_a_write_has_the_same_result_with_a_number(words: list[str], protocol: s
 def test_the_list_has_every_write() -> None:
     table = standard_commands()
     listed = {table.resolve([word.encode() for word in words]).name for words in all_writes()}
-    ours = {"kv|once", "kv|outcome", "kv|session"}
+    ours = {"kv|once", "kv|outcome", "kv|session", "acl|setuser", "acl|deluser"}
     writes = [spec for spec in table.all() if spec.kind == Kind.WRITE and not spec.subcommands]
     assert listed == {spec.name for spec in writes} - ours
 

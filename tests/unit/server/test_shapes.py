@@ -150,6 +150,10 @@ def test_a_reply_has_the_shape_of_that_of_redis(
     redis.call(*hello)
     ask(client, *hello)
     words = [word.encode() for word in line.split()]
+    if words[0] == b"SLOWLOG":
+        # On a busy machine, any command may be slow.
+        redis.call(b"CONFIG", b"SET", b"slowlog-log-slower-than", b"-1")
+        redis.call(b"SLOWLOG", b"RESET")
     theirs, ours = redis.call(*words), ask(client, *words)
     if words[0] == b"BGSAVE" and isinstance(theirs, Failed) and "progress" in theirs.text:
         return  # The one of the other protocol goes on.

@@ -398,7 +398,7 @@ class TestBackPressure:
     def test_replies_beyond_the_limit_go_out_as_the_client_takes_them(self, at_once: bool) -> None:
         node = Node(limits=Limits(output_buffer_bytes_max=5_000_000))
         client = node.client()
-        client.ask(encode("SET", "k", b"x" * 2_000_000))
+        client.ask("SETRANGE k 1999999 x")
         client.transport.narrow(client.connection)
         requests = [encode("GET", "k"), encode("INCR", "n")] * 20
         for request in [b"".join(requests)] if at_once else requests:
@@ -410,7 +410,7 @@ class TestBackPressure:
             most = max(most, client.transport.buffered)
             replies += client.replies()
             client.transport.take_all()
-        assert replies == [one for n in range(1, 21) for one in (b"x" * 2_000_000, n)]
+        assert replies == [one for n in range(1, 21) for one in (bytes(1_999_999) + b"x", n)]
         assert most < 5_000_000
         assert node.service.statistics.connections_closed_slow == 0
         assert client.transport.reading
@@ -525,7 +525,10 @@ class TestFailures:
     def test_a_connection_that_is_gone_is_gone_from_memory_too(self) -> None:
         # The collector does not look at what has been there for long.
         node = Node()
+        parts = (ClientConnection, RequestStream, Session, Mailbox)
         gc.collect()
+        # Of nodes that other tests have left.
+        others = {id(one): one for one in gc.get_objects() if isinstance(one, parts)}
         gc.disable()
         try:
             client = node.client()
@@ -534,8 +537,8 @@ class TestFailures:
             client.lose()
             node.replica.turn()
             del client
-            parts = (ClientConnection, RequestStream, Session, Mailbox)
-            assert [one for one in gc.get_objects() if isinstance(one, parts)] == []
+            left = [one for one in gc.get_objects() if isinstance(one, parts)]
+            assert [one for one in left if id(one) not in others] == []
         finally:
             gc.enable()
 

@@ -7,10 +7,11 @@ from typing import Any
 import pytest
 
 from raftkv.config import Limits
+from raftkv.kv.prefixes import prefix_end
 from raftkv.seams import DISCARDED, NOT_LEADER, TIMEOUT
 from raftkv.server.command_set import standard_commands
 from raftkv.server.command_table import Kind
-from raftkv.server.handlers_kv import _ANSWERS, prefix_end
+from raftkv.server.handlers_kv import _ANSWERS
 from raftkv.server.transactions import ABORTED
 from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
 
@@ -161,7 +162,7 @@ class TestQueueing:
         client.send("MULTI")
         client.replies()
         for spec in standard_commands().all():
-            if spec.kind in (Kind.READ, Kind.WRITE) and not spec.name.startswith("kv|"):
+            if spec.kind in (Kind.READ, Kind.WRITE) and not spec.name.startswith(("kv|", "acl|")):
                 words = spec.name.upper().split("|")
                 client.send(encode(*words, *["1"] * (spec.low - len(words))))
                 assert client.replies() == [QUEUED], spec.name

@@ -1,0 +1,19 @@
+"""A short form of `python -m tests.differential.access`."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.differential.access import Access
+from tests.differential.redis_process import running_redis
+
+
+@pytest.mark.parametrize(
+    ("changes", "seed"), [(300, 1), pytest.param(5000, 2, marks=pytest.mark.long)]
+)
+def test_random_rules_do_what_they_do_in_redis(redis_server: str, changes: int, seed: int) -> None:
+    with running_redis(redis_server) as redis:
+        access = Access(redis, seed)
+        for _ in range(changes):
+            access.check()
+    assert access.seen.keys() == {"taken", "refused", "allowed", "command", "key", "channel"}
