@@ -49,12 +49,17 @@ from raftkv.seams import PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
 from raftkv.server.client_memory import clients_memory_possible
 from raftkv.server.descriptors import clients_possible
 from raftkv.server.listener import ClientListener
+from raftkv.server.page_client import PageEntrance
 from raftkv.server.statistics import MEANINGS as CLIENT_METRICS
+from raftkv.server.visitors import Visitors
+from raftkv.storage.data_keys import load_data_keys
 from raftkv.storage.disk import RealDisk
+from raftkv.storage.key_report import keys_in_use
+from raftkv.transport.certificates import client_address
 from raftkv.transport.handshake import LocalHello, Refusal, RefusalReason
 from raftkv.transport.listener import Listener
 from raftkv.transport.mesh import PeerMesh
-from raftkv.transport.secret import load_secret
+from raftkv.transport.renewal import LOOK_S, TLS_METRICS, Renewal
 from raftkv.transport.totals import PEER_METRICS
 from raftkv.types import Configuration, NodeId
 
@@ -162,6 +167,7 @@ class Node:
 
     def __init__(self, config: Config, observer: LogObserver, journal: Journal) -> None:
         self._config = config
+        self._client_tls = client_address(config)
         self._clock = SystemClock()
         self._observer = observer
         self._journal = journal
@@ -222,8 +228,12 @@ class Node:
         source = random.Random(random.SystemRandom().getrandbits(256))
         if ensure_local_peer_secret(config):
             observer.event("peer_secret_created", path=config.security.peer_secret_file)
-        secret = load_secret(config.security.peer_secret_file)
+        self._renewal = renewal = Renewal(config, observer, self._clock.wall_ms)
+        self._disk.keys = load_data_keys(config.security.data_key_file)
         recovered = recover(config, self._disk, clock=self._clock, observer=observer, random=source)
+        if config.security.data_key_file:
+            in_use = ",".join(keys_in_use(self._disk))
+            observer.event("data_keys", newest=self._disk.keys.newest_id, in_use=in_use)
         loop = asyncio.get_running_loop()
         self._scheduler = TurnScheduler(loop, self._clock)
         self._collector = CollectorTimer(loop)
@@ -232,7 +242,7 @@ class Node:
         self.mesh = PeerMesh(
             node_id=config.node.id,
             listen=config.listen.peer,
-            secret=secret,
+            secret=renewal.secrets[0],
             hello=self._hello,
             on_up=self._peer_up,
             on_down=self._peer_down,
@@ -242,7 +252,9 @@ class Node:
             limits=config.limits,
             random_source=random.Random(source.getrandbits(64)),
             is_news=self._is_news,
+            tls=renewal.peers,
         )
+        renewal.serve(self.mesh)
         self.replica = Replica(
             config=config,
             recovered=recovered,
@@ -267,6 +279,10 @@ class Node:
             self._clock,
             observer,
             write_times=self._latencies,
+            tls=renewal.context_for("clients"),
+        )
+        self.listener.service.situation.addresses.learn(
+            config.node.id, self._client_tls, is_plain=bool(config.listen.client)
         )
         clients = self.listener.service.clients
         if clients.memory.bytes_max:
@@ -276,7 +292,11 @@ class Node:
             reason = "the process may have too few descriptors (LimitNOFILE, ulimit -Hn)"
             observer.event("clients_limited", possible=possible, reason=reason)
         self._admin_listener = Listener(
-            config.listen.admin, asyncio.Protocol, observer, failure_event="admin_accept_failed"
+            config.listen.admin,
+            asyncio.Protocol,
+            observer,
+            failure_event="admin_accept_failed",
+            tls=renewal.context_for("admin"),
         )
 
     async def _make_admin(self) -> AdminServer:
@@ -289,6 +309,7 @@ class Node:
         # Not the loop's own threads: closing those takes another one, which there may not be.
         with ThreadPoolExecutor(1, "raftkv-imports") as threads:
             await loop.run_in_executor(threads, importlib.import_module, "raftkv.observe.http")
+        from raftkv.observe.channels import Channels
         from raftkv.observe.http import AdminServer
         from raftkv.observe.live import Live, NodeViews
         from raftkv.observe.metrics import MetricGroup, NodeMetrics
@@ -301,6 +322,7 @@ class Node:
             groups=(
                 MetricGroup("peer", self.mesh.counters, PEER_METRICS),
                 MetricGroup("clients", self.listener.counters, CLIENT_METRICS),
+                MetricGroup("tls", self._tls_counters, TLS_METRICS),
             ),
             latencies=self._latencies,
         )
@@ -313,7 +335,8 @@ class Node:
             failure=self._failure,
             latencies=self._latencies,
         )
-        self._live = Live(
+        visitors = Visitors(self.listener.service)
+        self._live = live = Live(
             config=config,
             version=__version__,
             views=views,
@@ -321,6 +344,13 @@ class Node:
             journal=self._journal,
             observer=observer,
             wall_ms=self._clock.wall_ms,
+            visitors=visitors,
+        )
+        channels = Channels(
+            PageEntrance(self.listener.service),
+            names=live.names,
+            pages=lambda: live.exchange.pages,
+            observer=observer,
         )
         return AdminServer(
             address=config.listen.admin,
@@ -332,8 +362,16 @@ class Node:
             observer=observer,
             details=self._details,
             listener=self._admin_listener,
-            pages=self._live.pages,
+            pages=live.pages,
+            channels=channels,
+            visitors=visitors,
         )
+
+    def _tls_counters(self) -> Mapping[str, int]:
+        counts = self._renewal.counters()
+        if self.listener.encrypted is not None:
+            counts["handshakes_failed_total"] = self.listener.encrypted.handshakes_failed_count
+        return counts
 
     def _failure(self) -> str:
         return self._stopped.reason if self._stopped is not None else ""
@@ -364,6 +402,8 @@ class Node:
             level_required=self.replica.level_required,
             misplaced=hello.misplaced,
             version=__version__,
+            client_tls=self._client_tls,
+            is_tls_only=not self._config.listen.client,
         )
 
     def _is_news(self, hello: PeerHello) -> bool:
@@ -371,7 +411,9 @@ class Node:
 
     def _peer_up(self, node: NodeId, hello: PeerHello) -> None:
         self.replica.peer_up(node, hello)
-        self.listener.peer_up(node)
+        peer = self.mesh.identity(node)
+        assert peer is not None
+        self.listener.peer_up(node, peer.client_tls, is_tls_only=peer.is_tls_only)
 
     def _peer_down(self, node: NodeId) -> None:
         self.replica.peer_down(node)
@@ -426,10 +468,15 @@ class Node:
         loop.set_exception_handler(self._unexpected)
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._ended.set)
+        # It comes from an operator, or from a terminal that is closed under the node.
+        hung_up = self._ended.set if os.isatty(0) else self._look_at_files
+        loop.add_signal_handler(signal.SIGHUP, hung_up)
         listen = self._config.listen
         await _open("listen.peer", listen.peer, self.mesh.start)
         await _open("listen.client", listen.client, self.listener.start)
+        await _open("listen.client_tls", listen.client_tls, self.listener.start_encrypted)
         await _open("listen.admin", listen.admin, self._admin_listener.bind)
+        loop.call_soon(self._tick)
         # Before the first turn, which would walk over all that was loaded.
         self._collector.start()
         self._scheduler.start(self.replica)
@@ -441,9 +488,19 @@ class Node:
             version=__version__,
             node=self._config.node.id,
             client=self._config.listen.client,
+            client_tls=self._config.listen.client_tls,
             peer=self._config.listen.peer,
             admin=self._config.listen.admin,
         )
+
+    def _tick(self) -> None:
+        """Look from time to time whether certificates or the secret have changed."""
+        self._look_at_files(at_once=False)
+        asyncio.get_running_loop().call_later(LOOK_S, self._tick)
+
+    def _look_at_files(self, *, at_once: bool = True) -> None:
+        self._renewal.look(at_once=at_once)
+        self.replica.certificate_warning = self._renewal.warning
 
     async def _stop(self) -> None:
         """Answer what is in flight, make everything durable, say goodbye."""

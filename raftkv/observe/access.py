@@ -20,7 +20,7 @@ from typing import Final
 # any other, whose admin port may be in another network than its members' addresses.
 CONTENT_POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
-    "connect-src 'self' ws:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    "connect-src 'self' ws: wss:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
 _AUTHORITY: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([0-9a-z._-]+))(?::[0-9]{1,5})?")
 
@@ -74,6 +74,65 @@ def is_own_origin(origin: str | None, authority: str, others: Iterable[str]) -> 
     if scheme not in ("http", "https") or not rest:
         return False
     return rest == authority.lower() or rest in others
+
+
+def is_acting_origin(
+    origin: str | None, authority: str, others: Iterable[str], *, is_secure: bool
+) -> bool:
+    """Whether a page may act through this node; stricter than `is_own_origin`.
+
+    Args:
+        origin: The `Origin` header.
+        authority: The `Host` header.
+        others: `host:port` of pages that other nodes have served, as `is_served_at` found.
+        is_secure: This port speaks TLS: a page that came without could be anybody's.
+    """
+    if origin is not None and is_secure and not origin.lower().startswith("https://"):
+        return False
+    return is_own_origin(origin, authority, others)
+
+
+def is_served_at(origin: str, local: object, names: Iterable[str]) -> bool:
+    """Whether a page that says it came from somewhere did come from this node.
+
+    Whoever writes the headers can name any address in both `Origin` and `Host`, and have his
+    page taken for one of the cluster by the other nodes. So the address must be the one that his
+    connection has reached.
+
+    Args:
+        origin: `host:port` of the page.
+        local: This side of its connection, as sockets name it.
+        names: Hosts that the cluster is known by.
+    """
+    if not isinstance(local, tuple) or len(local) < 2:
+        return False
+    host, port = host_of(origin), origin.rpartition(":")[2]
+    if not host or port != str(local[1]):
+        return False
+    if _is_address(host):
+        return ipaddress.ip_address(host) == ipaddress.ip_address(local[0])
+    if host == "localhost":
+        return is_loopback_host(local[0])
+    return host in {host_of(name) for name in names}
+
+
+def is_here(peer: str, authority: str) -> bool:
+    """Whether a request comes from this machine, by an address or name that can be no other's.
+
+    Args:
+        peer: Address of whoever asks.
+        authority: The `Host` header.
+    """
+    name = host_of(authority)
+    return is_loopback_host(peer) and (name == "localhost" or is_loopback_host(name))
+
+
+def is_loopback_host(address: str) -> bool:
+    """Whether an address can be reached from its own machine only; a name is none."""
+    try:
+        return ipaddress.ip_address(address).is_loopback
+    except ValueError:
+        return False
 
 
 def _is_address(host: str) -> bool:

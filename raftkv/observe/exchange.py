@@ -45,12 +45,14 @@ class Question(msgspec.Struct, tag="question", frozen=True):
         process: `started_ms` of the process whose events are known up to `after`.
         after: Number of the last event that is known.
         origins: `host:port` under which pages are open at the asking node.
+        pages: Those of them that this node has certainly served.
     """
 
     number: int
     process: int = 0
     after: int = 0
     origins: list[str] = []
+    pages: list[str] = []
 
 
 class Answer(msgspec.Struct, tag="answer", frozen=True):
@@ -130,6 +132,8 @@ class Exchange:
     Attributes:
         peers: What the others said, by node; empty while no page is open here.
         origins: `host:port` of pages that are or were open at other nodes.
+        pages: Those that other nodes have certainly served, which may act here.
+        served: Returns those that this node has.
         on_events: Takes the new events of another node.
     """
 
@@ -153,6 +157,8 @@ class Exchange:
         """
         self.peers: dict[NodeId, Peer] = {}
         self.origins: dict[str, None] = {}
+        self.pages: dict[str, None] = {}
+        self.served: Callable[[], Iterable[str]] = tuple
         self.on_events: Callable[[NodeReport, Sequence[Happening]], None] = _ignore
         self._links = links
         self._report = report
@@ -171,6 +177,7 @@ class Exchange:
         """Ask each of these nodes that is linked; forget all others."""
         now_s = self._monotonic_s()
         wanted = list(nodes)
+        told, served = list(origins[:ORIGINS_MAX]), list(self.served())[:ORIGINS_MAX]
         self.peers = {node: self.peers.get(node) or Peer() for node in wanted}
         for node, peer in self.peers.items():
             if not self._links.is_up(node):
@@ -183,7 +190,7 @@ class Exchange:
             peer.number, peer.sent_s = self._number, now_s
             peer.asked_s = now_s if peer.asked_s is None else peer.asked_s
             process = peer.report.started_ms if peer.report is not None else 0
-            question = Question(self._number, process, peer.last_event, list(origins[:ORIGINS_MAX]))
+            question = Question(self._number, process, peer.last_event, told, served)
             self._links.send(node, PEER_OBSERVE, _ENCODER.encode(question))
         self._links.flush()
 
@@ -206,7 +213,8 @@ class Exchange:
             self._observer.event("peer_protocol_error", peer=node, reason=f"observation: {error}")
             return
         if isinstance(message, Question):
-            self._remember(message.origins)
+            _remember(message.origins, self.origins)
+            _remember(message.pages, self.pages)
             report, events = self.own(message.process, message.after)
             answer = _ENCODER.encode(Answer(message.number, report, events))
             self._links.send(node, PEER_OBSERVE, answer)
@@ -219,12 +227,14 @@ class Exchange:
         if events:
             self.on_events(message.report, events)
 
-    def _remember(self, origins: Sequence[str]) -> None:
-        for origin in origins[:ORIGINS_MAX]:
-            self.origins.pop(origin, None)
-            self.origins[origin] = None
-        while len(self.origins) > ORIGINS_MAX:
-            del self.origins[next(iter(self.origins))]
+
+def _remember(news: Sequence[str], known: dict[str, None]) -> None:
+    """Keep the newest addresses."""
+    for origin in news[:ORIGINS_MAX]:
+        known.pop(origin, None)
+        known[origin] = None
+    while len(known) > ORIGINS_MAX:
+        del known[next(iter(known))]
 
 
 def _ignore(_report: NodeReport, _events: Sequence[Happening]) -> None:

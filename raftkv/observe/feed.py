@@ -10,7 +10,7 @@ Pure, but for its clocks. Who calls: `observe.pages`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -28,6 +28,21 @@ EVENTS_MAX: Final = 1000
 SILENT_S: Final = 1.5
 
 _ENCODER = msgspec.json.Encoder()
+
+
+def changes_between(
+    before: Mapping[str, dict[str, Any]], now: Mapping[str, dict[str, Any]]
+) -> dict[str, dict[str, Any] | None]:
+    """Return what a page has to learn: the fields that differ of each node, None for who left."""
+    changes: dict[str, dict[str, Any] | None] = {name: None for name in before if name not in now}
+    for name, entry in now.items():
+        known = before.get(name, {})
+        changed = {
+            key: value for key, value in entry.items() if key not in known or known[key] != value
+        }
+        if changed:
+            changes[name] = changed
+    return changes
 
 
 class Feed:
@@ -87,18 +102,7 @@ class Feed:
             if member.id != own.id:
                 peer = self._exchange.peers.get(NodeId(member.id)) or Peer()
                 nodes[member.id] = self._peer_entry(member.id, peer, links.get(member.id, ""))
-        changes: dict[str, dict[str, Any] | None] = {
-            name: None for name in self._nodes if name not in nodes
-        }
-        for name, entry in nodes.items():
-            before = self._nodes.get(name, {})
-            changed = {
-                key: value
-                for key, value in entry.items()
-                if key not in before or before[key] != value
-            }
-            if changed:
-                changes[name] = changed
+        changes = changes_between(self._nodes, nodes)
         self._nodes = nodes
         self.beat += 1
         events, self._new_events = self._new_events, []

@@ -9,7 +9,8 @@ health check out.
     /livez        200 while the process works at all
     /readyz       200 while clients should be sent here, else 503 and the reasons
     /metrics      text format of Prometheus
-    /api/status   JSON: everything a node says of itself
+    /api/status   JSON: everything a node says of itself, to those who may see it (`visitors`)
+    /api/client   a WebSocket that is a client of this node (`observe.channels`)
     /             the live page for browsers (`observe.pages`), the list of paths for others
 
 Who calls: `node` starts and stops it; probes, Prometheus and people ask it.
@@ -28,8 +29,10 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from raftkv.observe.access import is_from_browser
+from raftkv.observe.channels import Channels
 from raftkv.observe.metrics import CONTENT_TYPE
 from raftkv.observe.pages import LivePages
+from raftkv.observe.visitors import Visitors, check_request
 from raftkv.seams import Observer
 from raftkv.transport.listener import Listener
 from raftkv.types import Status
@@ -105,6 +108,8 @@ class AdminServer:
         details: Callable[[], Mapping[str, object]] = dict,
         listener: Listener | None = None,
         pages: LivePages | None = None,
+        channels: Channels | None = None,
+        visitors: Visitors | None = None,
     ) -> None:
         """Prepare; nothing is bound before `start`.
 
@@ -119,6 +124,8 @@ class AdminServer:
             details: Further JSON for `/api/status`, under `details`.
             listener: To be used instead of a new one; may be bound already.
             pages: The live page; without it `/` is the list of paths for everybody.
+            channels: Of pages that act; without it none do.
+            visitors: Know who may see the status; without them everybody may.
         """
         self._version = version
         self._status = status
@@ -127,8 +134,11 @@ class AdminServer:
         self._failure = failure
         self._details = details
         self._pages = pages
+        self._channels = channels
+        self._visitors = visitors
+        self._observer = observer
         application = web.Application(
-            client_max_size=_REQUEST_BODY_BYTES_MAX, middlewares=[_errors_as_json]
+            client_max_size=_REQUEST_BODY_BYTES_MAX, middlewares=[self._answer]
         )
         application.on_response_prepare.append(_name_server)
         application.router.add_get("/", self._handle_index)
@@ -138,6 +148,8 @@ class AdminServer:
         application.router.add_get("/api/status", self._handle_status)
         if pages is not None:
             pages.add_routes(application)
+        if channels is not None:
+            channels.add_routes(application)
         self._runner = web.AppRunner(
             application,
             handle_signals=False,
@@ -178,11 +190,39 @@ class AdminServer:
         assert server is not None
         # Those that were closed stay in the list for another pass of the loop.
         still_open = [one for one in server.connections if one.transport is not None]
-        for oldest in still_open[: max(0, len(still_open) - CONNECTIONS_MAX + 1)]:
-            oldest.force_close()
+        surplus = len(still_open) - CONNECTIONS_MAX + 1
+        if surplus > 0:
+            if self._channels is not None:
+                keeps = self._channels.keeps
+                still_open = [one for one in still_open if not keeps(one.transport)]
+            for oldest in still_open[:surplus]:
+                oldest.force_close()
         return server()
 
     # ------------------------------------------------------------ handlers
+
+    @web.middleware
+    async def _answer(
+        self,
+        request: web.Request,
+        handler: Callable[[web.Request], Awaitable[web.StreamResponse]],
+    ) -> web.StreamResponse:
+        """Give refusals the form of everything else, and say in the log who was turned away."""
+        try:
+            return await handler(request)
+        except web.HTTPException as error:
+            if error.status < 400:
+                raise
+            if error.status == web.HTTPForbidden.status_code:
+                address = request.remote or ""
+                self._observer.event(
+                    "admin_refused", path=request.path, address=address, reason=error.reason
+                )
+            response = _json({"error": error.reason, "paths": _PATHS}, http_status=error.status)
+            for name in ("Allow", "WWW-Authenticate"):
+                if name in error.headers:
+                    response.headers[name] = error.headers[name]
+            return response
 
     async def _handle_index(self, request: web.Request) -> web.StreamResponse:
         if self._pages is not None and "text/html" in request.headers.get("Accept", ""):
@@ -221,6 +261,8 @@ class AdminServer:
 
     async def _handle_status(self, request: web.Request) -> web.Response:
         self._check_browser(request)
+        if self._visitors is not None:
+            await check_request(request, self._visitors)
         document = status_document(self._status())
         document["version"] = self._version
         document["draining"] = self._is_draining()
@@ -234,22 +276,6 @@ def _is_our_fault(record: logging.LogRecord) -> bool:
 
 
 _LOGGER.addFilter(_is_our_fault)
-
-
-@web.middleware
-async def _errors_as_json(
-    request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-) -> web.StreamResponse:
-    """Answer 404 and 405 in the form of everything else."""
-    try:
-        return await handler(request)
-    except web.HTTPException as error:
-        if error.status < 400:
-            raise
-        response = _json({"error": error.reason, "paths": _PATHS}, http_status=error.status)
-        if "Allow" in error.headers:
-            response.headers["Allow"] = error.headers["Allow"]
-        return response
 
 
 async def _name_server(request: web.Request, response: web.StreamResponse) -> None:

@@ -20,6 +20,7 @@ from raftkv.observe.journal import Journal
 from raftkv.observe.latencies import Latencies
 from raftkv.observe.pages import LivePages
 from raftkv.observe.reports import NodeReport, Surroundings, node_report
+from raftkv.observe.visitors import Visitors
 from raftkv.replica.log_tail import LogTail
 from raftkv.seams import Observer
 from raftkv.types import Status
@@ -70,8 +71,9 @@ class Live:
         journal: Journal,
         observer: Observer,
         wall_ms: Callable[[], int],
+        visitors: Visitors,
     ) -> None:
-        """Prepare; nothing is computed before somebody looks."""
+        """Prepare; nothing is computed before somebody looks who may."""
         self._version = version
         self._views = views
         self._admin = config.listen.admin
@@ -86,11 +88,28 @@ class Live:
             monotonic_s=time.monotonic,
         )
         feed = Feed(self.exchange, wall_ms=wall_ms, monotonic_s=time.monotonic)
-        self.pages = LivePages(feed, names=self._names, origins=lambda: self.exchange.origins)
+        self.pages = LivePages(
+            feed,
+            names=self.names,
+            origins=lambda: self.exchange.origins,
+            visitors=visitors,
+        )
+        self.exchange.served = self._served
 
-    def _names(self) -> list[str]:
+    def names(self) -> list[str]:
+        """Return `host:port` by which browsers may come."""
         members = self._views.status().configuration.members
         return [self._admin, *(one for member in members for one in (member.client, member.peer))]
+
+    def _served(self) -> list[str]:
+        """Return under which addresses this node has certainly served pages that are open.
+
+        One of loopback is somebody else's on another machine.
+        """
+        status = self._views.status()
+        own = status.configuration.member(status.node_id)
+        is_alone = own is not None and is_loopback(own.peer)
+        return [page for page in self.pages.served if is_alone or not is_loopback(page)]
 
     def _report(self) -> NodeReport:
         views, status = self._views, self._views.status()

@@ -33,6 +33,8 @@ LOGGER_NAME: Final = "raftkv"
 # Limit: an event may write this many lines at once, then one in each period.
 BURST_LINES: Final = 20
 REFILL_PERIOD_S: Final = 1.0
+# What strangers can cause, and what says nothing new when it is repeated: one line in so long.
+_RARELY_TOLD_S: Final[Mapping[str, float]] = {"tls_on_plain_port": 60.0}
 # Limit: characters of one field; an error text may quote what an attacker sent.
 FIELD_CHARACTERS_MAX: Final = 1000
 
@@ -45,6 +47,8 @@ _FLUSH_S: Final = 0.5
 EVENT_LEVELS: Final[Mapping[str, int]] = {
     "address_in_use": logging.CRITICAL,
     "admin_accept_failed": logging.ERROR,
+    "certificate_expires": logging.WARNING,
+    "client_accept_failed": logging.ERROR,
     "client_too_slow": logging.WARNING,
     "clients_evicted": logging.WARNING,
     "clients_limited": logging.WARNING,
@@ -53,6 +57,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "command_failed": logging.ERROR,
     "config_refused": logging.CRITICAL,
     "connection_failed": logging.WARNING,
+    "credentials_refused": logging.ERROR,
     "damaged_data": logging.CRITICAL,
     "directory_in_use": logging.CRITICAL,
     "disk_failed": logging.CRITICAL,
@@ -62,6 +67,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "http_on_client_port": logging.WARNING,
     "identity_refused": logging.CRITICAL,
     "must_be_upgraded": logging.ERROR,
+    "no_password": logging.WARNING,
     "peer_accept_failed": logging.ERROR,
     "peer_handshake_failed": logging.WARNING,
     "peer_link_down": logging.WARNING,
@@ -75,6 +81,8 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "state_differs": logging.ERROR,
     "state_diverged": logging.CRITICAL,
     "stopped": logging.CRITICAL,
+    "tls_handshake_failed": logging.WARNING,
+    "tls_on_plain_port": logging.WARNING,
     "waiting_to_be_added": logging.WARNING,
     "wal_tail_dropped": logging.WARNING,
 }
@@ -182,8 +190,8 @@ class LogObserver:
                 return
             budget = self._budgets.get(name)
             if budget is None:
-                budget = self._budgets[name] = _Budget(self._monotonic_s())
-            if not budget.take(self._monotonic_s()):
+                budget = self._budgets[name] = _Budget(name, self._monotonic_s())
+            if not budget.take(self._monotonic_s()) and name not in _ALWAYS_TOLD:
                 return
             left_out, budget.left_out = budget.left_out, 0
         if left_out:
@@ -191,21 +199,27 @@ class LogObserver:
         self._logger.log(level, "%s", name, extra={_FIELDS: fields})
 
 
+# Who did what: somebody could hide one line behind many others.
+_ALWAYS_TOLD: Final = frozenset(("audit",))
+
+
 class _Budget:
     """Token bucket of one kind of event."""
 
-    __slots__ = ("filled_at_s", "left_out", "tokens")
+    __slots__ = ("filled_at_s", "left_out", "period_s", "size", "tokens")
 
-    def __init__(self, now_s: float) -> None:
-        self.tokens = float(BURST_LINES)
+    def __init__(self, name: str, now_s: float) -> None:
+        self.period_s = _RARELY_TOLD_S.get(name, REFILL_PERIOD_S)
+        self.size = 1.0 if name in _RARELY_TOLD_S else float(BURST_LINES)
+        self.tokens = self.size
         self.filled_at_s = now_s
         self.left_out = 0
 
     def take(self, now_s: float) -> bool:
         """Use one token, or count one line left out."""
-        earned = (now_s - self.filled_at_s) / REFILL_PERIOD_S
+        earned = (now_s - self.filled_at_s) / self.period_s
         self.filled_at_s = now_s
-        self.tokens = min(float(BURST_LINES), self.tokens + earned)
+        self.tokens = min(self.size, self.tokens + earned)
         if self.tokens < 1.0:
             self.left_out += 1
             return False

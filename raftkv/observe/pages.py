@@ -3,8 +3,8 @@
 Owns the open pages and the beat at which they get news. All of them share one picture
 (`observe.feed`), made and encoded once. Invariants: nothing is computed while no page is
 open; a page has at most one message on its way, and one that reads slowly gets a new
-snapshot when it is ready instead of all it has missed, so its memory is bounded; nothing
-that a page sends changes anything.
+snapshot when it is ready instead of all it has missed, so its memory is bounded; a page whose
+user may look no longer is closed with the next picture; nothing that a page sends changes anything.
 
     /             the page, for browsers
     /page/...     its script and its style
@@ -19,15 +19,15 @@ import asyncio
 import contextlib
 import gzip
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from importlib import resources
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from raftkv.observe.access import CONTENT_POLICY, is_own_host, is_own_origin
+from raftkv.observe.access import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
 from raftkv.observe.exchange import ORIGINS_MAX
-from raftkv.observe.feed import Feed
+from raftkv.observe.visitors import Visit, Visitors, let_in
 
 # How often the picture is made anew, and how long answers of the others are waited for.
 BEAT_S: Final = 0.25
@@ -35,8 +35,9 @@ _ANSWERS_S: Final = 0.1
 _ANSWERS_STEP_S: Final = 0.005
 # A page that takes nothing for so long is closed; a browser asleep connects again.
 SEND_S_MAX: Final = 20.0
-# Limit: a page says nothing; a frame as large as this ends the connection.
-_MESSAGE_BYTES_MAX: Final = 1024
+# Limit: a page says who looks at it, at most; a frame as large as this ends the connection.
+_MESSAGE_BYTES_MAX: Final = 8 * 1024
+RIGHTS_CHANGED: Final = "Your user or password has changed. Log in again."
 _PING_S: Final = 10.0
 _BUNDLE: Final = "bundle"
 _TYPES: Final = {
@@ -45,6 +46,48 @@ _TYPES: Final = {
     ".css": "text/css",
     ".svg": "image/svg+xml",
 }
+
+
+class Picture(Protocol):
+    """What the pages show, as `observe.feed.Feed` makes it.
+
+    Attributes:
+        beat: Number of the newest picture.
+        change: The message that leads there from the one before.
+    """
+
+    beat: int
+    change: bytes
+
+    def ask(self, origins: Sequence[str]) -> None:
+        """Begin to find out how things are."""
+
+    def is_waiting(self, patience_s: float) -> bool:
+        """Whether somebody who was asked less than so long ago has still to answer."""
+
+    def advance(self) -> None:
+        """Make the next picture of what is known now."""
+
+    def snapshot(self) -> bytes:
+        """Return the newest picture as one message."""
+
+    def clear(self) -> None:
+        """Keep nothing: no page is open."""
+
+
+class Bundle(NamedTuple):
+    """Which files make up a page.
+
+    Attributes:
+        front: The one that browsers open.
+        parts: What it loads.
+    """
+
+    front: str
+    parts: frozenset[str]
+
+
+NODE_PAGE: Final = Bundle("index.html", frozenset(("page.js", "page.css", "work.js", "work.css")))
 
 
 class _File(NamedTuple):
@@ -61,14 +104,20 @@ class _Page:
 
     Attributes:
         origin: `host:port` under which the browser has it.
+        is_served: This node has certainly served it.
+        visit: Whoever looks at it; None where everybody may.
         beat: Newest picture that was sent.
     """
 
-    __slots__ = ("beat", "origin", "socket")
+    __slots__ = ("beat", "is_served", "origin", "socket", "visit")
 
-    def __init__(self, socket: web.WebSocketResponse, origin: str) -> None:
+    def __init__(
+        self, socket: web.WebSocketResponse, origin: str, *, is_served: bool, visit: Visit | None
+    ) -> None:
         self.socket = socket
+        self.visit = visit
         self.origin = origin
+        self.is_served = is_served
         self.beat = -1
 
 
@@ -77,10 +126,12 @@ class LivePages:
 
     def __init__(
         self,
-        feed: Feed,
+        feed: Picture,
         *,
         names: Callable[[], Iterable[str]],
         origins: Callable[[], Iterable[str]],
+        bundle: Bundle = NODE_PAGE,
+        visitors: Visitors | None = None,
     ) -> None:
         """Prepare.
 
@@ -88,11 +139,18 @@ class LivePages:
             feed: What the pages show.
             names: `host:port` of the members and of this node, by which browsers may come.
             origins: `host:port` of pages at other nodes, which may go on here.
+            bundle: The page; that of a node by default.
+            visitors: Know who may look; without them everybody may.
         """
         self._feed = feed
         self._names = names
         self._origins = origins
+        self._bundle = bundle
+        self._is_steady = False
+        self._visitors = visitors
         self._pages: set[_Page] = set()
+        # Of pages, and of those who have still to log in.
+        self._sockets: set[web.WebSocketResponse] = set()
         self._news = asyncio.Condition()
         self._beating: asyncio.Task[None] | None = None
         self._files: dict[str, _File] = {}
@@ -101,6 +159,17 @@ class LivePages:
     def count(self) -> int:
         """How many pages are open."""
         return len(self._pages)
+
+    @property
+    def served(self) -> dict[str, None]:
+        """Under which addresses this node has certainly served open pages."""
+        return dict.fromkeys(page.origin for page in self._pages if page.is_served)
+
+    async def beat_always(self) -> None:
+        """Make pictures also while no page is open, until cancelled."""
+        self._is_steady = True
+        self._beating = asyncio.current_task()
+        await self._beat()
 
     def add_routes(self, application: web.Application) -> None:
         """Add everything but `/`, which other programs ask, too."""
@@ -113,13 +182,13 @@ class LivePages:
     async def index(self, request: web.Request) -> web.StreamResponse:
         """Answer a browser that opens the page."""
         self.check_host(request)
-        response = await self._file(request, "index.html")
+        response = await self._file(request, self._bundle.front)
         response.headers["Content-Security-Policy"] = CONTENT_POLICY
         return response
 
     async def _handle_file(self, request: web.Request) -> web.StreamResponse:
         name = request.match_info["name"]
-        if name not in ("page.js", "page.css"):
+        if name not in self._bundle.parts:
             raise web.HTTPNotFound
         return await self._file(request, name)
 
@@ -127,7 +196,11 @@ class LivePages:
         file = self._files.get(name)
         if file is None:
             # Packing takes ten milliseconds, which the clients of this node should not wait for.
-            file = await asyncio.get_running_loop().run_in_executor(None, _load, name)
+            loop = asyncio.get_running_loop()
+            try:
+                file = await loop.run_in_executor(None, _load, name)
+            except FileNotFoundError:
+                raise web.HTTPNotFound from None
             self._files[name] = file
         headers = {
             "Cache-Control": "no-cache",
@@ -169,7 +242,23 @@ class LivePages:
             heartbeat=_PING_S, compress=False, max_msg_size=_MESSAGE_BYTES_MAX
         )
         await socket.prepare(request)
-        page = _Page(socket, (origin or "").lower().partition("://")[2])
+        self._sockets.add(socket)
+        # A browser that leaves while something is sent is no event.
+        with contextlib.suppress(ConnectionError):
+            visit = None
+            if self._visitors is None or (visit := await let_in(request, socket, self._visitors)):
+                await self._serve(request, socket, visit)
+        self._sockets.discard(socket)
+        return socket
+
+    async def _serve(
+        self, request: web.Request, socket: web.WebSocketResponse, visit: Visit | None
+    ) -> None:
+        """Send pictures for as long as the page is open."""
+        origin = request.headers.get("Origin", "").lower().partition("://")[2]
+        local = None if request.transport is None else request.transport.get_extra_info("sockname")
+        is_served = is_served_at(origin, local, self._names())
+        page = _Page(socket, origin, is_served=is_served, visit=visit)
         self._pages.add(page)
         if self._beating is None or self._beating.done():
             self._beating = asyncio.create_task(self._beat())
@@ -184,7 +273,6 @@ class LivePages:
             with contextlib.suppress(asyncio.CancelledError):
                 await writing
             self._stop_if_alone()
-        return socket
 
     async def _write(self, page: _Page) -> None:
         """Send what is new whenever the page has taken what was sent before."""
@@ -194,6 +282,11 @@ class LivePages:
             while not page.socket.closed:
                 async with self._news:
                     await self._news.wait_for(lambda: feed.beat > max(page.beat, 0))
+                if page.visit is not None and not page.visit.may_see:
+                    await page.socket.close(
+                        code=WSCloseCode.POLICY_VIOLATION, message=RIGHTS_CHANGED.encode()
+                    )
+                    return
                 follows = page.beat == feed.beat - 1
                 message = feed.change if follows else feed.snapshot()
                 page.beat = feed.beat
@@ -205,7 +298,7 @@ class LivePages:
     async def _beat(self) -> None:
         """Make the next picture for as long as somebody looks."""
         loop = asyncio.get_running_loop()
-        while self._pages:
+        while self._pages or self._is_steady:
             next_s = loop.time() + BEAT_S
             origins = dict.fromkeys(page.origin for page in self._pages if page.origin)
             self._feed.ask(list(origins)[:ORIGINS_MAX])
@@ -217,16 +310,16 @@ class LivePages:
             await asyncio.sleep(max(0.0, next_s - loop.time()))
 
     def _stop_if_alone(self) -> None:
-        if not self._pages and self._beating is not None:
+        if not self._pages and not self._is_steady and self._beating is not None:
             self._beating.cancel()
             self._beating = None
             self._feed.clear()
 
     async def _close_all(self, _application: web.Application) -> None:
         """Send the pages to another node: this one stops."""
-        for page in list(self._pages):
+        for socket in list(self._sockets):
             with contextlib.suppress(ConnectionError):
-                await page.socket.close(code=WSCloseCode.GOING_AWAY, message=b"this node stops")
+                await socket.close(code=WSCloseCode.GOING_AWAY, message=b"this node stops")
 
 
 def _host(request: web.Request) -> str:

@@ -1,5 +1,9 @@
-// Builds the page into ../bundle, which is committed and part of the wheel. The names are
-// fixed, because the admin port knows them; browsers ask each time whether they changed.
+// Builds the pages into ../bundle, which is committed and part of the wheel. The names are
+// fixed, because the servers know them; browsers ask each time whether they changed.
+//
+// page.js and page.css are the page of every node, and work.js and work.css its views that send
+// commands, loaded after the others. `raftkv lab --web` serves lab.html, whose lab.js takes
+// everything else from page.js; no node serves these.
 import { defineConfig } from "vitest/config";
 
 export default defineConfig({
@@ -11,7 +15,14 @@ export default defineConfig({
     modulePreload: false,
     assetsInlineLimit: 0,
     rollupOptions: {
-      output: { entryFileNames: "page.js", assetFileNames: "page[extname]" },
+      input: { index: "index.html", lab: "lab.html" },
+      output: {
+        entryFileNames: "[name].js",
+        // What is in neither folder is shared by all.
+        manualChunks: (id) => (/\/src\/(lab|work)\/|\.html/.test(id) ? undefined : "page"),
+        chunkFileNames: "[name].js",
+        assetFileNames: ({ names }) => (names[0] === "main.css" ? "page.css" : "[name][extname]"),
+      },
     },
   },
   esbuild: { jsx: "automatic", legalComments: "none" },

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.observe.access import host_of, is_own_host, is_own_origin
+from raftkv.observe.access import (
+    host_of,
+    is_acting_origin,
+    is_own_host,
+    is_own_origin,
+    is_served_at,
+)
 
 NAMES = ["node1.example.net:7001", "127.0.0.1:7201"]
 
@@ -48,6 +54,39 @@ def test_a_name_that_somebody_else_may_point_here_is_refused(authority: str, own
 )
 def test_only_pages_of_the_cluster_may_connect(origin: str | None, own: bool) -> None:
     assert is_own_origin(origin, "127.0.0.1:7201", ["127.0.0.1:7202"]) is own
+
+
+@pytest.mark.parametrize(
+    ("origin", "local", "served"),
+    [
+        ("10.0.0.1:7201", ("10.0.0.1", 7201), True),
+        ("[fd00::1]:7201", ("fd00:0::1", 7201, 0, 0), True),
+        ("node1.example.net:7201", ("10.0.0.1", 7201), True),
+        ("localhost:7201", ("127.0.0.1", 7201), True),
+        ("localhost:7201", ("10.0.0.1", 7201), False),
+        # Whoever writes the headers can name a page of his own.
+        ("10.6.6.6:7201", ("10.0.0.1", 7201), False),
+        ("10.0.0.1:8080", ("10.0.0.1", 7201), False),
+        ("10.0.0.1", ("10.0.0.1", 80), False),
+        ("evil.example.com:7201", ("10.0.0.1", 7201), False),
+        ("", ("10.0.0.1", 7201), False),
+        ("10.0.0.1:7201", None, False),
+        ("10.0.0.1:7201", "/a/socket", False),
+    ],
+)
+def test_a_page_is_this_nodes_where_its_connection_ends(
+    origin: str, local: object, served: bool
+) -> None:
+    assert is_served_at(origin, local, NAMES) is served
+
+
+def test_where_the_port_speaks_tls_a_page_without_it_does_not_act() -> None:
+    host = "10.0.0.1:7201"
+    for scheme, is_secure, may in (
+        ("http", False, True), ("https", False, True), ("https", True, True), ("http", True, False),
+    ):  # fmt: skip
+        assert is_acting_origin(f"{scheme}://{host}", host, (), is_secure=is_secure) is may
+    assert is_acting_origin(None, host, (), is_secure=True)
 
 
 def test_hosts() -> None:

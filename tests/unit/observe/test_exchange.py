@@ -26,6 +26,16 @@ def test_the_others_answer_with_what_they_know_of_themselves() -> None:
     assert list(network.nodes["n2"].exchange.origins) == ["127.0.0.1:7201"]
 
 
+def test_the_others_hear_which_pages_this_node_has_served() -> None:
+    network = Network("n1", "n2")
+    exchange, other = network.nodes["n1"].exchange, network.nodes["n2"].exchange
+    exchange.served = lambda: ["10.0.0.1:7201"]
+    exchange.ask([N2], ["10.0.0.1:7201", "10.6.6.6:80"])
+    network.deliver()
+    assert list(other.pages) == ["10.0.0.1:7201"]
+    assert list(other.origins) == ["10.0.0.1:7201", "10.6.6.6:80"]
+
+
 def test_nobody_computes_anything_before_he_is_asked() -> None:
     network = Network("n1", "n2", "n3")
     network.nodes["n1"].exchange.ask([N2], [])

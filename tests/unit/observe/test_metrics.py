@@ -15,6 +15,7 @@ from raftkv.observe.metrics import (
     MetricGroup,
     NodeMetrics,
 )
+from raftkv.transport.renewal import TLS_METRICS
 from raftkv.transport.totals import PEER_METRICS
 from raftkv.types import Role
 from tests.unit.observe.statuses import LEADER, status
@@ -151,6 +152,7 @@ def test_the_page_lists_every_metric_with_its_meaning() -> None:
         **{name: meaning for name, (meaning, _) in LABELLED_METRICS.items()},
         **HISTOGRAMS,
         **{f"raftkv_peer_{name}": meaning for name, meaning in PEER_METRICS.items()},
+        **{f"raftkv_tls_{name}": meaning for name, meaning in TLS_METRICS.items()},
     }
 
 

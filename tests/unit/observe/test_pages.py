@@ -263,3 +263,33 @@ def test_a_flood_of_sockets_keeps_no_health_check_out() -> None:
         await served.until(lambda: served.pages.count == 0)
 
     run(scenario)
+
+
+def test_a_part_without_a_file_is_not_found() -> None:
+    async def scenario(served: Served) -> None:
+        served.pages._bundle = pages.Bundle("index.html", frozenset(("nothing.js",)))
+        async with served.session.get(served.url("/page/nothing.js")) as answer:
+            assert answer.status == 404
+
+    run(scenario)
+
+
+def test_a_node_has_nothing_of_the_lab() -> None:
+    """What breaks clusters is served by `raftkv lab --web` alone."""
+
+    async def scenario(served: Served) -> None:
+        for path in ("/page/lab.js", "/page/lab.css", "/page/lab.html", "/api/lab", "/api/lab/run"):
+            for method in ("GET", "POST"):
+                async with served.session.request(method, served.url(path)) as answer:
+                    assert answer.status in (404, 405), path
+        async with served.session.post(served.url("/api/lab"), data=b'{"wish": "mend"}') as answer:
+            assert answer.status == 404
+        for path in ("/", "/page/page.js", "/page/page.css"):
+            headers = {**HTML, "Accept-Encoding": "identity"}
+            async with served.session.get(served.url(path), headers=headers) as answer:
+                text = await answer.text()
+                assert answer.status == 200
+                assert "api/lab" not in text
+                assert "lab.js" not in text
+
+    run(scenario)

@@ -13,6 +13,7 @@ class FakeSocket {
   onmessage: ((event: { data: string }) => void) | null = null;
   onclose: (() => void) | null = null;
   isClosed = false;
+  readonly sent: unknown[] = [];
 
   constructor(readonly url: string) {
     FakeSocket.all.push(this);
@@ -20,6 +21,14 @@ class FakeSocket {
 
   close() {
     this.isClosed = true;
+  }
+
+  send(text: string) {
+    this.sent.push(JSON.parse(text));
+  }
+
+  demand(login: string, reason?: string) {
+    this.onmessage?.({ data: JSON.stringify({ login, reason }) });
   }
 
   say(changes = {}) {
@@ -36,6 +45,8 @@ class FakeSocket {
 const heard: string[] = [];
 const events = {
   message: (told: { node: string }) => heard.push(told.node),
+  moved: () => undefined,
+  login: (reason: string) => heard.push(`login ${reason}`),
   lost: () => heard.push("lost"),
   outdated: () => heard.push("outdated"),
 };
@@ -104,6 +115,46 @@ describe("the connection", () => {
     new Connection("n1:1", false, events);
     newest("n1:1").say({ format: 2 });
     expect(heard).toEqual(["outdated"]);
+  });
+
+  it("logs in where a node wants it, and by itself at the next one", () => {
+    const ann = { user: "ann", password: "secret" };
+    const connection = new Connection("n1:1", false, events);
+    connection.know(["n2:1"]);
+    newest("n1:1").demand("needed");
+    vi.advanceTimersByTime(60_000);
+    expect(FakeSocket.open()).toEqual(["ws://n1:1/api/live"]);
+    connection.identify(ann);
+    newest("n1:1").demand("refused", "wrong password");
+    expect(heard).toEqual(["login ", "login wrong password"]);
+    connection.identify({ ...ann });
+    newest("n1:1").say();
+    newest("n1:1").fail();
+    vi.advanceTimersByTime(0);
+    newest("n2:1").demand("needed");
+    newest("n2:1").say({ node: "n2" });
+    expect(newest("n2:1").sent).toEqual([ann]);
+    expect(heard.slice(2)).toEqual(["n1", "n2"]);
+  });
+
+  it("tries a wrong password once, and again only what could not be checked", () => {
+    const connection = new Connection("n1:1", false, events);
+    connection.identify({ user: "ann", password: "wrong" });
+    newest("n1:1").demand("needed");
+    newest("n1:1").demand("refused", "wrong password");
+    newest("n1:1").fail();
+    vi.advanceTimersByTime(0);
+    newest("n1:1").demand("needed");
+    expect(newest("n1:1").sent).toEqual([]);
+    expect(heard).toEqual(["login wrong password", "login "]);
+
+    const right = { user: "ann", password: "right" };
+    connection.identify(right);
+    newest("n1:1").onmessage?.({ data: '{"login": "refused", "reason": "no leader", "passing": true}' });
+    vi.advanceTimersByTime(1000);
+    newest("n1:1").demand("needed");
+    expect(newest("n1:1").sent).toEqual([right]);
+    expect(heard).toHaveLength(2);
   });
 
   it("ends when it is closed", () => {

@@ -4,11 +4,10 @@ import { createRoot } from "react-dom/client";
 import { App } from "./App";
 import "./style.css";
 
-const root = document.getElementById("root");
-if (root !== null) {
-  createRoot(root).render(
-    <StrictMode>
-      <App />
-    </StrictMode>,
-  );
+/** Show a page in the element of that name, where there is one. */
+export function mount(name: string, page: React.ReactNode): void {
+  const root = document.getElementById(name);
+  if (root !== null) createRoot(root).render(<StrictMode>{page}</StrictMode>);
 }
+
+mount("root", <App />);

@@ -119,7 +119,7 @@ function NodeRow({ cluster, node, isVoter }: { cluster: Cluster; node: Node; isV
     <tr data-alive={alive}>
       <th scope="row">
         {node.page && node.id !== cluster.via ? (
-          <a href={`http://${node.page}/`} title={`Open this page at ${node.id}`}>
+          <a href={`//${node.page}/`} title={`Open this page at ${node.id}`}>
             {node.id}
           </a>
         ) : (

@@ -24,7 +24,7 @@ export function Notices({ live }: { live: Live }) {
     notices.push(
       <p key="moved" className="notice">
         {home} stopped answering this page, so {cluster.via} tells the news now.{" "}
-        {via?.page && <a href={`http://${via.page}/${window.location.hash}`}>Open the page at {via.id}</a>}
+        {via?.page && <a href={`//${via.page}/${window.location.hash}`}>Open the page at {via.id}</a>}
       </p>,
     );
   }

@@ -102,7 +102,9 @@ function isLabelled(place: number, length: number): boolean {
 }
 
 function Square({ entry }: { entry: Entry | null }) {
-  if (entry === null) return <span className="entry" data-stage="none" aria-label="nothing yet" />;
+  if (entry === null) {
+    return <span className="entry" role="img" data-stage="none" aria-label="nothing yet" />;
+  }
   const disputed = entry.isDisputed ? "; another node has another entry here" : "";
   const about = `Entry ${count(entry.index)}, term ${entry.term}: ${entry.stage}, ${entry.content}${disputed}`;
   return (

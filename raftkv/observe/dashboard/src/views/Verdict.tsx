@@ -4,17 +4,30 @@ import type { Health, Level } from "../health";
 
 const WORDS: Record<Level, string> = { good: "Good", warning: "Warning", bad: "Problem" };
 
-export function Verdict({ health }: { health: Health }) {
+/** `isBrief`: above a view that has another purpose. */
+export function Verdict({ health, isBrief = false }: { health: Health; isBrief?: boolean }) {
   return (
-    <section className="verdict" data-level={health.level} aria-labelledby="headline">
+    <section
+      className={isBrief ? "verdict brief" : "verdict"}
+      data-level={health.level}
+      aria-labelledby="headline"
+    >
       <Sign level={health.level} />
       <div>
         <div role="status">
           <h1 id="headline">{health.headline}</h1>
         </div>
-        <p>{health.detail}</p>
+        <p>
+          {health.detail}
+          {isBrief && health.alarms.length > 0 && (
+            <>
+              {" "}
+              <a href="#cluster">What to do</a>
+            </>
+          )}
+        </p>
       </div>
-      {health.alarms.length > 0 && (
+      {!isBrief && health.alarms.length > 0 && (
         <ul className="alarms" aria-label="What is wrong">
           {health.alarms.map((alarm) => (
             <li key={alarm.key} data-level={alarm.level}>

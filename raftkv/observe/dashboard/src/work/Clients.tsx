@@ -1,0 +1,113 @@
+// The connections of one node.
+
+import { useEffect } from "react";
+
+import { duration, plural } from "../format";
+import { Act } from "./Act";
+import type { Channel } from "./channel";
+import type { Plan } from "./Confirm";
+import { useAsked } from "./hooks";
+import type { Barred } from "./rights";
+import { textOf } from "./text";
+
+const EVERY_MS = 2000;
+const SHOWN = 100;
+
+interface Props {
+  channel: Channel;
+  node: string;
+  barred: Barred;
+  plan(plan: Plan): void;
+}
+
+type Client = Map<string, string>;
+
+/** Return the lines of CLIENT LIST: `id=3 addr=10.0.0.7:51234 ...`. */
+export function clientsIn(text: string): Client[] {
+  const lines = text.split("\n").filter(Boolean);
+  return lines.map(
+    (line) =>
+      new Map(
+        line.split(" ").map((field): [string, string] => {
+          const place = field.indexOf("=");
+          return [field.slice(0, place), field.slice(place + 1)];
+        }),
+      ),
+  );
+}
+
+export function Clients({ channel, node, barred, plan }: Props) {
+  const { answer, problem, again } = useAsked(channel, "clients", async (there) => {
+    const [list, own] = await Promise.all([there.ask("CLIENT", "LIST"), there.ask("CLIENT", "ID")]);
+    return { clients: clientsIn(textOf(list)), own: textOf(own) };
+  });
+  useEffect(() => {
+    const timer = window.setInterval(() => problem === "" && again(), EVERY_MS);
+    return () => window.clearInterval(timer);
+  }, [again, problem]);
+  const clients = answer?.clients ?? [];
+  const kill = (client: Client): Plan => ({
+    title: `Disconnect ${client.get("addr")}?`,
+    meaning: `${node} closes this connection at once. What the client has asked for and was not answered may or may not be done. Most clients connect again by themselves.`,
+    action: "Disconnect",
+    done: `${client.get("addr")} was disconnected from ${node}.`,
+    run: async () => {
+      await channel.ask("CLIENT", "KILL", "ID", client.get("id") ?? "");
+      again();
+    },
+  });
+  return (
+    <section className="card" aria-labelledby="clients">
+      <h2 id="clients">
+        Clients of {node} <small>{answer && plural(clients.length, "connection")}</small>
+      </h2>
+      <p role="alert" className="refusal">
+        {problem}
+      </p>
+      {clients.length > 0 && (
+        <div className="scroll items" tabIndex={0} role="region" aria-label="Connections">
+          <table>
+            <thead>
+              <tr>
+                {["From", "Name", "User", "Connected", "Idle", "Last command"].map((name) => (
+                  <th key={name} scope="col">
+                    {name}
+                  </th>
+                ))}
+                <th scope="col">
+                  <span className="hidden">What to do</span>
+                </th>
+              </tr>
+            </thead>
+            <tbody>
+              {clients.slice(0, SHOWN).map((client) => (
+                <tr key={client.get("id")}>
+                  <th scope="row">{client.get("addr")}</th>
+                  <td>{client.get("name") || client.get("lib-name") || "–"}</td>
+                  <td>{client.get("user")}</td>
+                  <td>{duration(1000 * Number(client.get("age")))}</td>
+                  <td>{duration(1000 * Number(client.get("idle")))}</td>
+                  <td>{client.get("cmd")?.replace("|", " ").toUpperCase()}</td>
+                  <td className="tools">
+                    {client.get("id") === answer?.own ? (
+                      <small>this page</small>
+                    ) : (
+                      <Act
+                        barred={barred("kill")}
+                        label={`Disconnect: ${client.get("addr")}`}
+                        act={() => plan(kill(client))}
+                      >
+                        Disconnect
+                      </Act>
+                    )}
+                  </td>
+                </tr>
+              ))}
+            </tbody>
+          </table>
+        </div>
+      )}
+      {clients.length > SHOWN && <p className="legend">These are the first {SHOWN}.</p>}
+    </section>
+  );
+}

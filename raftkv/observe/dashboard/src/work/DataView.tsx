@@ -1,0 +1,60 @@
+// The keys, beside them the chosen one, and a console.
+
+import type { Cluster } from "../cluster";
+import { leaderNameOf, leaderOf } from "../cluster";
+import type { Credentials } from "../login";
+import { usePlace } from "../route";
+import type { Channel } from "./channel";
+import { Console } from "./Console";
+import { KeyCard } from "./KeyCard";
+import { KeyTree } from "./KeyTree";
+import { fromAddress, toAddress } from "./text";
+
+interface Props {
+  cluster: Cluster;
+  channel: Channel;
+  address: string;
+  credentials: Credentials | null;
+  database: number;
+  enter(database: number): void;
+}
+
+export function DataView(props: Props) {
+  const { cluster, channel, address, credentials, database, enter } = props;
+  const place = usePlace();
+  const chosen = place === null ? null : fromAddress(place);
+  const teller = leaderOf(cluster) ?? cluster.nodes.find((node) => node.id === cluster.via);
+  return (
+    <div className="data" data-chosen={chosen !== null}>
+      <KeyTree
+        channel={channel}
+        total={teller?.keys ?? 0}
+        database={database}
+        enter={(next) => {
+          window.location.hash = "data";
+          enter(next);
+        }}
+        chosen={chosen}
+        choose={(key) => {
+          window.location.hash = `data/${toAddress(key)}`;
+        }}
+      />
+      <div className="side">
+        {chosen === null ? (
+          <p className="card nothing">Choose a key to see what is in it.</p>
+        ) : (
+          <KeyCard
+            key={chosen}
+            channel={channel}
+            name={chosen}
+            isLed={leaderNameOf(cluster) !== ""}
+            leave={() => {
+              window.location.hash = "data";
+            }}
+          />
+        )}
+        <Console address={address} credentials={credentials} database={database} />
+      </div>
+    </div>
+  );
+}

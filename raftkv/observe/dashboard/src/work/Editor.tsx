@@ -1,0 +1,130 @@
+// Changes one part of a key, and shows both sides where somebody else was faster.
+
+import { useEffect, useState } from "react";
+
+import type { Channel } from "./channel";
+import { tell } from "./Confirm";
+import { change } from "./edit";
+import type { Part } from "./parts";
+import { binaryOf, lineEndOf, show, utf8 } from "./text";
+
+interface Props {
+  channel: Channel;
+  part: Part;
+  close(): void;
+}
+
+export function Editor({ channel, part, close }: Props) {
+  // What the visitor knows to be there, which the write replaces.
+  const [seen, see] = useState(part.seen);
+  const [start] = useState(part.seen === null ? "" : show(part.seen));
+  const [text, write] = useState(start);
+  // A field of text in a browser knows one kind of line end; what was there stays.
+  const content = utf8(lineEndOf(start) === "\r\n" ? text.replace(/\r?\n/g, "\r\n") : text);
+  const [isBusy, setBusy] = useState(false);
+  const [problem, setProblem] = useState("");
+  // The page is told of changes at once, so a conflict shows before anybody tries to save.
+  const [theirs, setTheirs] = useState<Uint8Array | null | undefined>(undefined);
+  const news = theirs === undefined && !isSame(part.seen, seen) ? part.seen : theirs;
+  const found = isBusy ? undefined : news;
+  const isWritten = found !== undefined && found !== null && isSame(found, content);
+
+  const latest = part.seen === null ? null : binaryOf(part.seen);
+  useEffect(() => setTheirs(undefined), [latest]);
+
+  const save = async (over: Uint8Array | null) => {
+    if (isBusy) return;
+    setBusy(true);
+    setProblem("");
+    try {
+      const outcome = await change(channel, { ...part, seen: over, writes: part.write(content) });
+      if (outcome.kind === "done") {
+        close();
+        return;
+      }
+      setTheirs(outcome.theirs);
+    } catch (error) {
+      setProblem(tell(error));
+    }
+    see(over);
+    setBusy(false);
+  };
+  const isLong = start.length > 60 || start.includes("\n") || part.title === "the value";
+  const shared = {
+    "aria-label": `New content of ${part.title}`,
+    value: text,
+    spellCheck: false,
+    autoFocus: true,
+    onChange: (event: React.ChangeEvent<HTMLTextAreaElement | HTMLInputElement>) =>
+      write(event.target.value),
+  };
+  return (
+    <form
+      className="editor"
+      onSubmit={(event) => {
+        event.preventDefault();
+        if (found === undefined) void save(seen);
+      }}
+      onKeyDown={(event) => {
+        if (event.key === "Escape") close();
+        if (event.key === "Enter" && event.ctrlKey) event.currentTarget.requestSubmit();
+      }}
+    >
+      {isLong ? (
+        <textarea rows={Math.min(16, 3 + text.split("\n").length)} {...shared} />
+      ) : (
+        <input {...shared} />
+      )}
+      {found !== undefined && (
+        <div role="alert" className="conflict">
+          {isWritten ? (
+            <p>
+              <strong>This is what is there now.</strong> Nothing is left to write.
+            </p>
+          ) : (
+            <>
+              <p>
+                <strong>Somebody else has changed it since you looked.</strong> Yours is above and
+                not written. This is theirs:
+              </p>
+              <pre>{found === null ? "It is gone." : show(found) || "(empty)"}</pre>
+            </>
+          )}
+        </div>
+      )}
+      <p role="alert" className="refusal">
+        {problem}
+      </p>
+      <div className="actions">
+        {found === undefined ? (
+          <button type="submit" className="main" aria-disabled={isBusy}>
+            {isBusy ? "Writing …" : "Save"}
+          </button>
+        ) : (
+          !isWritten && (
+            <button
+              type="button"
+              className="main"
+              aria-disabled={isBusy}
+              onClick={() => {
+                setTheirs(undefined);
+                see(found);
+                void save(found);
+              }}
+            >
+              {found === null ? "Write mine anew" : "Replace theirs with mine"}
+            </button>
+          )
+        )}
+        <button type="button" onClick={close}>
+          {found === undefined || found === null ? "Cancel" : "Keep theirs"}
+        </button>
+      </div>
+    </form>
+  );
+}
+
+function isSame(one: Uint8Array | null, other: Uint8Array | null): boolean {
+  if (one === null || other === null) return one === other;
+  return binaryOf(one) === binaryOf(other);
+}

@@ -1,0 +1,218 @@
+// One key: what is there, how long, and what it was before. Changes show as they happen.
+
+import { useEffect, useState } from "react";
+
+import { bytes, count, duration } from "../format";
+import { type Channel, Failure, type Told } from "./channel";
+import { Confirm, type Plan } from "./Confirm";
+import { writeAt } from "./edit";
+import { useAsked } from "./hooks";
+import { Lifetime } from "./Lifetime";
+import { NOUNS } from "./parts";
+import { PastList } from "./PastList";
+import { type Found, PAGE, type Value, readKey } from "./read";
+import { type Binary, bytesOf, readable, show } from "./text";
+import { ValuePart } from "./ValuePart";
+
+const SHOWN_MS = 4000;
+// Who may not watch a key sees changes this late.
+const UNWATCHED_MS = 2000;
+const NOTHING: Value = { kind: "string", length: 0, text: new Uint8Array(), items: [] };
+
+interface Props {
+  channel: Channel;
+  name: Binary;
+  /** Whether the cluster has a leader: without one nobody knows whether this is the newest. */
+  isLed: boolean;
+  leave(): void;
+}
+
+export function KeyCard({ channel, name, isLed, leave }: Props) {
+  const key = bytesOf(name);
+  const [most, setMost] = useState(PAGE);
+  const { answer, problem, again } = useAsked(channel, `${most} ${name}`, async (node) => ({
+    found: await readKey(node, key, most),
+  }));
+  const isWatched = useWatch(channel, name, again);
+  useEffect(() => {
+    if (isWatched || problem) return undefined;
+    const timer = window.setInterval(again, UNWATCHED_MS);
+    return () => window.clearInterval(timer);
+  }, [isWatched, problem, again]);
+  const [plan, setPlan] = useState<Plan | null>(null);
+  const [done, setDone] = useState("");
+  // What was read with fewer items stays until there are more.
+  const [last, setLast] = useState(answer);
+  useEffect(() => {
+    if (answer !== null) setLast(answer);
+  }, [answer]);
+  const found = (answer ?? last)?.found;
+  const [isEdited, setEdited] = useState(false);
+  const [kept, keep] = useState<Value>(NOTHING);
+  const value = found?.value;
+  useEffect(() => {
+    if (value) keep(value);
+  }, [value]);
+  const isNew = useFresh(found?.revision ?? 0);
+  let freshness = isWatched ? "Changes show at once" : "";
+  if (isNew) freshness = "Changed just now";
+  if (!isLed) freshness = "As it was while there was a leader";
+
+  return (
+    <section className="card key" aria-labelledby="key">
+      <header>
+        <button type="button" className="back" onClick={leave}>
+          All keys
+        </button>
+        <h2 id="key">{show(key) || "(empty name)"}</h2>
+        {readable(key) === null && <span className="badge">binary name</span>}
+        {found && (
+          <span className="badge">
+            {found.value.kind === "zset" ? "sorted set" : found.value.kind}
+          </span>
+        )}
+        <small role="status" className={isNew && isLed ? "fresh-news" : ""}>
+          {done || (found ? freshness : "")}
+        </small>
+      </header>
+      {problem && (
+        <p role="alert" className="refusal">
+          {problem}.
+        </p>
+      )}
+      {found && <Facts found={found} />}
+      {found !== undefined && (
+        <>
+          <ValuePart
+            channel={channel}
+            name={name}
+            value={found?.value ?? (isEdited ? { ...kept, items: [] } : NOTHING)}
+            isGone={found === null}
+            more={() => setMost(most + 5 * PAGE)}
+            plan={setPlan}
+            edited={setEdited}
+          >
+            {found && (
+              <>
+                <Lifetime channel={channel} name={name} endsAt_ms={found.endsAt_ms} />
+                <button type="button" onClick={() => setPlan(deletion(channel, name, found))}>
+                  Delete
+                </button>
+              </>
+            )}
+          </ValuePart>
+          <PastList channel={channel} name={name} found={found} plan={setPlan} />
+        </>
+      )}
+      {plan && (
+        <Confirm
+          plan={plan}
+          close={(result) => {
+            setPlan(null);
+            setDone(result);
+            again();
+            window.setTimeout(() => setDone(""), SHOWN_MS);
+          }}
+        />
+      )}
+    </section>
+  );
+}
+
+/** Be told of changes of a key; return whether that is so. */
+function useWatch(channel: Channel, name: Binary, changed: () => void): boolean {
+  const [isWatched, setWatched] = useState(false);
+  const [round, setRound] = useState(0);
+  const { generation } = channel;
+  useEffect(() => {
+    let isOver = false;
+    let end: (() => void) | null = null;
+    const told: Told = (what) => {
+      if (what === "events") changed();
+      // FLUSHALL, and much else at once, ends a watch.
+      if (what === "compacted" && !isOver) setRound((one) => one + 1);
+    };
+    channel.watch(bytesOf(name), told).then(
+      (stop) => {
+        end = stop;
+        if (isOver) stop();
+        // What changed before the watch began.
+        else changed();
+        setWatched(!isOver);
+      },
+      () => setWatched(false),
+    );
+    return () => {
+      isOver = true;
+      end?.();
+    };
+  }, [channel, generation, name, changed, round]);
+  return isWatched;
+}
+
+/** Whether a revision is another one since a moment ago, and not the first that was seen. */
+function useFresh(revision: number): boolean {
+  const [seen, setSeen] = useState({ revision, isNew: false });
+  useEffect(() => {
+    setSeen((before) => {
+      if (before.revision === revision) return before;
+      return { revision, isNew: before.revision !== 0 && revision !== 0 };
+    });
+    const timer = window.setTimeout(() => setSeen({ revision, isNew: false }), SHOWN_MS);
+    return () => window.clearTimeout(timer);
+  }, [revision]);
+  return seen.isNew;
+}
+
+function Facts({ found }: { found: Found }) {
+  const { value, size, endsAt_ms, revision } = found;
+  const [one, many] = NOUNS[value.kind];
+  return (
+    <dl className="about">
+      <div>
+        <dt>Length</dt>
+        <dd>
+          {count(value.length)} {value.length === 1 ? one : many}
+        </dd>
+      </div>
+      <div>
+        <dt>In memory</dt>
+        <dd>{bytes(size)}</dd>
+      </div>
+      <div>
+        <dt>Ends</dt>
+        <dd>{endsAt_ms === null ? "never" : <Countdown to_ms={endsAt_ms} />}</dd>
+      </div>
+      <div>
+        <dt>Revision</dt>
+        <dd>{count(revision)}</dd>
+      </div>
+    </dl>
+  );
+}
+
+function Countdown({ to_ms }: { to_ms: number }) {
+  const [now, setNow] = useState(Date.now());
+  useEffect(() => {
+    const timer = window.setInterval(() => setNow(Date.now()), 500);
+    return () => window.clearInterval(timer);
+  }, []);
+  return <>in {duration(Math.max(0, to_ms - now))}</>;
+}
+
+function deletion(channel: Channel, name: Binary, found: Found): Plan {
+  const key = bytesOf(name);
+  const [one, many] = NOUNS[found.value.kind];
+  const amount = `${count(found.value.length)} ${found.value.length === 1 ? one : many}`;
+  return {
+    title: `Delete ${show(key)}?`,
+    meaning: `The key and its ${amount} are gone for everybody at once. If somebody changes it before that, nothing is deleted.`,
+    action: "Delete",
+    isGrave: true,
+    done: "Deleted",
+    run: async () => {
+      if (await writeAt(channel, key, found.revision, [["DEL", key]])) return;
+      throw new Failure("refused", "it has just been changed. Look at it first");
+    },
+  };
+}

@@ -1,0 +1,214 @@
+// The keys as a tree, as many as were looked for.
+
+import { useEffect, useRef, useState } from "react";
+
+import { count, plural } from "../format";
+import type { Channel } from "./channel";
+import { useAsked } from "./hooks";
+import { type Binary, binaryOf, bytesOf, show, textOf, utf8 } from "./text";
+import { type Row, groupsAround, rowsOf } from "./tree";
+import { KEYS_MAX, useKeys } from "./useKeys";
+
+const ROWS = 200;
+
+interface Props {
+  channel: Channel;
+  /** How many keys there are, as the live news tell it. */
+  total: number;
+  database: number;
+  enter(database: number): void;
+  chosen: Binary | null;
+  choose(key: Binary): void;
+}
+
+export function KeyTree({ channel, total, database, enter, chosen, choose }: Props) {
+  const [search, setSearch] = useState("");
+  const keys = useKeys(channel, search, total);
+  return (
+    <section className="card keys" aria-labelledby="keys">
+      <header>
+        <h2 id="keys">Keys</h2>
+        <Databases channel={channel} database={database} enter={enter} />
+      </header>
+      <input
+        type="search"
+        aria-label="Search for keys"
+        placeholder="Search: user or user:*"
+        autoCapitalize="off"
+        spellCheck={false}
+        value={search}
+        onChange={(event) => setSearch(event.target.value)}
+      />
+      <Tree key={search} root={keys.root} chosen={chosen} choose={choose} isAll={keys.isAll} />
+      <p className="legend" role="status">
+        {keys.problem || <Progress keys={keys} isSearch={search !== ""} />}
+      </p>
+      {search !== "" && keys.isAll && keys.root.count === 0 && (
+        <button type="button" onClick={() => choose(binaryOf(utf8(search)))}>
+          Make the key {search}
+        </button>
+      )}
+      {!keys.isAll && !keys.isLooking && (
+        <p className="legend">
+          {keys.root.count < KEYS_MAX ? (
+            <button type="button" onClick={keys.more}>
+              List more
+            </button>
+          ) : (
+            "These are as many as a page can show. Search for a part of the name."
+          )}
+        </p>
+      )}
+      {keys.isLooking && keys.looked > 0 && (
+        <button type="button" onClick={keys.stop}>
+          Stop
+        </button>
+      )}
+    </section>
+  );
+}
+
+/** Where there is something in another database than the first: which one is shown. */
+function Databases({ channel, database, enter }: Pick<Props, "channel" | "database" | "enter">) {
+  const { answer } = useAsked(channel, "databases", async (node) => {
+    const used = textOf(await node.ask("INFO", "keyspace")).matchAll(/^db(\d+):keys=(\d+)/gm);
+    return [...used].map(([, number, keys]): [number, number] => [Number(number), Number(keys)]);
+  });
+  const known = new Map([[0, 0], [database, 0], ...(answer ?? [])]);
+  if (known.size < 2) return null;
+  return (
+    <select
+      aria-label="Database"
+      value={database}
+      onChange={(event) => enter(Number(event.target.value))}
+    >
+      {[...known]
+        .sort(([a], [b]) => a - b)
+        .map(([number, keys]) => (
+          <option key={number} value={number}>
+            Database {number} ({count(keys)})
+          </option>
+        ))}
+    </select>
+  );
+}
+
+function Progress({ keys, isSearch }: { keys: ReturnType<typeof useKeys>; isSearch: boolean }) {
+  const found = keys.root.count;
+  if (keys.looked === 0) return "Looking …";
+  if (keys.isAll) {
+    if (found === 0) return isSearch ? "No key matches." : "There are no keys.";
+    return isSearch ? `${plural(found, "key")} found.` : `${plural(found, "key")}, all there are.`;
+  }
+  const looked = `${count(Math.min(keys.looked, keys.total))} of ${plural(keys.total, "key")}`;
+  if (isSearch) return `${plural(found, "key")} found in ${looked}${keys.isLooking ? " …" : "."}`;
+  return `${looked} listed${keys.isLooking ? " …" : "."}`;
+}
+
+interface TreeProps {
+  root: ReturnType<typeof useKeys>["root"];
+  chosen: Binary | null;
+  choose(key: Binary): void;
+  /** Whether the numbers of keys are final. */
+  isAll: boolean;
+}
+
+function Tree({ root, chosen, choose, isAll }: TreeProps) {
+  const [open, setOpen] = useState<ReadonlySet<Binary>>(new Set());
+  const [wanted, setWanted] = useState<ReadonlyMap<Binary, number>>(new Map());
+  const [current, setCurrent] = useState("");
+  useEffect(() => {
+    if (chosen === null) return;
+    setOpen((before) => new Set([...before, ...groupsAround(chosen)]));
+    setCurrent(`key ${chosen}`);
+  }, [chosen]);
+  const list = useRef<HTMLDivElement>(null);
+  const isMoving = useRef(false);
+  const rows = rowsOf(root, open, ROWS, wanted);
+  const place = Math.max(
+    0,
+    rows.findIndex((row) => idOf(row) === current),
+  );
+
+  useEffect(() => {
+    if (!isMoving.current) return;
+    isMoving.current = false;
+    list.current?.querySelector<HTMLElement>("[tabindex='0']")?.focus();
+  });
+
+  const toggle = (row: Row) => {
+    const next = new Set(open);
+    if (!next.delete(row.path)) next.add(row.path);
+    setOpen(next);
+  };
+  const act = (row: Row) => {
+    setCurrent(idOf(row));
+    if (row.kind === "key") choose(row.path);
+    else if (row.kind === "group") toggle(row);
+    else setWanted(new Map(wanted).set(row.path, (wanted.get(row.path) ?? ROWS) + 5 * ROWS));
+  };
+  const go = (to: number) => {
+    const row = rows[Math.max(0, Math.min(rows.length - 1, to))];
+    if (row === undefined) return;
+    isMoving.current = true;
+    setCurrent(idOf(row));
+  };
+  const press = (event: React.KeyboardEvent) => {
+    const row = rows[place];
+    if (row === undefined) return;
+    if (event.key === "ArrowDown") go(place + 1);
+    else if (event.key === "ArrowUp") go(place - 1);
+    else if (event.key === "Home") go(0);
+    else if (event.key === "End") go(rows.length - 1);
+    else if (event.key === "Enter" || event.key === " ") act(row);
+    else if (event.key === "ArrowRight" && row.kind === "group") {
+      if (row.isOpen) go(place + 1);
+      else toggle(row);
+    } else if (event.key === "ArrowLeft") {
+      if (row.isOpen) toggle(row);
+      else go(rows.findLastIndex((one, at) => at < place && one.level < row.level));
+    } else return;
+    event.preventDefault();
+  };
+  if (rows.length === 0) return null;
+  return (
+    <div className="tree" role="tree" aria-labelledby="keys" ref={list} onKeyDown={press}>
+      {rows.map((row, at) => (
+        <div
+          key={idOf(row)}
+          role="treeitem"
+          data-kind={row.kind}
+          aria-level={row.level}
+          aria-expanded={row.kind === "group" ? row.isOpen : undefined}
+          aria-selected={row.kind === "key" && row.path === chosen}
+          tabIndex={at === place ? 0 : -1}
+          style={{ "--level": row.level } as React.CSSProperties}
+          onFocus={() => setCurrent(idOf(row))}
+          onClick={() => act(row)}
+        >
+          <Label row={row} isAll={isAll} />
+        </div>
+      ))}
+    </div>
+  );
+}
+
+function Label({ row, isAll }: { row: Row; isAll: boolean }) {
+  if (row.kind === "more") return <span>Show more of {count(row.count)} others</span>;
+  const name = row.name === "" ? "(no name)" : show(bytesOf(row.name));
+  return (
+    <>
+      <span title={name.length > 60 ? name : undefined}>{name}</span>
+      {row.kind === "group" && (
+        <small>
+          {count(row.count)}
+          {!isAll && "+"}
+        </small>
+      )}
+    </>
+  );
+}
+
+function idOf(row: Row): string {
+  return `${row.kind} ${row.path}`;
+}

@@ -1,0 +1,113 @@
+// What one node remembers: requests that took long, and those that it refused.
+
+import { useEffect, useState } from "react";
+
+import { clock, duration, plural } from "../format";
+import type { Channel } from "./channel";
+import { useAsked } from "./hooks";
+import type { Reply } from "./resp";
+import { fieldsOf, itemsOf, numberOf, textOf } from "./text";
+
+const EVERY_MS = 5000;
+const ASKED = 100;
+const SHOWN = 8;
+
+interface Props {
+  channel: Channel;
+  node: string;
+}
+
+function useRecords(channel: Channel, about: string, words: string[]) {
+  const asked = useAsked(channel, about, async (there) => itemsOf(await there.ask(...words)));
+  const { again, problem } = asked;
+  useEffect(() => {
+    const timer = window.setInterval(() => problem === "" && again(), EVERY_MS);
+    return () => window.clearInterval(timer);
+  }, [again, problem]);
+  return asked;
+}
+
+export function SlowRequests({ channel, node }: Props) {
+  const { answer, problem } = useRecords(channel, "slow", ["SLOWLOG", "GET", String(ASKED)]);
+  return (
+    <section className="card" aria-labelledby="slow">
+      <h2 id="slow">What took long on {node}</h2>
+      <p role="alert" className="refusal">
+        {problem}
+      </p>
+      {answer?.length === 0 && <p className="nothing">Nothing lately.</p>}
+      <Records entries={answer ?? []} show={(entry) => <Slow entry={entry} />} />
+    </section>
+  );
+}
+
+/** The newest few, and the others on demand. */
+function Records(props: { entries: Reply[]; show(entry: Reply): React.ReactNode }) {
+  const [isAll, setAll] = useState(false);
+  const { entries, show } = props;
+  return (
+    <>
+      <ol className="records-list">
+        {entries.slice(0, isAll ? ASKED : SHOWN).map((entry, place) => (
+          <li key={place}>{show(entry)}</li>
+        ))}
+      </ol>
+      {!isAll && entries.length > SHOWN && (
+        <button type="button" onClick={() => setAll(true)}>
+          Show {entries.length - SHOWN} more
+        </button>
+      )}
+    </>
+  );
+}
+
+function Slow({ entry }: { entry: Reply }) {
+  const [, seconds, micros, words, from, name] = itemsOf(entry);
+  return (
+    <>
+      <time>{clock(1000 * numberOf(seconds))}</time>
+      <b>{Math.round(numberOf(micros) / 1000)} ms</b>
+      <code>{itemsOf(words).map(textOf).join(" ")}</code>
+      <small>{[textOf(name), textOf(from)].filter(Boolean).join(" ")}</small>
+    </>
+  );
+}
+
+const REASONS: Record<string, string> = {
+  auth: "gave a wrong name or password",
+  command: "may not send",
+  key: "may not touch the key",
+  channel: "may not use the channel",
+};
+
+export function Refusals({ channel, node }: Props) {
+  const { answer, problem } = useRecords(channel, "refusals", ["ACL", "LOG", String(ASKED)]);
+  return (
+    <section className="card" aria-labelledby="refusals">
+      <h2 id="refusals">What {node} has refused</h2>
+      <p role="alert" className="refusal">
+        {problem}
+      </p>
+      {answer?.length === 0 && <p className="nothing">Nothing lately.</p>}
+      <Records entries={answer ?? []} show={(entry) => <Refusal fields={fieldsOf(entry)} />} />
+    </section>
+  );
+}
+
+function Refusal({ fields }: { fields: Map<string, Reply> }) {
+  const reason = textOf(fields.get("reason"));
+  const times = numberOf(fields.get("count"));
+  const from = /\baddr=(\S+)/.exec(textOf(fields.get("client-info")))?.[1] ?? "";
+  return (
+    <>
+      <time>{duration(1000 * numberOf(fields.get("age-seconds")))} ago</time>
+      <b>{textOf(fields.get("username"))}</b>
+      <span>
+        {REASONS[reason] ?? reason}{" "}
+        {reason !== "auth" && <code>{textOf(fields.get("object"))}</code>}
+        {times > 1 && ` ${plural(times, "time")}`}
+      </span>
+      <small>{from}</small>
+    </>
+  );
+}

@@ -1,0 +1,305 @@
+// What is at a key: the text of a string, or a table of its items.
+
+import { useState } from "react";
+
+import { bytes, count } from "../format";
+import { type Channel, Failure } from "./channel";
+import { type Plan, tell } from "./Confirm";
+import { Editor } from "./Editor";
+import { change } from "./edit";
+import { COLUMNS, NOUNS, additionOf, contentOf, removalOf, wholeString } from "./parts";
+import { type Item, STRING_BYTES_MAX, type Value } from "./read";
+import { type Binary, binaryOf, bytesOf, dump, indented, isEditable, readable, show } from "./text";
+
+// Of a binary string only so much is shown.
+const DUMP_BYTES_MAX = 4096;
+// And of a part of a value.
+const CELL_BYTES_MAX = 500;
+
+interface Props {
+  channel: Channel;
+  name: Binary;
+  value: Value;
+  /** There is no such key, or no longer. */
+  isGone: boolean;
+  more(): void;
+  plan(plan: Plan): void;
+  /** Told whether the visitor writes something, which must not vanish with the key. */
+  edited(isEdited: boolean): void;
+  /** What can be done to the whole key. */
+  children: React.ReactNode;
+}
+
+export function ValuePart(props: Props) {
+  return props.value.kind === "string" ? <Text {...props} /> : <Table {...props} />;
+}
+
+function Text({ channel, name, value, isGone, edited, children }: Props) {
+  const [isEdited, setEdited] = useState(false);
+  const edit = (isBegun: boolean) => {
+    setEdited(isBegun);
+    edited(isBegun);
+  };
+  const text = readable(value.text);
+  const isWhole = value.text.length === value.length;
+  const pretty = text !== null && isWhole ? indented(text) : null;
+  const [isRaw, setRaw] = useState(false);
+  if (isEdited) {
+    return (
+      <Editor
+        channel={channel}
+        part={wholeString(bytesOf(name), isGone ? null : value.text)}
+        close={() => edit(false)}
+      />
+    );
+  }
+  if (isGone) {
+    return (
+      <>
+        <p className="nothing">There is no such key. If somebody makes it, it shows here.</p>
+        <div className="actions">
+          <button type="button" onClick={() => edit(true)}>
+            Write a text into it
+          </button>
+        </div>
+      </>
+    );
+  }
+  // A long text may have been cut within a letter.
+  const beginning =
+    text ?? (isWhole ? null : readable(value.text.subarray(0, lastLetter(value.text))));
+  const isText = beginning !== null;
+  return (
+    <>
+      <pre className="value" tabIndex={0} aria-label="Value" data-binary={!isText}>
+        {isText
+          ? (pretty !== null && !isRaw ? pretty : beginning) || "(empty)"
+          : dump(value.text.subarray(0, DUMP_BYTES_MAX))}
+      </pre>
+      {!(isWhole && isEditable(value.text)) && (
+        <p className="legend">
+          {!isText && "This is binary. "}
+          {isText && isWhole && "It has line ends of several kinds. "}
+          {(!isWhole || value.length > DUMP_BYTES_MAX) &&
+            `You see the first ${bytes(isText ? value.text.length : Math.min(DUMP_BYTES_MAX, value.length))}. `}
+          The console can change it.
+        </p>
+      )}
+      <div className="actions">
+        {isWhole && isEditable(value.text) && (
+          <button type="button" onClick={() => edit(true)}>
+            Edit
+          </button>
+        )}
+        {pretty !== null && (
+          <button type="button" aria-pressed={!isRaw} onClick={() => setRaw(!isRaw)}>
+            Formatted
+          </button>
+        )}
+        {children}
+      </div>
+    </>
+  );
+}
+
+function lastLetter(text: Uint8Array): number {
+  let end = text.length;
+  while (end > 0 && ((text[end - 1] ?? 0) & 0xc0) === 0x80) end -= 1;
+  return Math.max(0, end - 1);
+}
+
+function Table({ channel, name, value, more, plan, edited: inform, children }: Props) {
+  const [edited, setEdited] = useState<Binary | null>(null);
+  const edit = (item: Binary | null) => {
+    setEdited(item);
+    inform(item !== null);
+  };
+  const { kind, length } = value;
+  // What somebody is writing stays, also where the item has gone.
+  const isLost = edited !== null && !value.items.some((item) => binaryOf(item.name) === edited);
+  const items = isLost ? [...value.items, { name: bytesOf(edited), values: [] }] : value.items;
+  const columns = COLUMNS[kind];
+  const [one, many] = NOUNS[kind];
+  const key = bytesOf(name);
+  return (
+    <>
+      <div className="scroll items" tabIndex={0} role="region" aria-label={`The ${many}`}>
+        <table>
+          <thead>
+            <tr>
+              {columns.map((column) => (
+                <th key={column} scope="col">
+                  {column}
+                </th>
+              ))}
+              <th scope="col">
+                <span className="hidden">What to do</span>
+              </th>
+            </tr>
+          </thead>
+          <tbody>
+            {items.map((item) => {
+              const id = binaryOf(item.name);
+              const part = contentOf(kind, key, item);
+              const mayEdit =
+                part?.seen && part.seen.length <= STRING_BYTES_MAX && isEditable(part.seen);
+              const label = show(item.name) || "(empty)";
+              return (
+                <tr key={id}>
+                  <th scope="row">{label}</th>
+                  {columns.length > 1 && (
+                    <td>
+                      {edited === id && part !== null ? (
+                        <Editor channel={channel} part={part} close={() => edit(null)} />
+                      ) : (
+                        <Content kind={kind} item={item} />
+                      )}
+                    </td>
+                  )}
+                  <td className="tools">
+                    {mayEdit && edited !== id && (
+                      <button type="button" aria-label={`Edit: ${label}`} onClick={() => edit(id)}>
+                        Edit
+                      </button>
+                    )}
+                    {edited !== id && (
+                      <button
+                        type="button"
+                        aria-label={`Remove: ${label}`}
+                        onClick={() => plan(removal(channel, value, key, item))}
+                      >
+                        Remove
+                      </button>
+                    )}
+                  </td>
+                </tr>
+              );
+            })}
+          </tbody>
+        </table>
+      </div>
+      {items.length < length && (
+        <p className="legend">
+          {count(items.length)} of {count(length)} {many}.{" "}
+          <button type="button" onClick={more}>
+            Show more
+          </button>
+        </p>
+      )}
+      <div className="actions">
+        <Addition channel={channel} value={value} keyName={key} noun={one} />
+        {children}
+      </div>
+    </>
+  );
+}
+
+function Content({ kind, item }: { kind: Value["kind"]; item: Item }) {
+  if (kind !== "stream") return <Part bytes={item.values[0]} />;
+  const pairs = item.values.filter((_, place) => place % 2 === 0);
+  return (
+    <dl className="fields">
+      {pairs.map((field, place) => (
+        <div key={place}>
+          <dt>{show(field)}</dt>
+          <dd>
+            <Part bytes={item.values[2 * place + 1]} />
+          </dd>
+        </div>
+      ))}
+    </dl>
+  );
+}
+
+function Part({ bytes: content = new Uint8Array() }: { bytes?: Uint8Array }) {
+  if (content.length <= CELL_BYTES_MAX) return <>{show(content) || <small>(empty)</small>}</>;
+  return (
+    <>
+      {show(content.subarray(0, lastLetter(content.subarray(0, CELL_BYTES_MAX))))}{" "}
+      <small>… {bytes(content.length)} in all</small>
+    </>
+  );
+}
+
+function removal(channel: Channel, value: Value, key: Uint8Array, item: Item): Plan {
+  const [one] = NOUNS[value.kind];
+  const isLast = value.length === 1 && value.kind !== "stream";
+  const which = value.kind === "list" ? `at position ${show(item.name)}` : show(item.name);
+  return {
+    title: `Remove the ${one} ${which}?`,
+    meaning: isLast
+      ? `It is the last one, so the key ${show(key)} ends with it.`
+      : `It leaves ${show(key)} for everybody at once.`,
+    action: "Remove",
+    isGrave: true,
+    done: "Removed",
+    run: async () => {
+      const outcome = await change(channel, removalOf(value.kind, key, item));
+      if (outcome.kind === "done") return;
+      const now = outcome.theirs === null ? "it is gone already" : "somebody has just changed it";
+      throw new Failure("refused", now);
+    },
+  };
+}
+
+function Addition(props: { channel: Channel; value: Value; keyName: Uint8Array; noun: string }) {
+  const { channel, value, keyName, noun } = props;
+  const [isOpen, setOpen] = useState(false);
+  const [name, setName] = useState("");
+  const [content, setContent] = useState("");
+  const [problem, setProblem] = useState("");
+  const { kind } = value;
+  const labels: string[] = kind === "stream" ? ["Field", "Value"] : COLUMNS[kind];
+  if (!isOpen) {
+    return (
+      <button type="button" onClick={() => setOpen(true)}>
+        Add {noun === "element" || noun === "entry" ? "an" : "a"} {noun}
+      </button>
+    );
+  }
+  const add = async () => {
+    try {
+      const reply = await channel.ask(...additionOf(kind, keyName, name, content));
+      if (reply.kind === "integer" && reply.value === 0n) {
+        setProblem(`Not done: there is such a ${noun} already.`);
+        return;
+      }
+      setName("");
+      setContent("");
+      setProblem("");
+    } catch (error) {
+      setProblem(tell(error));
+    }
+  };
+  return (
+    <form
+      className="addition"
+      onSubmit={(event) => {
+        event.preventDefault();
+        void add();
+      }}
+    >
+      {kind !== "list" && (
+        <label>
+          {labels[0]}
+          <input autoFocus value={name} onChange={(event) => setName(event.target.value)} />
+        </label>
+      )}
+      {labels.length > 1 && (
+        <label>
+          {labels[1]}
+          <input value={content} onChange={(event) => setContent(event.target.value)} />
+        </label>
+      )}
+      <button type="submit" className="main">
+        Add
+      </button>
+      <button type="button" onClick={() => setOpen(false)}>
+        Close
+      </button>
+      <p role="alert" className="refusal">
+        {problem}
+      </p>
+    </form>
+  );
+}

@@ -1,0 +1,74 @@
+import { describe, expect, it } from "vitest";
+
+import { catalogueOf, dangerOf, matches, unfitness, wordsIn } from "./line";
+import { Decoder, type Reply } from "./resp";
+import { show } from "./text";
+
+const words = (line: string) => {
+  const found = wordsIn(line);
+  return typeof found === "string" ? found : found.map(show);
+};
+
+describe("a line of the console", () => {
+  it.each([
+    ["  GET   a ", ["GET", "a"]],
+    [`SET "a b" 'it\\'s'`, ["SET", "a b", "it's"]],
+    [`SET k ""`, ["SET", "k", ""]],
+    [`SET k "\\x41\\n\\"\\q"`, ["SET", "k", 'A\n"q']],
+    [`SET k "\\xff\\x00"`, ["SET", "k", "\\xff\\x00"]],
+    ["SET 漢 😀x", ["SET", "漢", "😀x"]],
+    [`SET a"b c`, ["SET", 'a"b', "c"]],
+    [`SET "a`, `a " is missing`],
+    [`SET "a"b`, `after a " comes a space`],
+  ])("%j", (line, expected) => expect(words(line)).toEqual(expected));
+
+  it("is dangerous by what it does, however it is written", () => {
+    expect(dangerOf(["flushall", "ASYNC"])).toMatch(/every key/);
+    expect(dangerOf(["raft", "member", "remove", "n1"])).not.toBe("");
+    expect(dangerOf(["KV", "FLUSHDB", "0"])).not.toBe("");
+    expect(dangerOf(["GET", "FLUSHALL"])).toBe("");
+    expect(dangerOf(["FLUSHALLS"])).toBe("");
+    expect(unfitness(["client", "reply", "off"])).not.toBe("");
+    expect(unfitness(["CLIENT", "LIST"])).toBe("");
+  });
+});
+
+function reply(text: string): Reply {
+  const [only] = new Decoder().feed(Uint8Array.from(text, (sign) => sign.charCodeAt(0)));
+  return only as Reply;
+}
+
+describe("the catalogue", () => {
+  const commands = catalogueOf(
+    reply(
+      [
+        "%2 +set %2 +summary +Sets +arguments",
+        "*3 %2 +name +key +type +key",
+        "%3 +name +s +type +integer +token +EX".replace("%3", "%4").concat(" +flags *1 +optional"),
+        "%3 +name +c +type +oneof +arguments *2 %3 +name +nx +type +pure-token +token +NX %3 +name +xx +type +pure-token +token +XX",
+        "+kv %2 +summary +More +subcommands %2 +kv|get %1 +summary +Gets +kv|getall %1 +summary +All",
+      ]
+        .join(" ")
+        .replaceAll(" ", "\r\n")
+        .concat("\r\n"),
+    ),
+  );
+
+  it("names commands with what they take", () => {
+    expect(commands).toEqual([
+      { name: "KV GET", syntax: "", summary: "Gets" },
+      { name: "KV GETALL", syntax: "", summary: "All" },
+      { name: "SET", syntax: "key [EX s] <NX | XX>", summary: "Sets" },
+    ]);
+  });
+
+  it("finds what a line may become", () => {
+    const names = (line: string) => matches(line, commands).map((one) => one.name);
+    expect(names("")).toEqual([]);
+    expect(names("k")).toEqual(["KV GET", "KV GETALL"]);
+    expect(names("kv  get")).toEqual(["KV GET", "KV GETALL"]);
+    expect(names("kv get a")).toEqual(["KV GET"]);
+    expect(names("set a b")).toEqual(["SET"]);
+    expect(names("nothing")).toEqual([]);
+  });
+});

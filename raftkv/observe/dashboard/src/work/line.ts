@@ -1,0 +1,155 @@
+// What is typed in the console: words, commands that begin like them, and what is dangerous. Pure.
+
+import type { Reply } from "./resp";
+import { fieldsOf, itemsOf, textOf, utf8 } from "./text";
+
+const ESCAPES: Record<string, string> = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
+
+/** Return the words of a line as redis-cli reads them, or what is wrong with it. */
+export function wordsIn(line: string): Uint8Array[] | string {
+  const words: Uint8Array[] = [];
+  let place = 0;
+  while (place < line.length) {
+    if (/\s/.test(line.charAt(place))) {
+      place += 1;
+      continue;
+    }
+    const bytes: number[] = [];
+    let quote = "";
+    for (; ; place += 1) {
+      const sign = line.charAt(place);
+      if (sign === "") {
+        if (quote) return `a ${quote} is missing`;
+        break;
+      }
+      if (quote === "" && /\s/.test(sign)) break;
+      if (quote === "" && (sign === '"' || sign === "'") && bytes.length === 0) {
+        quote = sign;
+      } else if (sign === quote) {
+        place += 1;
+        if (!/^\s?$/.test(line.charAt(place))) return `after a ${quote} comes a space`;
+        break;
+      } else if (quote === '"' && sign === "\\") {
+        const code = /^x([0-9a-f]{2})/i.exec(line.slice(place + 1))?.[1];
+        if (code !== undefined) {
+          bytes.push(Number.parseInt(code, 16));
+          place += 3;
+        } else {
+          place += 1;
+          const next = line.charAt(place);
+          bytes.push(...utf8(ESCAPES[next] ?? next));
+        }
+      } else if (quote === "'" && line.slice(place, place + 2) === "\\'") {
+        bytes.push(39);
+        place += 1;
+      } else {
+        const letter = String.fromCodePoint(line.codePointAt(place) ?? 0);
+        bytes.push(...utf8(letter));
+        place += letter.length - 1;
+      }
+    }
+    words.push(Uint8Array.from(bytes));
+  }
+  return words;
+}
+
+export interface Command {
+  /** In upper case, with its container: `KV GET`. */
+  name: string;
+  syntax: string;
+  summary: string;
+}
+
+/** Return the commands that a node documents in its answer to COMMAND DOCS. */
+export function catalogueOf(reply: Reply): Command[] {
+  const commands: Command[] = [];
+  const take = (documents: Reply | undefined) => {
+    for (const [name, document] of fieldsOf(documents)) {
+      const fields = fieldsOf(document);
+      const inner = fields.get("subcommands");
+      if (inner !== undefined) take(inner);
+      else {
+        commands.push({
+          name: name.replace("|", " ").toUpperCase(),
+          syntax: syntaxOf(fields.get("arguments")),
+          summary: textOf(fields.get("summary")),
+        });
+      }
+    }
+  };
+  take(reply);
+  return commands.sort((a, b) => (a.name < b.name ? -1 : 1));
+}
+
+function syntaxOf(reply: Reply | undefined, between = " "): string {
+  return itemsOf(reply).map(argumentOf).join(between);
+}
+
+function argumentOf(reply: Reply): string {
+  const fields = fieldsOf(reply);
+  const flags = itemsOf(fields.get("flags")).map(textOf);
+  const type = textOf(fields.get("type"));
+  const token = textOf(fields.get("token"));
+  let text = textOf(fields.get("name"));
+  if (type === "pure-token") text = token;
+  else if (type === "oneof") text = syntaxOf(fields.get("arguments"), " | ");
+  else if (type === "block") text = syntaxOf(fields.get("arguments"));
+  if (token && type !== "pure-token") text = `${token} ${text}`;
+  if (flags.includes("multiple")) text = `${text} [${text} ...]`;
+  if (flags.includes("optional")) return `[${text}]`;
+  return type === "oneof" ? `<${text}>` : text;
+}
+
+/** Return the commands that a line may become; the one that it already names comes first. */
+export function matches(line: string, commands: Command[]): Command[] {
+  const typed = line.trimStart().toUpperCase().replace(/\s+/g, " ");
+  if (typed === "") return [];
+  const named = commands.filter((one) => `${typed} `.startsWith(`${one.name} `));
+  const isComplete = named.some((one) => typed.startsWith(`${one.name} `));
+  if (isComplete) return named.sort((a, b) => b.name.length - a.name.length).slice(0, 1);
+  return [
+    ...named,
+    ...commands.filter((one) => one.name.startsWith(typed) && !named.includes(one)),
+  ];
+}
+
+// What cannot be taken back or touches others, with what it does.
+const DANGERS: [RegExp, string][] = [
+  [/^FLUSHALL\b/, "It deletes every key of every database, for everybody."],
+  [/^(KV )?FLUSHDB\b/, "It deletes every key of the database, for everybody."],
+  [/^SWAPDB\b/, "Two databases change places, for everybody."],
+  [
+    /^(SCRIPT|FUNCTION) FLUSH\b/,
+    "Applications that call these by name get errors until they load them again.",
+  ],
+  [/^FUNCTION (DELETE|RESTORE)\b/, "It changes the functions that applications call."],
+  [/^RAFT MEMBER\b/, "It changes which nodes the cluster consists of."],
+  [/^RAFT TRANSFER\b/, "Another node becomes the leader. Writes wait for it a moment."],
+  [/^ACL (SETUSER|DELUSER)\b/, "It changes who may do what, on all nodes at once."],
+  [/^CONFIG SET\b/, "It changes how this node behaves until it is started again."],
+  [/^CLIENT KILL\b/, "It closes connections of other clients."],
+  [/^CLIENT PAUSE\b/, "Requests of all clients of this node wait."],
+  [/^KV LEASE REVOKE\b/, "All keys that are bound to the lease are deleted."],
+  [
+    /^KEYS\b/,
+    "The node looks at every key, which takes long where there are many. The tree of keys does not.",
+  ],
+];
+
+/** Return what a dangerous request does; empty for any other. */
+export function dangerOf(words: string[]): string {
+  const start = words.slice(0, 3).join(" ").toUpperCase();
+  return DANGERS.find(([name]) => name.test(start))?.[1] ?? "";
+}
+
+/** Return why a request is not for this console; empty where it is. */
+export function unfitness(words: string[]): string {
+  const start = words.slice(0, 2).join(" ").toUpperCase();
+  if (start === "CLIENT REPLY") return "the console needs every reply";
+  if (start.startsWith("HELLO")) return "the page has done that. Log in at the top";
+  if (start.startsWith("AUTH"))
+    return "log in at the top, so that the whole page knows who you are";
+  if (start.startsWith("MONITOR"))
+    return "it would show more than a page can: use raftkv cli or redis-cli";
+  return "";
+}

@@ -1,0 +1,158 @@
+// Bytes as people read them, and as the parts of this page name them. Pure.
+
+import type { Reply } from "./resp";
+
+const STRICT = new TextDecoder("utf-8", { fatal: true });
+const ENCODER = new TextEncoder();
+// Everything below the space but tab and line ends, and what turns the writing direction round.
+const UNREADABLE =
+  /[\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f-\u009f\u202a-\u202e\u2066-\u2069]/;
+
+/** Bytes as a string with one sign for each, to be compared and used as a name in maps. */
+export type Binary = string;
+
+export function binaryOf(bytes: Uint8Array): Binary {
+  let text = "";
+  for (let from = 0; from < bytes.length; from += 8192) {
+    text += String.fromCharCode(...bytes.subarray(from, from + 8192));
+  }
+  return text;
+}
+
+export function bytesOf(binary: Binary): Uint8Array {
+  return Uint8Array.from(binary, (sign) => sign.charCodeAt(0));
+}
+
+export function utf8(text: string): Uint8Array {
+  return ENCODER.encode(text);
+}
+
+/** Return the text that bytes are, or null where they are none. */
+export function readable(bytes: Uint8Array): string | null {
+  try {
+    const text = STRICT.decode(bytes);
+    return UNREADABLE.test(text) ? null : text;
+  } catch {
+    return null;
+  }
+}
+
+/** Return JSON with an object or array on lines of its own, each number and text as it is; or null. */
+export function indented(text: string): string | null {
+  if (!/^\s*[[{]/.test(text)) return null;
+  try {
+    JSON.parse(text);
+  } catch {
+    return null;
+  }
+  let lines = "";
+  let depth = 0;
+  let before = "";
+  for (const [token] of text.matchAll(/"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s[\]{},:"]+/g)) {
+    const isEnd = token === "]" || token === "}";
+    if (isEnd) depth -= 1;
+    const isEmpty = isEnd && (before === "[" || before === "{");
+    if ((isEnd && !isEmpty) || (!isEnd && ["[", "{", ","].includes(before))) {
+      lines += `\n${"  ".repeat(depth)}`;
+    }
+    lines += token === ":" ? ": " : token;
+    if (token === "[" || token === "{") depth += 1;
+    before = token;
+  }
+  return lines === text ? null : lines;
+}
+
+/** Return the one line end of a text; null where it has several kinds, or another one. */
+export function lineEndOf(text: string): "\n" | "\r\n" | null {
+  if (!text.includes("\r")) return "\n";
+  return /^(?:[^\r\n]|\r\n)*$/.test(text) ? "\r\n" : null;
+}
+
+/** Whether bytes are a text that a field in a browser gives back as it was. */
+export function isEditable(bytes: Uint8Array): boolean {
+  const text = readable(bytes);
+  return text !== null && lineEndOf(text) !== null;
+}
+
+/** Return bytes as text; those that are none as the console takes them: `\xff`. */
+export function show(bytes: Uint8Array): string {
+  return readable(bytes) ?? escaped(bytes);
+}
+
+function escaped(bytes: Uint8Array): string {
+  let text = "";
+  for (const byte of bytes) {
+    const isPlain = byte >= 32 && byte < 127 && byte !== 92;
+    text += isPlain ? String.fromCharCode(byte) : `\\x${hex(byte)}`;
+  }
+  return text;
+}
+
+/** Return lines with the place, the bytes and their letters, as hexdump does. */
+export function dump(bytes: Uint8Array): string {
+  const lines: string[] = [];
+  for (let from = 0; from < bytes.length; from += 16) {
+    const part = [...bytes.subarray(from, from + 16)];
+    const letters = part.map((byte) =>
+      byte >= 32 && byte < 127 ? String.fromCharCode(byte) : "·",
+    );
+    const codes = part.map(hex).join(" ").padEnd(47);
+    lines.push(`${from.toString(16).padStart(6, "0")}  ${codes}  ${letters.join("")}`);
+  }
+  return lines.join("\n");
+}
+
+function hex(byte: number): string {
+  return byte.toString(16).padStart(2, "0");
+}
+
+/** Return what stands behind the `#` for a key: percent signs where the byte is no plain letter. */
+export function toAddress(key: Binary): string {
+  return key.replace(/[^\w:.~-]/g, (sign) => `%${hex(sign.charCodeAt(0))}`);
+}
+
+export function fromAddress(text: string): Binary {
+  return text.replace(/%([0-9a-f]{2})/gi, (_, code: string) =>
+    String.fromCharCode(Number.parseInt(code, 16)),
+  );
+}
+
+/** Return a single value as text; empty for what is none. */
+export function textOf(reply: Reply | undefined): string {
+  switch (reply?.kind) {
+    case "status":
+    case "error":
+      return reply.text;
+    case "bytes":
+      return show(reply.bytes);
+    case "integer":
+    case "double":
+    case "boolean":
+      return String(reply.value);
+    default:
+      return "";
+  }
+}
+
+export function numberOf(reply: Reply | undefined): number {
+  return Number(textOf(reply) || "0");
+}
+
+export function itemsOf(reply: Reply | undefined): Reply[] {
+  return reply !== undefined && "items" in reply ? reply.items : [];
+}
+
+/** Return the fields of a map by their names. */
+export function fieldsOf(reply: Reply | undefined): Map<string, Reply> {
+  const items = itemsOf(reply);
+  const fields = new Map<string, Reply>();
+  for (let place = 0; place + 1 < items.length; place += 2) {
+    fields.set(textOf(items[place]), items[place + 1] as Reply);
+  }
+  return fields;
+}
+
+export function rawOf(reply: Reply | undefined): Uint8Array {
+  if (reply?.kind === "bytes") return reply.bytes;
+  return utf8(textOf(reply));
+}

@@ -1,0 +1,168 @@
+// Looks for keys, a page at a time, with rests in between: others want the node, too.
+
+import { useEffect, useReducer, useRef, useState } from "react";
+
+import { type Channel, Failure } from "./channel";
+import { binaryOf, itemsOf, numberOf, rawOf, textOf, utf8 } from "./text";
+import { type Group, add, newGroup } from "./tree";
+
+const PAGE = 1000;
+const FIRST = 1000;
+const STEP = 10_000;
+export const KEYS_MAX = 100_000;
+const TYPING_MS = 250;
+// So few keys are looked through again when their number changes.
+const FEW = 5000;
+const NOTICE_MS = 500;
+const AGAIN_MS = 1000;
+
+export interface Keys {
+  root: Group;
+  /** How many keys were looked at, whether they match or not. */
+  looked: number;
+  /** How many there are. */
+  total: number;
+  isLooking: boolean;
+  /** Whether every key was looked at. */
+  isAll: boolean;
+  problem: string;
+  more(): void;
+  stop(): void;
+}
+
+interface Walk {
+  /** What the live news told when it began. */
+  count: number;
+  search: string;
+  root: Group;
+  seen: Set<string>;
+  cursor: string;
+  looked: number;
+  total: number;
+  wanted: number;
+  isLooking: boolean;
+  isAll: boolean;
+  problem: string;
+}
+
+/** Return the pattern that a search stands for: a plain word is looked for anywhere. */
+export function patternOf(search: string): string {
+  return /[*?[]/.test(search) ? search : `*${search}*`;
+}
+
+function begin(count: number, search: string): Walk {
+  return {
+    count,
+    search,
+    root: newGroup(),
+    seen: new Set(),
+    cursor: "0",
+    looked: 0,
+    total: 0,
+    wanted: FIRST,
+    isLooking: true,
+    isAll: false,
+    problem: "",
+  };
+}
+
+/** `count`: of the keys in all databases, as the live news tell it. */
+export function useKeys(channel: Channel, search: string, count: number): Keys {
+  const [, draw] = useReducer((count: number) => count + 1, 0);
+  const shown = useRef<Walk>(begin(count, ""));
+  const resume = useRef<() => void>(() => undefined);
+  const { generation } = channel;
+  const [round, setRound] = useState(0);
+  const newest = useRef(count);
+  newest.current = count;
+
+  useEffect(() => {
+    const timer = window.setInterval(() => {
+      const { isAll, count: before } = shown.current;
+      if (isAll && before !== newest.current && newest.current <= FEW) setRound((one) => one + 1);
+    }, NOTICE_MS);
+    return () => window.clearInterval(timer);
+  }, []);
+
+  useEffect(() => {
+    const walk = begin(newest.current, search);
+    let isOver = false;
+    let timer = 0;
+    const look = async () => {
+      walk.isLooking = true;
+      walk.problem = "";
+      try {
+        while (!isOver && walk.isLooking && !walk.isAll && walk.root.count < walk.wanted) {
+          const began = performance.now();
+          await step(channel, search, walk);
+          if (isOver) return;
+          const rest = performance.now() - began;
+          shown.current = walk;
+          draw();
+          await new Promise((wake) => window.setTimeout(wake, rest));
+        }
+      } catch (error) {
+        if (isOver) return;
+        walk.problem = error instanceof Failure ? `${error.message}.` : String(error);
+        const before = shown.current;
+        if (walk.looked === 0 && before.search === search) {
+          // What was known stays until there is something newer.
+          walk.root = before.root;
+          walk.seen = before.seen;
+        }
+        shown.current = walk;
+        if (error instanceof Failure && error.isPassing) {
+          timer = window.setTimeout(() => void look(), AGAIN_MS);
+        }
+      }
+      walk.isLooking = false;
+      if (!isOver) draw();
+    };
+    resume.current = () => {
+      if (!walk.isLooking) void look();
+    };
+    timer = window.setTimeout(
+      () => void look(),
+      search && channel.state.phase === "open" ? TYPING_MS : 0,
+    );
+    return () => {
+      isOver = true;
+      window.clearTimeout(timer);
+    };
+  }, [channel, generation, search, round]);
+
+  const walk = shown.current;
+  return {
+    ...walk,
+    more: () => {
+      walk.wanted = Math.min(KEYS_MAX, walk.root.count + STEP);
+      resume.current();
+      draw();
+    },
+    stop: () => {
+      walk.isLooking = false;
+    },
+  };
+}
+
+async function step(channel: Channel, search: string, walk: Walk): Promise<void> {
+  const match = search ? ["MATCH", patternOf(search)] : [];
+  const [page, total, exact] = await Promise.all([
+    channel.ask("SCAN", walk.cursor, ...match, "COUNT", PAGE),
+    channel.ask("DBSIZE"),
+    // Whoever knows the whole name need not wait until it is come across.
+    search && walk.cursor === "0" ? channel.ask("EXISTS", search) : null,
+  ]);
+  const [cursor, names] = itemsOf(page);
+  const found = itemsOf(names).map((name) => binaryOf(rawOf(name)));
+  if (exact !== null && numberOf(exact) === 1) found.unshift(binaryOf(utf8(search)));
+  for (const key of found) {
+    if (walk.seen.has(key)) continue;
+    walk.seen.add(key);
+    add(walk.root, key);
+  }
+  walk.cursor = textOf(cursor);
+  walk.total = numberOf(total);
+  walk.looked += PAGE;
+  walk.isAll = walk.cursor === "0";
+}

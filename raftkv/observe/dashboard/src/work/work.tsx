@@ -1,0 +1,66 @@
+// The views that send commands. They are a file of their own, which is loaded when it is needed.
+
+import { useState } from "react";
+
+import type { Live } from "../live";
+import type { Credentials } from "../login";
+import { LoginForm } from "../LoginForm";
+import { DataView } from "./DataView";
+import { useChannel } from "./hooks";
+import { OperateView } from "./OperateView";
+import "./work.css";
+
+// So many attempts to connect take a few seconds.
+const FAILURES = 5;
+
+interface Props {
+  view: "data" | "operate";
+  live: Live;
+  credentials: Credentials | null;
+  logIn(credentials: Credentials | null): void;
+}
+
+export default function Work({ view, live, credentials, logIn }: Props) {
+  const { address, cluster } = live;
+  const [database, enter] = useState(0);
+  const channel = useChannel(address, credentials, database);
+  if (channel === null) return null;
+  const { state } = channel;
+  if (state.phase === "login") {
+    return (
+      <LoginForm
+        reason={state.reason}
+        submit={logIn}
+        cancel={credentials === null ? undefined : () => logIn(null)}
+        isPart
+      />
+    );
+  }
+  if (state.phase === "refused") {
+    return (
+      <p className="notice bad" role="alert">
+        {cluster.via} takes no commands from this page. {state.reason}.
+      </p>
+    );
+  }
+  const via = cluster.nodes.find((node) => node.id === cluster.via);
+  const shared = { cluster, channel, address, credentials };
+  const isStuck = state.phase === "connecting" && channel.failures >= FAILURES;
+  return (
+    <>
+      {isStuck && (
+        <p className="notice bad" role="alert">
+          {cluster.via} tells this page the news, but takes no commands from it.{" "}
+          {via?.page && via.page !== window.location.host && (
+            <a href={`//${via.page}/${window.location.hash}`}>Open the page at {via.id}</a>
+          )}
+        </p>
+      )}
+      {view === "data" ? (
+        <DataView {...shared} key={database} database={database} enter={enter} />
+      ) : (
+        <OperateView {...shared} />
+      )}
+    </>
+  );
+}
