@@ -176,8 +176,7 @@ def _converse_part(talk: _Talk, requests: Sequence[Request]) -> Conversation:
             # A caller that was cancelled leaves numbers behind. First of all they are kept:
             # a signal handler that raises may end what follows.
             session.left.append(numbers)
-            if session.tidy():
-                talk.sessions.wake()
+            session.tidy(talk.sessions.wake)
         if not _is_worth_another_session(requests, results):
             break
     if len(requests) == 1 and _is_too_large(results[0]):

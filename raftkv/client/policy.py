@@ -145,7 +145,8 @@ class Request(NamedTuple):
 
 def handshake(route: Route) -> tuple[bytes, int]:
     """Return what to send first on a new connection, and how many replies will come."""
-    requests = [(b"HELLO", b"3"), (b"CLUSTER", b"SLOTS")]
+    login = () if route.login is None else (b"AUTH", *route.login)
+    requests = [(b"HELLO", b"3", *login), (b"CLUSTER", b"SLOTS")]
     if route.database:
         requests.insert(1, (b"SELECT", b"%d" % route.database))
     return b"".join(map(encode_request, requests)), len(requests)
@@ -159,6 +160,9 @@ def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> s
         without cluster commands is usable.
     """
     hello, *selected, slots = replies
+    if route.login is not None and isinstance(hello, RequestError):
+        # To go on would be to go on as somebody else.
+        return str(hello)
     if selected and isinstance(selected[0], RequestError):
         return str(selected[0])
     if isinstance(hello, RequestError) and "max number of clients" in str(hello):
@@ -167,6 +171,11 @@ def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> s
     if members:
         route.learn(members, leader=members[0], all_members=True)
     return None
+
+
+def refused_login(refusal: str) -> CommandError | None:
+    """Return the answer to all requests where a password is wrong; nothing was executed."""
+    return CommandError(refusal) if refusal.startswith("WRONGPASS") else None
 
 
 def _members_of(slots: object, *, told_by: str) -> list[str]:

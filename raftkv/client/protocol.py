@@ -15,7 +15,8 @@ Users: client.policy, the connections of both clients, the CLI.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
+from urllib.parse import unquote
 
 import hiredis
 
@@ -164,6 +165,46 @@ def split_address(address: str) -> tuple[str, int]:
     return host, port
 
 
+class Login(NamedTuple):
+    """Who logs in, and with what."""
+
+    user: bytes
+    password: bytes
+
+
+def parse_login(
+    nodes: str | Iterable[str], user: str | None = None, password: str | None = None
+) -> Login | None:
+    """Return who is to log in; None for nobody.
+
+    Args:
+        nodes: Of which `redis://user:password@host:port` may say it.
+        user: Who; the first user of every cluster if only a password is given.
+        password: Instead of the one in the URLs.
+
+    Raises:
+        ValueError: The URLs name several, or a user has no password.
+    """
+    listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
+    named = {_login_in(part) for part in listed if "://" in part} - {("", "")}
+    if len(named) > 1:
+        raise ValueError("the addresses name several users or passwords")
+    own_user, own_password = named.pop() if named else ("", "")
+    user, password = user or own_user, password or own_password
+    if not user and not password:
+        return None
+    if not password:
+        raise ValueError(f"there is no password for the user {user!r}")
+    return Login(encode_text(user or "default"), encode_text(password))
+
+
+def _login_in(text: str) -> tuple[str, str]:
+    """Return user and password of a URL; characters such as `@` and `,` are written as %40."""
+    place = text.partition("://")[2].partition("?")[0].rpartition("@")[0]
+    user, _, password = place.partition(":")
+    return unquote(user.strip()), unquote(password)
+
+
 def _from_url(text: str, *, allows_database: bool) -> str:
     """Return the address in a URL as clients of Redis take it; anything else as it is.
 
@@ -173,18 +214,29 @@ def _from_url(text: str, *, allows_database: bool) -> str:
     scheme, found, rest = text.partition("://")
     if not found:
         return text
-    place, _, database = rest.partition("?")[0].partition("/")
-    user, _, address = place.rpartition("@")
+    user, _, address = rest.partition("?")[0].rpartition("@")
+    address, _, database = address.partition("/")
     for wrong, problem in (
-        (scheme.lower() == "rediss", "asks for TLS, which these nodes do not speak"),
         (scheme.lower() not in ("redis", "rediss"), "is neither host:port nor redis://host:port"),
-        (bool(user), "has a password, and these nodes know none"),
         (not allows_database and database not in ("", "0"), f"asks for database {database}"),
     ):
         if wrong:
             shown = f"{scheme}://{address}" if user else text
             raise ValueError(f"{shown} {problem}")
     return address
+
+
+def asks_for_tls(nodes: str | Iterable[str]) -> bool:
+    """Whether the URLs of nodes begin with `rediss://`.
+
+    Raises:
+        ValueError: Only some of them do.
+    """
+    listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
+    schemes = {part.strip().partition("://")[0].lower() for part in listed if "://" in part}
+    if {"redis", "rediss"} <= schemes:
+        raise ValueError("some addresses are with TLS (rediss://), others without")
+    return "rediss" in schemes
 
 
 def parse_database(nodes: str | Iterable[str]) -> int:
@@ -194,7 +246,7 @@ def parse_database(nodes: str | Iterable[str]) -> int:
         ValueError: They name several, or what is no number from 0 to 15.
     """
     listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
-    rests = (part.partition("://")[2].partition("?")[0] for part in listed)
+    rests = (part.partition("://")[2].partition("?")[0].rpartition("@")[2] for part in listed)
     named = {rest.partition("/")[2] for rest in rests} - {""}
     if len(named) > 1:
         raise ValueError("the addresses name several databases")
@@ -210,7 +262,8 @@ def parse_addresses(
     """Return the addresses of a list, or of one text with commas, without repeats.
 
     Args:
-        nodes: `host:port` or `redis://host:port` each.
+        nodes: `host:port`, `redis://host:port` or `rediss://host:port` each. What stands in
+            front of an `@` is for `parse_login`.
         allows_database: URLs may name one, which `parse_database` returns.
 
     Raises:

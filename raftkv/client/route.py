@@ -9,7 +9,7 @@ import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from raftkv.client.protocol import split_address
+from raftkv.client.protocol import Login, split_address
 
 # Limit: addresses remembered from a cluster that changes its members.
 ADDRESSES_MAX: Final = 64
@@ -34,9 +34,11 @@ class Route:
         patience_s: So long a majority may be down before calls give up; by default they
             wait for it until they end.
         database: What each new connection selects.
+        login: User and password with which it logs in; None for nobody's.
 
     Attributes:
         database: As given.
+        login: As given.
         addresses: Given and learned nodes, in the order they are tried.
         leader: Address believed to lead, or None.
         pinned: True when only the one address may be asked and nothing is followed.
@@ -51,8 +53,10 @@ class Route:
         first: int = 0,
         patience_s: float = math.inf,
         database: int = 0,
+        login: Login | None = None,
     ) -> None:
         self.database = database
+        self.login = login
         self.addresses: tuple[str, ...] = tuple(addresses)
         self.leader: str | None = None
         self.pinned = False
@@ -69,7 +73,7 @@ class Route:
 
     def pin(self, address: str) -> Route:
         """Return a route to one node only; what is learned there is shared with this one."""
-        route = Route((address,), database=self.database)
+        route = Route((address,), database=self.database, login=self.login)
         route.pinned = True
         route._parent = self
         route._failures = self._failures

@@ -52,7 +52,9 @@ TOO_MANY_SESSIONS: Final = "too many sessions"
 # Refusals that the store itself decided, for all copies of a number.
 _DECIDED_REASONS: Final = (FENCED, RESULT_TOO_LARGE)
 # First words of errors that a node answers by itself, whatever other copies are told.
-_NODE_CODES: Final = frozenset({"TRYAGAIN", "LOADING", "NOAUTH", "NOPERM", "MISCONF", "READONLY"})
+_NODE_CODES: Final = frozenset(
+    {"TRYAGAIN", "LOADING", "NOAUTH", "NOPERM", "WRONGPASS", "MISCONF", "READONLY"}
+)
 
 
 class Outcome(NamedTuple):
@@ -192,17 +194,21 @@ class ClientSession:
         """Note that the outcome of a number is known, or not wanted any more."""
         self._unfinished.pop(number, None)
 
-    def tidy(self) -> bool:
-        """Give up what ended calls have left unfinished; whether there was anything."""
-        found = False
+    def tidy(self, wake: Callable[[], object]) -> None:
+        """Give up what ended calls have left unfinished, and wake whoever settles it.
+
+        A call is forgotten last, so the next one does again what was interrupted.
+        """
         for numbers in tuple(self.left):
+            found = False
             for number in numbers:
                 if number in self._unfinished:
                     found = True
                     self.give_up(number)
+            if found:
+                wake()
             with suppress(ValueError):
                 self.left.remove(numbers)
-        return found
 
     def give_up(self, number: int) -> None:
         """Note that nobody waits for a number whose outcome is unknown."""

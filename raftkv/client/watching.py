@@ -329,7 +329,8 @@ class Watching(Generic[V]):
     def _reached(self) -> int:
         """Return the revision up to which everything has come, whatever was interrupted."""
         newest = self._changes[-1].revision if self._changes else 0
-        return max(newest, self._received or 0)
+        # A change may have been queued, and handed out since, without counting as received.
+        return max(newest, self._received or 0, self.revision or 0)
 
     def _end(self, error: RequestError) -> None:
         """Go on with no node; what has come before is handed out first."""

@@ -28,7 +28,14 @@ from raftkv.client._async.watch import AsyncWatch
 from raftkv.client.calls import Call
 from raftkv.client.pipeline import Commands, results_of
 from raftkv.client.policy import Pause, Request
-from raftkv.client.protocol import Argument, encode_request, parse_addresses, parse_database
+from raftkv.client.protocol import (
+    Argument,
+    asks_for_tls,
+    encode_request,
+    parse_addresses,
+    parse_database,
+    parse_login,
+)
 from raftkv.client.reading import Level, Reading, Session
 from raftkv.client.revision_commands import build_history
 from raftkv.client.route import Route
@@ -82,6 +89,13 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             SELECT or READONLY has changed it; for interactive use by one task.
         exactly_once: False to send a write at most once and without a session: what is
             lost on the way is an `IndefiniteError`. Always so with `keep_state`.
+        tls: True to connect over TLS, as `rediss://host:port` and the next three do.
+        cacert: File with the CAs to trust; None for those of the system.
+        cert: File with a certificate of the client's own.
+        key: File with the key of that, if it is in another one.
+        user: Who logs in; `redis://user:password@host:port` says so, too. Without a name it is
+            the first user of every cluster.
+        password: Of that user.
 
     Every method raises a `DefiniteError` when the command was certainly not
     executed and an `IndefiniteError` when it may have been; see `outcome`.
@@ -92,17 +106,23 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         self: AsyncClient[bytes], nodes: str | Iterable[str], *, deadline_s: float = ...,
         reach_s_max: float | None = ..., decode: Literal[False] = ...,
         connections_max: int = ..., keep_state: bool = ..., exactly_once: bool = ...,
+        tls: bool = ..., cacert: str | None = ..., cert: str | None = ..., key: str | None = ...,
+        user: str | None = ..., password: str | None = ...,
     ) -> None: ...  # fmt: skip
     @overload
     def __init__(
         self: AsyncClient[str], nodes: str | Iterable[str], *, deadline_s: float = ...,
         reach_s_max: float | None = ..., decode: Literal[True],
         connections_max: int = ..., keep_state: bool = ..., exactly_once: bool = ...,
+        tls: bool = ..., cacert: str | None = ..., cert: str | None = ..., key: str | None = ...,
+        user: str | None = ..., password: str | None = ...,
     ) -> None: ...  # fmt: skip
     def __init__(
         self, nodes: str | Iterable[str], *, deadline_s: float = policy.DEADLINE_S_DEFAULT,
         reach_s_max: float | None = None, decode: bool = False,
         connections_max: int = 64, keep_state: bool = False, exactly_once: bool = True,
+        tls: bool = False, cacert: str | None = None, cert: str | None = None,
+        key: str | None = None, user: str | None = None, password: str | None = None,
     ) -> None:  # fmt: skip
         self._random = random.Random()
         nodes = nodes if isinstance(nodes, str) else tuple(nodes)
@@ -112,8 +132,15 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             first=self._random.randrange(len(addresses)),
             patience_s=reach_s_max or math.inf,
             database=parse_database(nodes),
+            login=parse_login(nodes, user, password),
         )
-        self._pool = AsyncPool(connections_max, keep_state=keep_state)
+        trusted = None
+        if tls or cacert or cert or key or asks_for_tls(nodes):
+            # Loaded by those who use it.
+            from raftkv.client.tls import Tls
+
+            trusted = Tls(cacert, cert, key)
+        self._pool = AsyncPool(connections_max, keep_state=keep_state, tls=trusted)
         self._in_background = False
         self._reading: Reading | None = None
         self._sessions: Sessions | None = None
@@ -308,7 +335,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             # The node that is watched may not have applied what the client has written.
             history = await self.reading("linearizable").run(build_history())
             watching.go_on_after(history["newest"])
-        watch = AsyncWatch(watching)
+        watch = AsyncWatch(watching, self._pool.tls)
         await self._pool.keep(watch)
         await watch.start()
         return watch

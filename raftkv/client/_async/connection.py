@@ -16,12 +16,15 @@ import contextlib
 import os
 import select
 import socket
+import ssl
+import time
 from collections.abc import Iterable
-from typing import cast
+from typing import Any, cast
 
 from raftkv.client.names import NAMES, Place
 from raftkv.client.policy import Exchanged, Fate
 from raftkv.client.protocol import NOT_READY, ReplyReader
+from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
 
 _RECEIVE_BYTES = 256 * 1024
@@ -55,6 +58,17 @@ async def _open_socket(address: str, connect_s_max: float) -> socket.socket:
         failure = failure or error
     NAMES.doubt(address)
     raise failure or ConnectionError("its name leads nowhere")
+
+
+def _tls_options(address: str, tls: Tls | None, left_s: float) -> dict[str, Any]:
+    """Return what asyncio needs to know of TLS."""
+    if tls is None:
+        return {}
+    return {
+        "ssl": tls.context(),
+        "server_hostname": server_name(address),
+        "ssl_handshake_timeout": max(0.001, left_s),
+    }
 
 
 async def _places(address: str) -> list[Place]:
@@ -108,18 +122,26 @@ class AsyncChannel:
         return data or b""
 
 
-async def open_channel(address: str, *, connect_s_max: float) -> AsyncChannel:
+async def open_channel(
+    address: str, *, connect_s_max: float, tls: Tls | None = None
+) -> AsyncChannel:
     """Connect to a node.
 
     Args:
         address: `host:port` of the node.
         connect_s_max: Seconds until the connection must stand.
+        tls: Whom to trust, for a port with TLS.
 
     Raises:
-        OSError: It cannot be reached; nothing was sent.
+        OSError: It cannot be reached, or is not trusted; nothing was sent.
     """
+    end_s = time.monotonic() + connect_s_max
     connected = await _open_socket(address, connect_s_max)
-    return AsyncChannel(*await asyncio.open_connection(sock=connected))
+    options = _tls_options(address, tls, end_s - time.monotonic())
+    try:
+        return AsyncChannel(*await asyncio.open_connection(sock=connected, **options))
+    except ssl.SSLError as error:
+        raise explained(error) from None
 
 
 class AsyncConnection(asyncio.Protocol):
@@ -214,15 +236,23 @@ class AsyncConnection(asyncio.Protocol):
         return Exchanged(fate, self._replies, f"{self.address}: {self._detail}")
 
 
-async def open_connection(address: str, *, connect_s_max: float) -> AsyncConnection:
+async def open_connection(
+    address: str, *, connect_s_max: float, tls: Tls | None = None
+) -> AsyncConnection:
     """Connect to a node; arguments and errors as of `open_channel`."""
+    end_s = time.monotonic() + connect_s_max
     connected = await _open_socket(address, connect_s_max)
     connection = AsyncConnection(address)
+    options = _tls_options(address, tls, end_s - time.monotonic())
     try:
-        await asyncio.get_running_loop().create_connection(lambda: connection, sock=connected)
-    except BaseException:
+        await asyncio.get_running_loop().create_connection(
+            lambda: connection, sock=connected, **options
+        )
+    except BaseException as error:
         connected.close()
         connection.close()
+        if isinstance(error, ssl.SSLError):
+            raise explained(error) from None
         raise
     return connection
 

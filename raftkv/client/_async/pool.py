@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from raftkv.client import policy
 from raftkv.client._async.connection import AsyncConnection, end_all, open_connection
@@ -22,7 +22,10 @@ from raftkv.client.policy import Conversation, Exchange, Exchanged, Fate, Pause
 from raftkv.client.pool import Idle, Living, Places
 from raftkv.client.protocol import unreachable
 from raftkv.client.route import Route
-from raftkv.errors import ConnectFailedError, ConnectionLostError
+from raftkv.errors import CommandError, ConnectFailedError, ConnectionLostError
+
+if TYPE_CHECKING:
+    from raftkv.client.tls import Tls
 
 
 class _Closable(Protocol):
@@ -35,10 +38,12 @@ class AsyncPool:
     Args:
         connections_max: How many callers send at once.
         keep_state: See `AsyncClient`.
+        tls: Whom to trust, for ports with TLS.
     """
 
-    def __init__(self, connections_max: int, *, keep_state: bool) -> None:
+    def __init__(self, connections_max: int, *, keep_state: bool, tls: Tls | None = None) -> None:
         self.is_closed = False
+        self.tls = tls
         self._connections_max = connections_max
         self._keep_state = keep_state
         self.begin()
@@ -157,6 +162,8 @@ class AsyncPool:
         end_s = time.monotonic() + effect.reply_s_max
         try:
             connection = self._idle.take(effect.address) or await self._connect(effect, route)
+        except CommandError as error:
+            return Exchanged(Fate.COMPLETE, [error] * effect.reply_count)
         except OSError as error:
             return Exchanged(Fate.UNREACHABLE, detail=unreachable(effect.address, error))
         idle = self._idle.at(effect.address)
@@ -183,7 +190,7 @@ class AsyncPool:
     async def _connect(self, effect: Exchange, route: Route) -> AsyncConnection:
         longest_s = min(effect.reply_s_max, policy.CONNECT_S_MAX)
         end_s = time.monotonic() + longest_s
-        connection = await open_connection(effect.address, connect_s_max=longest_s)
+        connection = await open_connection(effect.address, connect_s_max=longest_s, tls=self.tls)
         try:
             self._open.add(connection)
             payload, reply_count = policy.handshake(route)
@@ -194,7 +201,7 @@ class AsyncPool:
                 raise ConnectionError(exchanged.detail)
             refusal = policy.accept_handshake(route, effect.address, exchanged.replies)
             if refusal:
-                raise ConnectionError(refusal)
+                raise policy.refused_login(refusal) or ConnectionError(refusal)
         except BaseException:
             connection.close()
             raise

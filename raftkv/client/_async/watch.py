@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import time
 from types import TracebackType
-from typing import Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
 from raftkv.client._async.connection import AsyncChannel, open_channel
 from raftkv.client._async.waiting import INTERRUPTIONS, sleep
 from raftkv.client.policy import CLOSED, CONNECT_S_MAX
 from raftkv.client.watching import Change, Watching
 from raftkv.errors import ConnectFailedError
+
+if TYPE_CHECKING:
+    from raftkv.client.tls import Tls
 
 V = TypeVar("V")
 
@@ -26,8 +29,9 @@ class AsyncWatch(Generic[V]):
     the leader is not noticed, but for a pause.
     """
 
-    def __init__(self, watching: Watching[V]) -> None:
+    def __init__(self, watching: Watching[V], tls: Tls | None = None) -> None:
         self._watching = watching
+        self._tls = tls
         self._channel: AsyncChannel | None = None
         self._is_closed = False
 
@@ -114,12 +118,17 @@ class AsyncWatch(Generic[V]):
                 await sleep(self._watching.failed(error, time.monotonic()))
             return False
         except INTERRUPTIONS:
-            # What was read may be lost: it is told again on another connection.
-            self._disconnect()
+            # What was read may be lost: it is told again on another connection. This one is
+            # dropped before anything is called, because a call may be interrupted again.
+            torn, self._channel = self._channel, None
+            if torn is not None:
+                torn.close()
             raise
 
     async def _connect(self) -> AsyncChannel:
-        channel = await open_channel(self._watching.choose(), connect_s_max=CONNECT_S_MAX)
+        channel = await open_channel(
+            self._watching.choose(), connect_s_max=CONNECT_S_MAX, tls=self._tls
+        )
         self._channel = channel
         if self._is_closed:
             raise ConnectionError("closed")

@@ -17,12 +17,16 @@ import select
 import socket
 import time
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from raftkv.client._sync.waiting import Bell
 from raftkv.client.names import NAMES, Place
 from raftkv.client.policy import Exchanged, Fate
 from raftkv.client.protocol import NOT_READY, ReplyReader, unreachable
 from raftkv.errors import ProtocolError
+
+if TYPE_CHECKING:
+    from raftkv.client.tls import Tls
 
 _RECEIVE_BYTES = 256 * 1024
 # A name is asked for again after so long, though nobody may have told that it is known.
@@ -100,15 +104,16 @@ class Channel:
         return data
 
 
-def open_channel(address: str, *, connect_s_max: float) -> Channel:
+def open_channel(address: str, *, connect_s_max: float, tls: Tls | None = None) -> Channel:
     """Connect to a node.
 
     Args:
         address: `host:port` of the node.
         connect_s_max: Seconds until the connection must stand.
+        tls: Whom to trust, for a port with TLS.
 
     Raises:
-        OSError: It cannot be reached; nothing was sent.
+        OSError: It cannot be reached, or is not trusted; nothing was sent.
     """
     end_s = time.monotonic() + connect_s_max
     failure: OSError | None = None
@@ -117,7 +122,12 @@ def open_channel(address: str, *, connect_s_max: float) -> Channel:
         try:
             connected.settimeout(max(0.001, end_s - time.monotonic()))
             connected.connect(place.address)
-            return Channel(connected)
+            if tls is None:
+                return Channel(connected)
+            # Python's ssl takes longer to load than all else together.
+            from raftkv.client.tls import encrypted
+
+            return Channel(encrypted(connected, address, tls, end_s - time.monotonic()))
         except OSError as error:
             connected.close()
             failure = error
@@ -195,9 +205,9 @@ class Connection:
         return Exchanged(Fate.COMPLETE, replies)
 
 
-def open_connection(address: str, *, connect_s_max: float) -> Connection:
+def open_connection(address: str, *, connect_s_max: float, tls: Tls | None = None) -> Connection:
     """Connect to a node; arguments and errors as of `open_channel`."""
-    return Connection(address, open_channel(address, connect_s_max=connect_s_max))
+    return Connection(address, open_channel(address, connect_s_max=connect_s_max, tls=tls))
 
 
 def end_all(connections: Iterable[Connection]) -> None:

@@ -8,11 +8,10 @@ afterwards and no answer came to another question; whoever starts this ends it i
 
 from __future__ import annotations
 
-import contextlib
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 from raftkv import Client
@@ -25,16 +24,19 @@ class Interrupted(Exception):
     """What the handler raises."""
 
 
-@contextlib.contextmanager
-def interrupting(handler: Callable[[], None]) -> Iterator[None]:
-    """Call a function again and again, between any two steps of this thread."""
-    signal.signal(signal.SIGALRM, lambda *_: handler())
-    signal.setitimer(signal.ITIMER_REAL, EVERY_S, EVERY_S)
+def interrupting(handler: Callable[[], None], step: Callable[[], None], until_s: float) -> None:
+    """Do a step, and repeat it until a time, while a signal calls the handler again and again."""
+    is_armed = True
+    signal.signal(signal.SIGALRM, lambda *_: is_armed and handler())
     try:
-        yield
+        signal.setitimer(signal.ITIMER_REAL, EVERY_S, EVERY_S)
+        step()
+        while time.monotonic() < until_s:
+            step()
     finally:
+        # Before any call, so that a late signal cannot raise outside of the step.
+        is_armed = False
         signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, signal.SIG_IGN)
 
 
 class Work:
@@ -119,11 +121,10 @@ def main(address: str, kind: str, seconds: float) -> None:
         while time.monotonic() < end_s:
             for step in work.steps():
                 try:
-                    with interrupting(call if kind == "calls" else fail):
-                        while time.monotonic() < end_s:
-                            step()
-                            if kind == "calls":
-                                break
+                    if kind == "calls":
+                        interrupting(call, step, until_s=0.0)
+                    else:
+                        interrupting(fail, step, until_s=end_s)
                 except Interrupted:
                     interruptions += 1
                 except RaftKvError as error:

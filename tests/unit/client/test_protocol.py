@@ -137,6 +137,27 @@ def test_addresses() -> None:
     assert protocol.parse_addresses("redis://a:1/0, redis://[::1]:2,a:1") == ("a:1", "[::1]:2")
 
 
+def test_tls_is_for_all_nodes_or_for_none() -> None:
+    assert protocol.parse_addresses("rediss://a:1/0") == ("a:1",)
+    assert protocol.asks_for_tls("rediss://a:1, b:2")
+    assert not protocol.asks_for_tls(["redis://a:1", "b:2"])
+    with pytest.raises(ValueError, match="some addresses are with TLS"):
+        protocol.asks_for_tls("rediss://a:1,redis://b:2")
+
+
+def test_who_logs_in() -> None:
+    assert protocol.parse_addresses("redis://ann:pw@a:1/3", allows_database=True) == ("a:1",)
+    assert protocol.parse_database("redis://ann:p/w@a:1/3,b:2") == 3
+    assert protocol.parse_login("a:1,redis://b:2") is None
+    assert protocol.parse_login("redis://ann:p%40%2C@a:1,b:2") == (b"ann", b"p@,")
+    assert protocol.parse_login("redis://:pw@a:1") == (b"default", b"pw")
+    assert protocol.parse_login(["redis://ann:pw@a:1"], "bob", "other") == (b"bob", b"other")
+    for nodes, user in (("redis://ann:pw@a:1,redis://b:pw@b:1", None), ("a:1", "ann")):
+        with pytest.raises(ValueError) as raised:
+            protocol.parse_login(nodes, user)
+        assert "pw" not in str(raised.value)
+
+
 @pytest.mark.parametrize("bad", ["", "a", "a:", ":1", "a:0", "a:65536", "a:x", "a:1,b"])
 def test_addresses_that_are_none(bad: str) -> None:
     with pytest.raises(ValueError):
@@ -146,8 +167,7 @@ def test_addresses_that_are_none(bad: str) -> None:
 @pytest.mark.parametrize(
     ("url", "problem"),
     [
-        ("rediss://a:1", "rediss://a:1 asks for TLS"),
-        ("redis://:secret@a:1", "redis://a:1 has a password"),
+        ("redis://:secret@a:1/3", "redis://a:1 asks for database 3"),
         ("redis://a:1/3", "redis://a:1/3 asks for database 3"),
         ("http://a:1", "http://a:1 is neither host:port nor redis://host:port"),
         ("redis://a", "'a' is not host:port"),

@@ -160,8 +160,10 @@ def test_numbers_that_an_ended_call_left_are_given_up() -> None:
     numbers = take(one, 3)
     one.finish(2)
     one.left.append(numbers)
-    assert one.tidy()
-    assert not one.tidy()
+    woken = []
+    for _ in range(2):
+        one.tidy(lambda: woken.append(True))
+        assert woken == [True]
     assert one.next_given_up() == 1
     one.settle(1)
     assert one.next_given_up() == 3
