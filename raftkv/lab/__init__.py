@@ -8,6 +8,8 @@
   without privileges, tests/chaos/world.py to the packets themselves;
 * `faults`: each thing that can be done to these, until it is undone again.
 
-`cluster`, `load`, `scenarios`, `run` and `verdict` are the run of `raftkv lab` itself.
+`cluster`, `load`, `scenarios`, `run`, `reasons` and `verdict` are the run of `raftkv lab`
+itself. With `--web` visitors of a page lead it: `guide` and `hands` do what they wish,
+`reports`, `book` and `picture` tell the page, `site` serves it, `saved` keeps the run.
 Nothing here reaches a cluster that it has not started.
 """

@@ -56,6 +56,15 @@ _PORTS = range(17400, 25400, 40)
 _PORT_ROW = 10
 _STOP_S_MAX = 8.0
 _POLL_S = 0.02
+# Place of the lab's own page in the first row of ports, behind the nodes.
+_PAGE_PLACE = 9
+# A log of small files, so that a full disk is felt soon.
+SMALL_LOG = (
+    "limits.value_bytes_max=65536",
+    "limits.request_bytes_max=196608",
+    "limits.batch_bytes_max=131072",
+    "limits.wal_segment_bytes=589824",
+)
 _STATUS_S = 0.05
 _STATUS_S_MAX = 0.4
 
@@ -72,13 +81,16 @@ class LabNode(Node):
         status: What it said last; None while it does not answer.
     """
 
-    def __init__(self, directory: Path, number: int, base_port: int) -> None:
+    def __init__(
+        self, directory: Path, number: int, base_port: int, settings: Sequence[str] = ()
+    ) -> None:
         node_id = f"n{number}"
         super().__init__(node_id, directory, directory / f"{node_id}.toml")
         self.client, self.peer, self.admin, self.dialed = (
             f"{LOCAL_HOST}:{base_port + row * _PORT_ROW + number - 1}" for row in range(4)
         )
         self.status: NodeStatus | None = None
+        self._settings = [word for one in settings for word in ("--set", one)]
         # Set while this process ends because it was made to.
         self._is_ended = True
 
@@ -112,7 +124,7 @@ class LabNode(Node):
         with self.log.open("ab") as log:
             # A session of its own: Ctrl-C is for the lab, which decides.
             process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "raftkv.lab.node", *arguments],
+                [sys.executable, "-P", "-m", "raftkv.lab.node", *arguments, *self._settings],
                 cwd=self.directory, env=node_environment(environment),
                 stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT,
                 start_new_session=True,
@@ -153,22 +165,29 @@ class LabCluster:
     Args:
         count: How many nodes.
         base_port: First port of the block to take; None for one that is free.
+        settings: `section.key=value`, for every node.
 
     Attributes:
+        page_port: For a page of the lab itself.
         directory: Holds everything; deleted at the end.
         keep: Whether it is kept instead.
         links: Between the nodes.
         changed: Called when somebody begins to lead: its node and its term.
     """
 
-    def __init__(self, count: int, *, base_port: int | None = None) -> None:
+    def __init__(
+        self, count: int, *, base_port: int | None = None, settings: Sequence[str] = ()
+    ) -> None:
         base_port = _free_ports(count) if base_port is None else base_port
+        self.page_port = base_port + _PAGE_PLACE
         self.keep = False
         self.changed: Callable[[LabNode, int], None] = lambda _node, _term: None
         self.directory = Path(tempfile.mkdtemp(prefix=_PREFIX))
         record = ProcessRecord(os.getpid(), identity_of(os.getpid()))
         save_record(self.directory / _OWNER_FILE, record)
-        self.nodes = [LabNode(self.directory, number, base_port) for number in range(1, count + 1)]
+        self.nodes = [
+            LabNode(self.directory, number, base_port, settings) for number in range(1, count + 1)
+        ]
         self.links = ProxiedLinks({node.id: Doorway(node.dialed, node.peer) for node in self.nodes})
         self._write_files()
         self._client = AsyncClient(self.clients, deadline_s=_STATUS_S_MAX)
@@ -309,6 +328,7 @@ def _free_ports(count: int) -> int:
     first = os.getpid() % len(places)
     for base_port in places[first:] + places[:first]:
         ports = [base_port + row * _PORT_ROW + node for row in range(4) for node in range(count)]
+        ports.append(base_port + _PAGE_PLACE)
         if all(is_free(f"{LOCAL_HOST}:{port}") for port in ports):
             return base_port
     raise NoPortsError(f"no free ports between {_PORTS.start} and {_PORTS.stop}")

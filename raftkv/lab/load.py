@@ -16,6 +16,7 @@ monotonic clock. Belongs to one event loop. Users: lab.run.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import random
 import time
@@ -45,7 +46,13 @@ _DEADLINES_S = (0.5, 0.8, 1.2, 3.0)
 _SETTLE_DEADLINE_S = 15.0
 _KEYS_AT_ONCE = 500
 _COUNTER = "lab:counter"
+# Written over and over to use up what logs have reserved.
+_FILLER = "lab:filler"
+_FILLER_BYTES = 60_000
+_FILLER_TIMES = 40
 _PROBLEMS_SHOWN = 3
+# How many times as long a client waits while it rests.
+_REST = 10
 
 
 def now_us() -> int:
@@ -72,6 +79,7 @@ class LabLoad:
     Attributes:
         counts: Outcomes of all operations that changed something, or should have.
         read_count: Answered reads.
+        is_resting: Whether clients ask much less, because nobody looks.
     """
 
     def __init__(
@@ -79,6 +87,7 @@ class LabLoad:
     ) -> None:
         self.counts: Counter[Outcome] = Counter()
         self.read_count = 0
+        self.is_resting = False
         self._client = AsyncClient(
             addresses,
             deadline_s=max(_DEADLINES_S),
@@ -104,7 +113,8 @@ class LabLoad:
         return register
 
     def start(self) -> None:
-        """Let every client begin."""
+        """Let every client begin, or go on after `stop`."""
+        self._is_stopping.clear()
         self._tasks = [
             asyncio.create_task(self._run_client(number)) for number in range(len(self._current))
         ]
@@ -121,6 +131,16 @@ class LabLoad:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._client.close()
 
+    def fill_logs(self) -> None:
+        """Write so much that every log needs more space than it has reserved."""
+        self._tasks.append(asyncio.create_task(self._fill_logs()))
+
+    async def _fill_logs(self) -> None:
+        # Refused at last where a majority, or the leader, has no space.
+        with contextlib.suppress(RequestError):
+            for _ in range(_FILLER_TIMES):
+                await self._client.set(_FILLER, "x" * _FILLER_BYTES)
+
     async def _run_client(self, number: int) -> None:
         client = self._client.within(_DEADLINES_S[number % len(_DEADLINES_S)])
         while not self._is_stopping.is_set():
@@ -133,7 +153,8 @@ class LabLoad:
                 await self._read_register(client, self._source.choice(self._current))
             else:
                 await self._count(client)
-            await asyncio.sleep(self._think_s * self._source.uniform(0.5, 1.5))
+            think_s = self._think_s * (_REST if self.is_resting else 1)
+            await asyncio.sleep(think_s * self._source.uniform(0.5, 1.5))
 
     async def _change(self, work: Awaitable[Any]) -> tuple[Outcome, int, int, Any]:
         """Carry out a write; return its outcome, when it was called and returned, its result."""

@@ -105,6 +105,10 @@ class ProxiedLinks(Links):
         """Whether nothing gets through in a direction."""
         return not self._paths[direction].is_open.is_set()
 
+    def is_slow(self, direction: Direction) -> bool:
+        """Whether everything in a direction arrives later than usual."""
+        return self._paths[direction].delay_s > 0
+
     # ---------------------------------------------------------------- connections
 
     def _acceptor(self, target: str):  # type: ignore[no-untyped-def]

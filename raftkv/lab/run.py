@@ -20,14 +20,13 @@ from typing import NamedTuple, Protocol
 from raftkv.errors import RaftKvError
 from raftkv.lab.cluster import LabCluster, LabNode
 from raftkv.lab.load import LabLoad, now_us
+from raftkv.lab.reasons import elected
 from raftkv.lab.scenarios import Scenario
 from raftkv.lab.verdict import Check, Outcome
 
 # A healed cluster is whole within a second or two; the machine may be busy.
 _WHOLE_S_MAX = 60.0
 _POLL_S = 0.05
-# Silence of the clients that is worth a line: above any usual answer.
-_SILENCE_US = 250_000
 _FLOWING_WRITES = 10
 _CALM_S = 0.7
 
@@ -87,7 +86,10 @@ class LabRun:
 
     Attributes:
         is_ending: Set from outside: nothing shall hurt any longer.
+        silence_us: Silence of the clients that is worth a line: above any usual answer.
     """
+
+    silence_us = 250_000
 
     def __init__(
         self, cluster: LabCluster, load: LabLoad, story: Story, *, source: random.Random,
@@ -100,6 +102,8 @@ class LabRun:
         self.results: list[Result] = []
         self._story = story
         self._hold_s = hold_s
+        # Who was elected last.
+        self._elected: LabNode | None = None
         # When this scenario began.
         self._leader: LabNode | None = None
         self._term = 0
@@ -177,9 +181,9 @@ class LabRun:
     async def begin(self, clients: int) -> None:
         """Wait for the first leader and let the clients begin."""
         names = ", ".join(node.id for node in self.cluster.nodes)
+        self._story.tell("files", f"data and logs are in {self.cluster.directory}")
         self._story.tell(
-            "start", f"{names} are started in {self.cluster.directory}; "
-            "the links between them run through this command"
+            "start", f"{names} are started; the links between them run through the lab"
         )  # fmt: skip
         self._story.explain(
             "The first election of a new cluster waits for all of its nodes: with empty disks "
@@ -197,6 +201,11 @@ class LabRun:
     def _tell_leader(self, node: LabNode, term: int) -> None:
         count = f"{self.cluster.majority} of {len(self.cluster.nodes)}"
         self._story.tell("leader", f"{node.id} leads in term {term}, voted for by {count} or more")
+        before, self._elected = self._elected, node
+        if before is not None:
+            statuses = {one.id: one.status for one in self.cluster.nodes}
+            is_cut_off = before is not node and self.cluster.links.is_cut_off(before.id)
+            self._story.explain(elected(node.id, statuses, before.id if is_cut_off else None))
 
     async def perform(self, number: int, count: int | None, scenario: Scenario) -> None:
         """Carry out one scenario and measure it.
@@ -209,13 +218,10 @@ class LabRun:
         self._leader = self.cluster.leader or self._leader
         self._term = self.cluster.term
         before = (now_us(), dict(self.load.counts), self._term)
-        async with self._flow_watched():
+        async with self.flow_watched():
             await scenario.perform(self)
             await self.wait_until_whole()
-        leader = self.leader()
-        self._story.tell(
-            "whole", f"every node follows {leader.id} in term {self.cluster.term} and has its log"
-        )
+        self.tell_whole()
         began_us, counts, term = before
         told = {one: self.load.counts[one] - counts.get(one, 0) for one in Outcome}
         self.results.append(
@@ -227,8 +233,15 @@ class LabRun:
         )  # fmt: skip
         self._story.result(self.results[-1])
 
+    def tell_whole(self) -> None:
+        """Tell that everybody follows one leader again."""
+        self._story.tell(
+            "whole",
+            f"every node follows {self.leader().id} in term {self.cluster.term} and has its log",
+        )
+
     @contextlib.asynccontextmanager
-    async def _flow_watched(self) -> AsyncIterator[None]:
+    async def flow_watched(self) -> AsyncIterator[None]:
         """Tell when writes stop being acknowledged, and when they are again."""
         watching = asyncio.create_task(self._watch_flow())
         try:
@@ -239,10 +252,12 @@ class LabRun:
     async def _watch_flow(self) -> None:
         while True:
             last_us = self.load.last_acknowledged_us
-            while now_us() - last_us < _SILENCE_US:
+            while now_us() - last_us < self.silence_us:
                 await asyncio.sleep(_POLL_S / 5)
                 last_us = self.load.last_acknowledged_us
-            self._story.tell("silence", f"no write acknowledged for {_SILENCE_US / 1e6:.2f} s ...")
+            self._story.tell(
+                "silence", f"no write acknowledged for {self.silence_us / 1e6:.2f} s ..."
+            )
             while self.load.last_acknowledged_us == last_us:
                 await asyncio.sleep(_POLL_S / 5)
             gap_s = self.load.longest_gap(last_us + 1, now_us())

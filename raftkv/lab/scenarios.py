@@ -19,6 +19,7 @@ from typing import NamedTuple, Protocol
 from raftkv.client.protocol import split_address
 from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
+from raftkv.lab.reasons import words
 
 _SLOW_S = 0.1
 _FLOOD_CONNECTIONS = 200
@@ -130,13 +131,13 @@ async def partition(stage: Stage) -> None:
     minor = [node.id for node in (leader, *others)]
     major = [node.id for node in cluster.nodes if node.id not in minor]
     stage.hurt(
-        f"{_words(minor)} on one side, {_words(major)} on the other: no message passes; "
+        f"{words(minor)} on one side, {words(major)} on the other: no message passes; "
         "clients reach all"
     )
     stage.explain(
         f"{leader.id} still takes writes, but needs {cluster.majority} of {len(cluster.nodes)} "
         "nodes to have one on disk before it says OK. It steps down when no majority answers. "
-        f"{_words(major)} {'is' if len(major) == 1 else 'are'} a majority, and "
+        f"{words(major)} {'is' if len(major) == 1 else 'are'} a majority, and "
         f"elect{'s' if len(major) == 1 else ''}."
     )
     with faults.cut(cluster.links, cluster.links.between(minor, major)):
@@ -185,14 +186,14 @@ async def kill_majority(stage: Stage) -> None:
     cluster = stage.cluster
     leader = stage.leader()
     victims = [leader, *stage.source.sample(cluster.followers(), cluster.majority - 1)]
-    stage.hurt(f"{_words([node.id for node in victims])} are killed, the leader among them")
+    stage.hurt(f"{words([node.id for node in victims])} are killed, the leader among them")
     stage.explain(
         "Who is left holds every key, but cannot know what the others might have agreed on. "
         "It acknowledges nothing and answers no linearizable read, instead of guessing."
     )
     with faults.killed(victims):
         await stage.hold()
-        stage.heal(f"{_words([node.id for node in victims])} are started again")
+        stage.heal(f"{words([node.id for node in victims])} are started again")
 
 
 @_scenario("kill -9 of every node at once", "everything acknowledged is still there")
@@ -228,7 +229,7 @@ async def wipe_follower(stage: Stage) -> None:
 async def rolling_restart(stage: Stage) -> None:
     """Stop and start every node, the leader last."""
     nodes = [*stage.cluster.followers(), stage.leader()]
-    stage.hurt(f"{_words([node.id for node in nodes])} are stopped and started, one by one")
+    stage.hurt(f"{words([node.id for node in nodes])} are stopped and started, one by one")
     stage.explain(
         "A node that is asked to stop finishes what it has begun. A leader first hands over to the "
         "follower that has the most, which is elected at once: nobody waits for a timeout."
@@ -265,8 +266,3 @@ async def flood(stage: Stage) -> None:
     finally:
         for writer in opened:
             writer.close()
-
-
-def _words(names: list[str]) -> str:
-    """Return `n1`, `n1 and n2` or `n1, n2 and n3`."""
-    return " and ".join([", ".join(names[:-1]), names[-1]]) if len(names) > 1 else names[0]
