@@ -25,6 +25,9 @@ from raftkv.errors import RaftKvError
 
 STATUS_COLUMNS = ("node", "role", "term", "commit", "applied", "lag", "address")
 _THREADS_MAX = 16
+_WARNINGS = tuple(
+    f"{subject}_warning" for subject in ("disk", "clock", "address", "certificate", "password")
+)
 
 
 def ask_all(client: Client[bytes]) -> list[NodeStatus]:
@@ -117,7 +120,7 @@ def warnings(statuses: list[NodeStatus]) -> list[str]:
     return [
         f"{status.node_id}: {status.fields[name]}"
         for status in statuses
-        for name in ("disk_warning", "clock_warning", "address_warning")
+        for name in _WARNINGS
         if status.fields.get(name)
     ]
 

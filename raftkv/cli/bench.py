@@ -128,8 +128,8 @@ def bench(workload: str, load: Load, fill: bool, clean: bool, target: Target) ->
     with target.open() as client:
         addresses = find_leader(client)
         if fill:
-            run_load(filling(load), addresses)
-        result = run_load(load, addresses)
+            run_load(filling(load), addresses, tls=target.tls(), login=target.login())
+        result = run_load(load, addresses, tls=target.tls(), login=target.login())
         if clean:
             _delete_keys(client, load)
     said = report(workload, load, result)

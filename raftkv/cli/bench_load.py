@@ -26,12 +26,13 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import cast
+from typing import Any, cast
 
 import hiredis
 
 from raftkv.cli.bench_samples import Samples
-from raftkv.client.protocol import split_address
+from raftkv.client.protocol import Login, encode_request, split_address
+from raftkv.client.tls import Tls, server_name
 from raftkv.errors import ConnectFailedError
 
 TICK_S = 0.001
@@ -43,6 +44,8 @@ KEY_DIGITS = 12
 DRAIN_S = 10.0
 CONNECT_S = 5.0
 CONNECTING_MAX = 64
+# Both ends compute for milliseconds, and each connection has its own limit of time.
+CONNECTING_WITH_TLS_MAX = 4
 _BACK_OFF_S = 0.02
 
 # Kinds of failures that no server worded.
@@ -135,6 +138,23 @@ class LoadConnection(asyncio.Protocol):
         # When each request in flight was asked, and how many were asked then.
         self.waiting: deque[tuple[float, int]] = deque()
         self._of_first = 0
+        self._login: asyncio.Future[object] | None = None
+
+    async def log_in(self, login: Login) -> None:
+        """Become a user, before anything is asked.
+
+        Raises:
+            ConnectionError: The user is not let in.
+        """
+        assert self.transport is not None
+        self._login = asyncio.get_running_loop().create_future()
+        self.transport.write(encode_request((b"AUTH", *login)))
+        try:
+            reply = await self._login
+        finally:
+            self._login = None
+        if isinstance(reply, hiredis.ReplyError):
+            raise ConnectionError(str(reply))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Take the socket."""
@@ -150,6 +170,10 @@ class LoadConnection(asyncio.Protocol):
         """Match replies with requests; in a closed loop ask again when all came."""
         reader, run = self._reader, self._run
         reader.feed(data)
+        if self._login is not None:
+            if (reply := reader.gets()) is not False and not self._login.done():
+                self._login.set_result(reply)
+            return
         count = 0
         moved_to = ""
         try:
@@ -212,6 +236,9 @@ class LoadConnection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         """Find another connection."""
         self.transport = None
+        if self._login is not None and not self._login.done():
+            self._login.set_exception(ConnectionError("closed by the server"))
+            return
         self._run.lost(self)
 
 
@@ -222,6 +249,8 @@ class LoadRun:
         addresses: Nodes, the leader first.
         clock: Monotone seconds.
         make: Returns the bytes of so many requests; None for those of the load.
+        tls: Whom to trust, for ports with TLS.
+        login: Who logs in on each connection.
     """
 
     def __init__(
@@ -230,8 +259,12 @@ class LoadRun:
         addresses: tuple[str, ...],
         clock: Callable[[], float],
         make: Callable[[int], bytes] | None = None,
+        tls: Tls | None = None,
+        login: Login | None = None,
     ) -> None:
         self._load = load
+        self._login = login
+        self._tls = tls
         self._addresses = addresses
         self._leader = addresses[0]
         self.clock = clock
@@ -275,7 +308,8 @@ class LoadRun:
                     connection.transport.abort()
 
     async def _connect_all(self) -> None:
-        limit = asyncio.Semaphore(CONNECTING_MAX)
+        at_once = CONNECTING_MAX if self._tls is None else CONNECTING_WITH_TLS_MAX
+        limit = asyncio.Semaphore(at_once)
 
         async def one() -> LoadConnection:
             async with limit:
@@ -290,10 +324,15 @@ class LoadRun:
 
     async def _connect(self, address: str) -> LoadConnection:
         host, port = split_address(address)
+        options: dict[str, Any] = {}
+        if self._tls is not None:
+            options = {"ssl": self._tls.context(), "server_hostname": server_name(address)}
         async with asyncio.timeout(CONNECT_S):
             _, connection = await asyncio.get_running_loop().create_connection(
-                lambda: LoadConnection(self), host, port
+                lambda: LoadConnection(self), host, port, **options
             )
+            if self._login is not None:
+                await connection.log_in(self._login)
         return connection
 
     async def _measure(self) -> LoadResult:
@@ -445,7 +484,12 @@ class LoadRun:
 
 
 def run_load(
-    load: Load, addresses: Sequence[str], make: Callable[[int], bytes] | None = None
+    load: Load,
+    addresses: Sequence[str],
+    make: Callable[[int], bytes] | None = None,
+    *,
+    tls: Tls | None = None,
+    login: Login | None = None,
 ) -> LoadResult:
     """Run a load and return what came of it.
 
@@ -453,13 +497,15 @@ def run_load(
         load: What to ask.
         addresses: Nodes, the leader first; a leader that moves is followed.
         make: Returns the bytes of so many requests; None for those of the load.
+        tls: Whom to trust, for ports with TLS.
+        login: Who logs in; None for nobody.
 
     Raises:
         ConnectFailedError: Nobody is there, or it is no server of the Redis protocol.
     """
 
     async def run() -> LoadResult:
-        return await LoadRun(load, tuple(addresses), time.perf_counter, make).run()
+        return await LoadRun(load, tuple(addresses), time.perf_counter, make, tls, login).run()
 
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
     if sys.platform != "win32":

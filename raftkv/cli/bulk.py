@@ -26,7 +26,8 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.bulk_progress import shown_progress
 from raftkv.cli.options import Target, target_options
-from raftkv.errors import IndefiniteError, RaftKvError
+from raftkv.errors import ConfigError, IndefiniteError, RaftKvError
+from raftkv.kv.databases import DATABASES
 
 if TYPE_CHECKING:
     from raftkv import Client
@@ -122,10 +123,12 @@ class _Output:
 @click.option("--restart", is_flag=True, help="Start again instead of resuming.")
 @click.option("--data-dir", type=click.Path(file_okay=False, exists=True), metavar="DIR",
               help="Read the data directory of a stopped node instead of the cluster.")  # fmt: skip
+@click.option("--data-key-file", default="", metavar="KEYS",
+              help="File of keys, where that directory is encrypted.")  # fmt: skip
 @target_options
 def export(
     file: str, format_: str | None, match: str | None, kind: str | None, force: bool,
-    restart: bool, data_dir: str | None, target: Target,
+    restart: bool, data_dir: str | None, data_key_file: str, target: Target,
 ) -> None:  # fmt: skip
     """Write all keys to FILE, or to standard output.
 
@@ -145,7 +148,7 @@ def export(
     if file != _STDIO:
         advice = f"the same command{' without --restart' if restart else ''} goes on"
     with _told_of_interruption(advice):
-        keys, leased = _export(file, request, target, restart=restart)
+        keys, leased = _export(file, request, target, restart=restart, key_file=data_key_file)
     count = len(leased.left_out)
     text = f"exported {_counted(keys, 'key')}"
     if count:
@@ -157,7 +160,7 @@ def export(
 
 
 def _export(
-    file: str, request: dict[str, Any], target: Target, *, restart: bool
+    file: str, request: dict[str, Any], target: Target, *, restart: bool, key_file: str
 ) -> tuple[int, LeasedKeys]:
     """Write the keys; return how many, and what is known of those that have a lease."""
     from raftkv.cli.bulk_export import pages_of
@@ -170,7 +173,7 @@ def _export(
         return b"".join(map(encode_command, replay_commands(part)))
 
     match, kind = request["match"], request["type"]
-    with _told_of_files(file), _source(request.get("data_dir"), target) as client:
+    with _told_of_files(file), _source(request.get("data_dir"), key_file, target) as client:
         output = _Output(file, request, restart=restart)
         if output.cursor and not target.json:
             click.echo(f"going on behind {_counted(output.keys, 'key')}", err=True)
@@ -192,7 +195,7 @@ def _export(
 
 
 @contextlib.contextmanager
-def _source(data_dir: str | None, target: Target) -> Iterator[Client[bytes]]:
+def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Client[bytes]]:
     """Give what the keys are read from: the cluster, or the directory of a stopped node."""
     if data_dir is None:
         with target.open() as client:
@@ -200,8 +203,13 @@ def _source(data_dir: str | None, target: Target) -> Iterator[Client[bytes]]:
         return
     from raftkv.cli.stored import StoreClient
     from raftkv.replica.salvage import salvage
+    from raftkv.storage.data_keys import load_data_keys
 
-    found = salvage(data_dir)
+    try:
+        found = salvage(data_dir, load_data_keys(key_file))
+    except ConfigError as error:
+        problem = error.problems[0].replace("security.data_key_file:", "--data-key-file:")
+        raise click.UsageError(problem) from error
     if found.damage:
         warning = f"the log is damaged, so the newest writes are missing: {found.damage}"
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
@@ -215,19 +223,23 @@ def _source(data_dir: str | None, target: Target) -> Iterator[Client[bytes]]:
 @click.option("--offset", type=click.IntRange(min=0), default=0, metavar="BYTES",
               help="Start here; a failed import says which value to give.")  # fmt: skip
 @click.option("--db", "database", type=click.IntRange(min=0), metavar="NUMBER",
-              help="Which database of a Redis; default: 0.")  # fmt: skip
+              help="Only this database of a Redis; default: all.")  # fmt: skip
+@click.option("--into", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
+              help="Where that database goes; default: the same number.")  # fmt: skip
 @target_options
 def import_(
-    file: str, keep_existing: bool, offset: int, database: int | None, target: Target
-) -> None:
+    file: str, keep_existing: bool, offset: int, database: int | None, into: int | None,
+    target: Target,
+) -> None:  # fmt: skip
     """Load the keys of a file, of standard input or of a Redis into the cluster.
 
-    A file holds JSON lines as `raftkv export` writes them, Redis commands (RESP), or
-    what Redis saves (RDB). A running Redis is redis://[USER:PASSWORD@]HOST[:PORT][/DB];
-    without a password there, REDISCLI_AUTH has it.
+    A file holds JSON lines as `raftkv export` writes them, Redis commands (RESP), what
+    Redis saves (RDB), or what `etcdctl get --prefix "" -w json` or `consul kv export`
+    prints. A running Redis is redis://[USER:PASSWORD@]HOST[:PORT][/DB]; without a password
+    there, REDISCLI_AUTH has it. All its databases are copied, unless one is named.
 
-    JSON lines and the keys of a Redis replace their keys as a whole, so an import may be
-    repeated. Commands are sent unchanged, and each takes effect once.
+    Keys are replaced as a whole, so an import of them may be repeated. Commands are sent
+    unchanged, and each takes effect once.
     """
     began_s = time.monotonic()
     with contextlib.ExitStack() as stack:
@@ -236,7 +248,7 @@ def import_(
             from raftkv.cli.bulk_sources import Choices, open_file, open_redis
             from raftkv.cli.redis_source import is_address
 
-            choices = Choices(offset, database, keep_existing)
+            choices = Choices(offset, database, into, keep_existing)
             if is_address(file):
                 importer, advice = open_redis(file, choices, target, stack)
             else:
@@ -281,9 +293,12 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
             text += (
                 f" ({kinds}) in {seconds:,.1f} s, {counts.keys / max(seconds, 0.001):,.0f} a second"
             )
+        if importer.libraries:
+            text += f", libraries of functions: {importer.libraries}"
         for line in importer.left_out.lines():
             click.echo(f"{click.style('left out:', fg='yellow')} {line}", err=True)
-        shown |= {"types": importer.kinds, **importer.left_out.as_json()}
+        shown |= {"types": importer.kinds, "libraries": importer.libraries}
+        shown |= importer.left_out.as_json()
     _summarise(shown, target, text, err=False)
     if counts.failed or (importer.left_out and importer.left_out.is_incomplete):
         raise SystemExit(terminal.EXIT_FAILED)

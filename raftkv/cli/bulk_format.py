@@ -21,12 +21,14 @@ import binascii
 import hashlib
 import json
 from collections.abc import Sequence
+from math import isnan
 from typing import Any, BinaryIO, Literal, NamedTuple, cast, get_args
 
 import msgspec
 
 from raftkv.cli.terminal import as_json
 from raftkv.errors import RaftKvError
+from raftkv.kv.numbers import parse_double
 
 Kind = Literal["string", "hash", "list", "set", "zset", "stream"]
 _KINDS: tuple[str, ...] = get_args(Kind)
@@ -87,13 +89,15 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True):
     key: _Text
     type: str
     value: str | _Base64 | list[str | _Base64 | list[str | _Base64 | float]]
-    expires_at_ms: int = 0
-    part: int = 0
-    more: bool = False
-    fields_expire_at_ms: list[tuple[str | _Base64, int]] = []
+    # Other tools write null for what is not there.
+    expires_at_ms: int | None = 0
+    part: int | None = 0
+    more: bool | None = False
+    fields_expire_at_ms: list[tuple[str | _Base64, int]] | None = None
 
 
-_DECODER = msgspec.json.Decoder(_Line)
+# Not strict: they also write numbers as texts, or with a point.
+_DECODER = msgspec.json.Decoder(_Line, strict=False)
 
 
 def line_of(part: Part) -> bytes:
@@ -149,10 +153,10 @@ def part_of(line: bytes) -> Part:
             _bytes_of(read.key),
             cast(Kind, read.type),
             _items_of(read),
-            read.expires_at_ms,
-            read.part,
-            read.more,
-            tuple((_bytes_of(field), ms) for field, ms in read.fields_expire_at_ms),
+            read.expires_at_ms or 0,
+            read.part or 0,
+            bool(read.more),
+            tuple((_bytes_of(field), ms) for field, ms in read.fields_expire_at_ms or ()),
         )
     except (msgspec.MsgspecError, UnicodeDecodeError, ValueError) as error:
         raise RaftKvError(f"not a key: {error}") from None
@@ -191,11 +195,16 @@ def _items_of(line: _Line) -> list[bytes]:
         last = pair[1]
         if line.type == "hash":
             items.append(_bytes_of(last))
-        elif isinstance(last, float) or last in ("inf", "-inf"):
-            items.append(repr(last).encode() if isinstance(last, float) else last.encode())
         else:
-            raise ValueError("a score is a number, or the text inf or -inf")
+            items.append(_score(last))
     return items
+
+
+def _score(score: str | _Base64 | float) -> bytes:
+    number = parse_double(score.encode()) if isinstance(score, str) else score
+    if not isinstance(number, float) or isnan(number):
+        raise ValueError("a score is a number, or the text inf or -inf")
+    return repr(number).encode()
 
 
 # -------------------------------------------------------------- commands
@@ -306,24 +315,33 @@ def encode_command(command: Command) -> bytes:
 def read_command(stream: BinaryIO) -> tuple[Command, int] | None:
     """Read the next RESP command of a file.
 
+    Lines may end as on Unix, as some editors save them. Where a change of line ends has changed a
+    value, its length does not fit any more.
+
     Returns:
-        The command and the bytes that it took, or None at the end.
+        The command and the bytes that it took, with empty lines before it, or None at the end.
 
     Raises:
         RaftKvError: It is not an array of bulk strings, or the file ends within it.
     """
-    header = stream.readline(64)
+    size = 0
+    header = b" "
+    while header.isspace():
+        header = stream.readline(64)
+        size += len(header)
     if not header:
         return None
-    size = len(header)
     words: list[bytes] = []
     for _ in range(_length(header, b"*")):
         header = stream.readline(64)
         length = _length(header, b"$")
-        word = stream.read(length + 2)
-        if len(word) != length + 2 or word[-2:] != b"\r\n":
+        end = b"\r\n" if header.endswith(b"\r\n") else b"\n"
+        word = stream.read(length + len(end))
+        # Some editors leave out the end of the last line.
+        is_last = len(word) == length and end == b"\r\n"
+        if len(word) < length or (word[length:] != end and not is_last):
             raise RaftKvError("not a command: the file ends, or a length is wrong")
-        words.append(word[:-2])
+        words.append(word[:length])
         size += len(header) + len(word)
     if not words:
         raise RaftKvError("not a command: it has no words")
@@ -331,8 +349,8 @@ def read_command(stream: BinaryIO) -> tuple[Command, int] | None:
 
 
 def _length(header: bytes, mark: bytes) -> int:
-    digits = header[1:-2]
-    if header[:1] != mark or header[-2:] != b"\r\n" or not digits.isdigit():
+    digits = header[1:].strip()
+    if header[:1] != mark or header[-1:] != b"\n" or not digits.isdigit():
         raise RaftKvError(f"not a command: {mark.decode()} and a length were expected")
     length = int(digits)
     if length > LINE_BYTES_MAX:

@@ -25,7 +25,7 @@ from raftkv.cli.bulk_format import (
     part_of,
     read_command,
 )
-from raftkv.cli.bulk_lines import Line, Place, TextLines
+from raftkv.cli.bulk_lines import Line, Place, TextLines, encoding_of
 from raftkv.client.calls import request_of
 from raftkv.client.sessions import FENCED, RESULT_TOO_LARGE
 from raftkv.errors import (
@@ -40,6 +40,8 @@ from raftkv.errors import (
 # What is sent together. A batch of the cluster holds a megabyte.
 _BATCH_COMMANDS = 512
 _BATCH_BYTES = 512 * 1024
+# So much of a file says what it holds.
+_HEAD_BYTES = 64
 # So often in a row may a batch of keys have an unknown outcome.
 TRIES = 5
 # Limit: failed commands that are shown, not only counted.
@@ -121,12 +123,18 @@ class Importer:
             RaftKvError: The file is wrong, or the cluster refused; or, an
                 `IndefiniteError`, what begins at `offset` was perhaps executed.
         """
-        mark = self._stream.peek(1)[:1] if hasattr(self._stream, "peek") else b"{"
-        if mark == b"*":
-            self.thing = "command"
-            self._run_commands()
-        else:
+        head = self._stream.peek(_HEAD_BYTES) if hasattr(self._stream, "peek") else b""
+        encoding, mark = encoding_of(head)
+        if not head.removeprefix(mark).decode(encoding, "ignore").lstrip().startswith("*"):
             self._run_keys()
+            return
+        self.thing = "command"
+        if encoding != "utf-8":
+            raise RaftKvError(
+                "Redis commands count their bytes, but this file was changed to UTF-16"
+            )
+        self.offset += len(self._stream.read(len(mark)))
+        self._run_commands()
 
     # ------------------------------------------------------------ keys
 

@@ -1,7 +1,7 @@
 """Lines of a text file as people save them: UTF-8 or UTF-16, a mark in front, empty lines.
 
 Owns what is done about encodings, and where in its file a line stands. Used by
-cli.bulk_import.
+cli.bulk_import and by cli.bulk_sources.
 """
 
 from __future__ import annotations
@@ -17,6 +17,12 @@ _MARKS = {
     codecs.BOM_UTF16_LE: "utf-16-le",
     codecs.BOM_UTF16_BE: "utf-16-be",
 }
+
+
+def encoding_of(head: bytes) -> tuple[str, bytes]:
+    """Return the encoding of a text, and the mark of it that the text begins with, if any."""
+    marks = ((encoding, mark) for mark, encoding in _MARKS.items() if head.startswith(mark))
+    return next(marks, ("utf-8", b""))
 
 
 class Place(NamedTuple):
@@ -65,9 +71,7 @@ class TextLines:
 
     def _find_mark(self) -> None:
         head = self._stream.peek(3) if hasattr(self._stream, "peek") else b""
-        for mark, encoding in _MARKS.items():
-            if head.startswith(mark):
-                self._encoding, self._mark = encoding, mark
+        self._encoding, self._mark = encoding_of(head)
 
     def read_from(self, place: Place) -> Iterator[Line]:
         """Read from where the stream stands to the end.

@@ -6,22 +6,29 @@ A file says itself what it holds, whatever its name is. Used by cli.bulk.
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 import sys
 from gzip import GzipFile
-from typing import BinaryIO, Final, NamedTuple, cast
+from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 import click
 
 from raftkv.cli.bulk_import import Importer
+from raftkv.cli.bulk_lines import encoding_of
 from raftkv.cli.bulk_progress import shown_progress
 from raftkv.cli.import_redis import RedisImporter
+from raftkv.cli.kv_dumps import DumpFile, maker_of
 from raftkv.cli.options import Target
-from raftkv.cli.rdb_file import RdbFile, begins_with, is_of_valkey, is_rdb
+from raftkv.cli.rdb_file import RdbFile, begins_with, is_rdb, peek
+from raftkv.cli.redis_records import Source
 from raftkv.cli.redis_source import RedisSource, parse_address
+from raftkv.kv.databases import DATABASES
 
 # How a file begins that was packed with gzip, as backups often are.
 _GZIP: Final = b"\x1f\x8b"
+# So much of a file says what it holds.
+_HEAD_BYTES: Final = 256
 
 
 class Choices(NamedTuple):
@@ -29,12 +36,14 @@ class Choices(NamedTuple):
 
     Attributes:
         offset: Where to begin.
-        database: Which one of a Redis, or None.
+        database: The only one of a Redis, or None for all.
+        into: Where that goes; None for the one of the same number.
         keep_existing: Leave keys alone that exist.
     """
 
     offset: int
     database: int | None
+    into: int | None
     keep_existing: bool
 
 
@@ -61,7 +70,8 @@ def open_redis(
     database = parsed.database if choices.database is None else choices.database
     if parsed.database not in (None, database):
         raise click.UsageError(f"--db {database}, or /{parsed.database} as in the address?")
-    source = RedisSource(parsed, offset=choices.offset, database=database or 0)
+    _check_databases(database, choices.into)
+    source = RedisSource(parsed, offset=choices.offset, database=database)
     stack.callback(source.close)
     if source.is_part:
         warning = f"{parsed.place} is one node of a Redis Cluster: import each of its masters"
@@ -69,8 +79,8 @@ def open_redis(
     client = stack.enter_context(target.open(exactly_once=True))
     show = stack.enter_context(shown_progress("import", source.key_count, as_bytes=False))
     importer = RedisImporter(
-        client, source, keep_existing=choices.keep_existing, offset=choices.offset,
-        progress=lambda _place, keys: show(keys),
+        client, source, keep_existing=choices.keep_existing, into=choices.into,
+        offset=choices.offset, progress=lambda _place, keys: show(keys),
     )  # fmt: skip
     return Opened(importer, "with --offset {}")
 
@@ -79,35 +89,100 @@ def open_file(
     stream: BinaryIO, choices: Choices, target: Target, stack: contextlib.ExitStack
 ) -> Opened:
     """Look what a file holds, and connect to the cluster."""
-    offset = choices.offset
+    offset, keep_existing = choices.offset, choices.keep_existing
     can_seek = stream is not sys.stdin.buffer and stream.seekable()
     total = os.fstat(stream.fileno()).st_size if can_seek else None
-    if begins_with(_GZIP, stream):
-        # Places are those of the bytes that were packed, of which nobody knows the number.
-        stream, total = cast(BinaryIO, GzipFile(fileobj=stream)), None
-    is_saved, of_valkey = is_rdb(stream), is_of_valkey(stream)
     if offset and not can_seek:
         raise click.UsageError("--offset goes with a file.")
-    _go_to(offset, stream, total)
-    if offset and is_saved:
-        # Redis appends commands to what it has saved.
-        is_saved = not begins_with(b"*", stream)
-    if choices.database is not None and not is_saved:
-        raise click.UsageError("--db goes with a Redis, or with a file that it has saved (RDB).")
+    stream = _with_head(stream)
+    if begins_with(_GZIP, stream):
+        # Places are those of the bytes that were packed, of which nobody knows the number.
+        stream, total = _with_head(cast(BinaryIO, GzipFile(fileobj=stream))), None
+    source = _source_in(stream, choices, total)
     client = stack.enter_context(target.open(exactly_once=True))
     show = stack.enter_context(shown_progress("import", total, as_bytes=True))
-    if not is_saved:
-        plain = Importer(
-            client, stream, keep_existing=choices.keep_existing, progress=show, offset=offset
-        )
+    if source is None:
+        plain = Importer(client, stream, keep_existing=keep_existing, progress=show, offset=offset)
         advice = "with --offset {}" if can_seek else "behind the first {} bytes (tail -c +{})"
         return Opened(plain, advice)
-    file = RdbFile(stream, offset=offset, database=choices.database or 0, of_valkey=of_valkey)
     importer = RedisImporter(
-        client, file, keep_existing=choices.keep_existing, offset=offset,
+        client, source, keep_existing=keep_existing, into=choices.into, offset=offset,
         progress=lambda place, _keys: show(place),
     )  # fmt: skip
     return Opened(importer, "with --offset {}" if can_seek else "with a file and --offset {}")
+
+
+def _source_in(stream: BinaryIO, choices: Choices, size: int | None) -> Source | None:
+    """Return what reads a file of another store, or None for a file that `Importer` reads.
+
+    Args:
+        stream: Stands at its beginning, and afterwards where the import begins.
+        choices: What the import was told.
+        size: Of the file; None where that is not known.
+    """
+    offset = choices.offset
+    is_saved = is_rdb(stream)
+    head = peek(stream, _HEAD_BYTES)
+    encoding, mark = encoding_of(head)
+    maker = maker_of(head.removeprefix(mark).decode(encoding, "ignore"))
+    _go_to(offset, stream, size)
+    # Redis appends commands to what it has saved.
+    if is_saved and not (offset and begins_with(b"*", stream)):
+        _check_databases(choices.database, choices.into)
+        if offset:
+            stream.seek(0)
+        return RdbFile(stream, offset=offset, database=choices.database)
+    if (choices.database, choices.into) != (None, None):
+        raise click.UsageError(
+            "--db and --into go with a Redis, or with a file that it has saved (RDB)."
+        )
+    if is_saved or maker is None:
+        return None
+    is_inside = offset > len(mark)
+    if not is_inside:
+        stream.read(len(mark) - offset)
+    return DumpFile(
+        stream, maker=maker, encoding=encoding, offset=max(offset, len(mark)), is_inside=is_inside
+    )
+
+
+class _Rejoined(io.RawIOBase):
+    """What was read of a pipe, and then the rest of it."""
+
+    def __init__(self, head: bytes, rest: io.BufferedReader) -> None:
+        self._head = head
+        self._rest = rest
+
+    def readable(self) -> bool:
+        """It is."""
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        """Take what there is, and wait only if there is nothing."""
+        view = memoryview(buffer)
+        data = self._head[: len(view)] or self._rest.read1(len(view))
+        self._head = self._head[len(data) :]
+        view[: len(data)] = data
+        return len(data)
+
+
+def _with_head(stream: BinaryIO) -> BinaryIO:
+    """Return a file of which one can see the beginning, though it may come in small pieces."""
+    rest = cast(io.BufferedReader, stream)
+    if rest.seekable():
+        return rest if hasattr(rest, "peek") else io.BufferedReader(cast(io.RawIOBase, rest))
+    return io.BufferedReader(_Rejoined(rest.read(_HEAD_BYTES), rest))
+
+
+def _check_databases(wanted: int | None, into: int | None) -> None:
+    """Refuse what would mix databases, or has no place here."""
+    if into is not None and wanted is None:
+        raise click.UsageError("--into goes with one database: say which with --db.")
+    if wanted is not None and wanted >= DATABASES and into is None:
+        raise click.UsageError(
+            f"raftkv has the databases 0 to {DATABASES - 1}: --into NUMBER says where "
+            f"database {wanted} goes."
+        )
 
 
 def _go_to(offset: int, stream: BinaryIO, size: int | None) -> None:

@@ -12,17 +12,21 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from re import compile as regex
 from typing import Any, Final
 
 from raftkv import Client
 from raftkv.cli.bulk_format import Command, import_commands, staging_key
 from raftkv.cli.bulk_import import TRIES, Counts, is_unsettled
 from raftkv.cli.redis_parts import parts_of
-from raftkv.cli.redis_records import Record, Source
+from raftkv.cli.redis_records import UNREADABLE, Record, Source, kind_of
+from raftkv.cli.terminal import printable
 from raftkv.errors import CommandError, ProtocolError, RaftKvError, RequestError
+from raftkv.kv.databases import bare, prefix_of
 from raftkv.kv.dumps import BAD_DATA, BUSY_KEY, VERSION_MAX, seal
 from raftkv.kv.generic import NO_SUCH_KEY
-from raftkv.kv.redis_format import KINDS, STRING, TOO_LARGE, TOO_MANY, Reader, read_string
+from raftkv.kv.redis_format import STRING, TOO_LARGE, TOO_MANY, Reader, read_string
+from raftkv.kv.redis_mortal import MORTAL_HASHES, read_mortal_hash
 
 # Larger values go in parts: nodes read a payload in one piece, which holds up their clients.
 # Streams have few and large elements.
@@ -32,13 +36,15 @@ _IN_PARTS: Final = (TOO_LARGE, TOO_MANY)
 _TOO_LONG: Final = "strings longer than limits.value_bytes_max of the cluster"
 # How refusals begin that concern one key, and what they are told as.
 _REASONS: Final = {
-    BAD_DATA: "values that are not readable",
+    BAD_DATA: UNREADABLE,
     "ERR key exceeds": "keys longer than limits.key_bytes_max of the cluster",
     "ERR string exceeds": _TOO_LONG,
     "ERR Protocol error": _TOO_LONG,
     TOO_MANY: "streams with more consumers than limits.request_arguments_max lets in",
     TOO_LARGE: "streams with more in their groups than limits.request_bytes_max lets in",
 }
+
+_LIBRARY_EXISTS: Final = regex("ERR Library .* already exists")
 
 
 class RedisImporter:
@@ -47,6 +53,7 @@ class RedisImporter:
     Attributes:
         counts: So far.
         kinds: Keys that were put in place, by their type.
+        libraries: Of functions that were added.
         left_out: What was not copied, and why.
         offset: Where to go on.
     """
@@ -59,6 +66,7 @@ class RedisImporter:
         source: Source,
         *,
         keep_existing: bool = False,
+        into: int | None = None,
         progress: Callable[[int, int], None] = lambda _place, _keys: None,
         offset: int = 0,
     ) -> None:
@@ -68,17 +76,20 @@ class RedisImporter:
             client: Of the cluster; makes sure that its writes take effect once.
             source: Stands at `offset`.
             keep_existing: Leave a key alone that exists.
+            into: The database for all keys; None for those that they come from.
             progress: Called with the place behind what is done, and the keys before it.
             offset: What the source was told.
         """
         self._client = client
         self._source = source
         self._keep_existing = keep_existing
+        self._into = into
         self._progress = progress
         self._seen = 0
         self.counts = Counts()
         self.left_out = source.left_out
         self.kinds: Counter[str] = Counter()
+        self.libraries = 0
         self.offset = offset
 
     def run(self) -> None:
@@ -88,10 +99,31 @@ class RedisImporter:
             RaftKvError: The source ends, or the cluster refuses more than a value.
         """
         for place, records in self._source.groups():
-            self._send(records)
+            self._send([self._named(record) for record in records])
             self.offset = place
             self._seen += len(records)
             self._progress(place, self._seen)
+        if self.left_out.one_database:
+            self.left_out.functions = len(self._source.libraries)
+        else:
+            self._send_libraries()
+
+    def _named(self, record: Record) -> Record:
+        """Call a key what it is called in the store, to which we are a client of database 0."""
+        database = record.database if self._into is None else self._into
+        return record._replace(key=prefix_of(database) + record.key)
+
+    def _send_libraries(self) -> None:
+        """Add the libraries of functions, of which one has its own name only."""
+        replace = () if self._keep_existing else (b"REPLACE",)
+        commands = [(b"FUNCTION", b"LOAD", *replace, code) for code in self._source.libraries]
+        replies = _repeated(partial(self._ask, commands))
+        for code, reply in zip(self._source.libraries, replies, strict=True):
+            if not isinstance(reply, RaftKvError):
+                self.libraries += 1
+            elif not (self._keep_existing and _LIBRARY_EXISTS.fullmatch(str(reply))):
+                first_line = printable(code.partition(b"\n")[0])
+                self.left_out.refused.append(f"the library of functions {first_line}: {reply}")
 
     def _send(self, records: Sequence[Record]) -> None:
         """Put keys in place; again where the outcome is unknown."""
@@ -112,7 +144,7 @@ class RedisImporter:
 
     @staticmethod
     def _is_small(record: Record) -> bool:
-        kind = KINDS[record.value[0]]
+        kind = kind_of(record.value[0]) or ""
         most = _WHOLE_BYTES_MAX.get(kind, _WHOLE_BYTES_MAX_DEFAULT)
         return kind == "string" or len(record.value) <= most
 
@@ -182,14 +214,27 @@ class RedisImporter:
         elif 0 < record.expires_at_ms <= now_ms or text == NO_SUCH_KEY:
             self.counts.expired += 1
         elif not isinstance(reply, RaftKvError):
+            if _is_over(record, now_ms):
+                self.counts.expired += 1
+                return
             self.counts.keys += 1
-            self.kinds[KINDS[record.value[0]]] += 1
+            self.kinds[kind_of(record.value[0]) or ""] += 1
         else:
             reasons = (why for begin, why in _REASONS.items() if text.startswith(begin))
             reason = next(reasons, None)
             if reason is None:
-                raise RaftKvError(f"the key {record.key!r:.200}: {reply}")
-            self.left_out.add(record.key, reason)
+                raise RaftKvError(f"the key {bare(record.key)!r:.200}: {reply}")
+            self.left_out.add(bare(record.key), reason)
+
+
+def _is_over(record: Record, now_ms: int) -> bool:
+    """Whether a hash has only fields whose time was over."""
+    code = record.value[0]
+    if code not in MORTAL_HASHES:
+        return False
+    reader = Reader(record.value, bytes_max=1 << 62, items_max=1 << 62)
+    reader.take(1)
+    return all(0 < one <= now_ms for one in read_mortal_hash(code, reader)[2::3])
 
 
 def _repeated(ask: Callable[[], Any]) -> Any:

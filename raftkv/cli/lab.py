@@ -12,21 +12,25 @@ import itertools
 import random
 import signal
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from raftkv.cli import terminal
 from raftkv.cli.lab_view import JsonView, LinesView, LiveView, View
 from raftkv.errors import RaftKvError
-from raftkv.lab.cluster import LabCluster, NoPortsError, sweep_abandoned
+from raftkv.lab.cluster import SMALL_LOG, LabCluster, NoPortsError, sweep_abandoned
 from raftkv.lab.load import LabLoad
 from raftkv.lab.run import LabRun
 from raftkv.lab.scenarios import SCENARIOS, Scenario
 from raftkv.lab.verdict import Check
 
-# Mean pause of a client; fast enough to see every gap, slow enough for a laptop.
+# Mean pause of a client; fast enough to see every gap, slow enough for a laptop. On the page
+# one can follow single writes, and may take hours.
 _THINK_S = 0.01
+_WEB_THINK_S = 0.04
 _EPILOG = "\b\nScenarios:\n" + "\n".join(
     f"  {one.name:<16} {one.title}" for one in SCENARIOS.values()
 )
@@ -48,9 +52,20 @@ _EPILOG = "\b\nScenarios:\n" + "\n".join(
               help="First of 40 ports to use.  [default: free ones]")  # fmt: skip
 @click.option("--keep", is_flag=True, help="Keep the directory, with data and logs.")
 @click.option("--json", "json_output", is_flag=True, help="Write JSON, one event a line.")
+@click.option("--web", is_flag=True,
+              help="Break it yourself, on a page in the browser, until Ctrl-C.")  # fmt: skip
+@click.option(
+    "--save",
+    "saved",
+    type=click.Path(dir_okay=False, writable=True, path_type=Path),
+    metavar="FILE",
+    help="With --web: write the run in the end as a page that replays it.",
+)
+@click.pass_context
 def lab(
-    scenarios: tuple[str, ...], nodes: str, clients: int, hold_s: float, duration_s: float | None,
-    seed: int | None, base_port: int | None, keep: bool, json_output: bool,
+    context: click.Context, scenarios: tuple[str, ...], nodes: str, clients: int, hold_s: float,
+    duration_s: float | None, seed: int | None, base_port: int | None, keep: bool,
+    json_output: bool, web: bool, saved: Path | None,
 ) -> None:  # fmt: skip
     """Break a throw-away cluster on this machine, and see how it answers.
 
@@ -66,10 +81,19 @@ def lab(
     raftkv lab                            every scenario once, in about two minutes
     raftkv lab kill-leader partition      these two
     raftkv lab --nodes 5 --duration 600   anything, for ten minutes
+    raftkv lab --web                      cut cables and kill nodes on a page
 
     Exit code 0 when every promise was kept, 1 when one was broken or the cluster did
     not recover; then its data and logs are kept, and named.
     """
+    if saved is not None and not saved.absolute().parent.is_dir():
+        raise click.UsageError(f"--save: there is no directory {saved.absolute().parent}")
+    if saved is not None and not web:
+        raise click.UsageError("--save needs --web, which records the run")
+    if web and ParameterSource.COMMANDLINE in map(
+        context.get_parameter_source, ("hold_s", "duration_s")
+    ):
+        raise click.UsageError("with --web, you decide how long things hurt: no --hold, --duration")
     seed = random.SystemRandom().getrandbits(32) if seed is None else seed
     source = random.Random(seed)
     chosen = [SCENARIOS[name] for name in scenarios or SCENARIOS]
@@ -80,11 +104,21 @@ def lab(
         terminal.echo_error(f"cleaned up after a lab that was killed: {directory}")
     view.tell("start", f"raftkv lab --seed {seed}: {nodes} nodes, {clients} clients")
     try:
-        cluster = LabCluster(int(nodes), base_port=base_port)
+        cluster = LabCluster(int(nodes), base_port=base_port, settings=SMALL_LOG if web else ())
         cluster.keep = keep
-        load = LabLoad(cluster.clients, clients=clients, source=source, think_s=_THINK_S)
-        run = LabRun(cluster, load, view, source=source, hold_s=hold_s)
-        is_kept = asyncio.run(_run(view, run, _plan(chosen, source, duration_s), clients))
+        think_s = _WEB_THINK_S if web else _THINK_S
+        load = LabLoad(cluster.clients, clients=clients, source=source, think_s=think_s)
+        if web:
+            # Loads an HTTP server, which the terminal does not need.
+            from raftkv.cli.lab_web import WebLab
+
+            offered = list(dict.fromkeys(chosen))
+            page = WebLab(cluster, load, view, source=source, scenarios=offered, saved=saved)
+            is_kept = asyncio.run(_run(view, page.run, lambda: page.lead(clients)))
+        else:
+            run = LabRun(cluster, load, view, source=source, hold_s=hold_s)
+            plan = _plan(chosen, source, duration_s)
+            is_kept = asyncio.run(_run(view, run, lambda: _follow(run, plan, clients)))
     except (KeyboardInterrupt, asyncio.CancelledError):
         raise SystemExit(terminal.EXIT_FAILED) from None
     except (NoPortsError, OSError) as error:
@@ -110,10 +144,20 @@ def _plan(
             return
 
 
-async def _run(
-    view: View, run: LabRun, plan: Iterator[tuple[int, int | None, Scenario]], clients: int
-) -> bool:
-    """Run the plan and judge; returns whether every promise was kept."""
+async def _follow(
+    run: LabRun, plan: Iterator[tuple[int, int | None, Scenario]], clients: int
+) -> list[Check]:
+    """Carry out a plan and return the verdict."""
+    await run.begin(clients)
+    for number, count, scenario in plan:
+        await run.perform(number, count, scenario)
+        if run.is_ending:
+            break
+    return await run.judge()
+
+
+async def _run(view: View, run: LabRun, act: Callable[[], Awaitable[list[Check]]]) -> bool:
+    """Let the run act under load, and tell its verdict; returns whether every promise was kept."""
     cluster, load = run.cluster, run.load
     checks: list[Check] = []
     failure = ""
@@ -121,12 +165,7 @@ async def _run(
         with _ended_by_signals(view, run):
             try:
                 view.begin(cluster, load)
-                await run.begin(clients)
-                for number, count, scenario in plan:
-                    await run.perform(number, count, scenario)
-                    if run.is_ending:
-                        break
-                checks = await run.judge()
+                checks = await act()
             except RaftKvError as error:
                 failure = str(error)
             finally:

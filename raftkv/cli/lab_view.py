@@ -136,6 +136,13 @@ class LiveView(LinesView):
         self._console = Console()
         self._live: Any = None
         self._refreshing: asyncio.Task[None] | None = None
+        self._page = ""
+
+    def tell(self, kind: str, text: str) -> None:
+        """Tell what happened; where the page is stays in sight."""
+        super().tell(kind, text)
+        if kind == "page":
+            self._page = text
 
     def write(self, text: str) -> None:
         """Write one or more lines."""
@@ -162,7 +169,7 @@ class LiveView(LinesView):
 
     async def _refresh(self, cluster: LabCluster, load: LabLoad) -> None:
         while True:
-            self._live.update(panel(cluster, load), refresh=True)
+            self._live.update(panel(cluster, load, self._page), refresh=True)
             await asyncio.sleep(_REFRESH_S)
 
     def _table(self, columns: Sequence[str], rows: Sequence[Sequence[terminal.Cell]]) -> None:
@@ -251,8 +258,8 @@ def pulse(rates: Sequence[int]) -> str:
     return "".join(_BARS[-(-rate * (len(_BARS) - 1) // most)] for rate in rates)
 
 
-def panel(cluster: LabCluster, load: LabLoad) -> Any:
-    """Return the nodes, the pulse of the acknowledged writes, and the counts."""
+def panel(cluster: LabCluster, load: LabLoad, page: str = "") -> Any:
+    """Return the nodes, the pulse of the acknowledged writes, the counts, and where the page is."""
     from rich.console import Group
     from rich.text import Text
 
@@ -265,6 +272,7 @@ def panel(cluster: LabCluster, load: LabLoad) -> Any:
     return Group(
         Text(""),
         table,
+        *([Text(f"  To break it, {page}.", style="bold")] if page else []),
         Text.assemble(
             ("  acknowledged writes, last 6 s  ", "dim"), (pulse(rates), "green"),
             (f"  {sum(rates[-a_second:])}/s", "bold"),

@@ -136,8 +136,12 @@ def lock(
                 try:
                     held.release()
                 except LeaseLostError as error:
-                    raise OutcomeUnknownError(f"the lock was lost while {words[0]} ran") from error
+                    raise _lost(words) from error
     sys.exit(code)
+
+
+def _lost(words: tuple[str, ...]) -> OutcomeUnknownError:
+    return OutcomeUnknownError(f"the lock was lost while {words[0]} ran")
 
 
 class _Stop:
@@ -182,6 +186,7 @@ def _run(words: tuple[str, ...], held: Lock, stop: _Stop) -> int:
 
     Raises:
         OSError: It could not be started.
+        OutcomeUnknownError: The lock was lost, or could not be renewed in time.
     """
     environment = {**os.environ, TOKEN_VARIABLE: str(held.check())}
     with Guard() as guard:
@@ -192,10 +197,13 @@ def _run(words: tuple[str, ...], held: Lock, stop: _Stop) -> int:
                 guard.held_for(held.remaining())
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     process.wait(_LOOK_S)
+            is_lost = not held.is_held
         finally:
             _end(process)
     if stop.number is not None:
         return _exit_code_of_signal(stop.number)
+    if is_lost:
+        raise _lost(words)
     code = process.returncode
     return code if code >= 0 else _exit_code_of_signal(-code)
 

@@ -25,6 +25,9 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     "lab": ("lab:lab", "Local cluster", "Break a throw-away cluster and see how it answers."),
     "start": ("node_commands:start", "Nodes", "Run one node in the foreground."),
     "init": ("node_commands:init", "Nodes", "Write the config files of a new cluster."),
+    "certs": ("certs:certs", "Nodes", "Make a CA and certificates for the nodes."),
+    "data-key": ("data_keys:data_key", "Nodes", "Make and change the keys of encrypted data."),
+    "acl": ("acl:acl", "Nodes", "Let an owner in again who has locked himself out."),
     "config": ("node_commands:config", "Nodes", "Check or show the settings of a node."),
     "status": ("admin:status", "Cluster", "Show the role, term, log and lag of each node."),
     "member": ("admin:member", "Cluster", "List and change the members."),
@@ -123,6 +126,12 @@ class LazyGroup(click.Group):
 @click.option("--nodes", "-n", metavar="HOST:PORT,...", help="Some nodes; or set RAFTKV_NODES.")
 @click.option("--json", is_flag=True, help="Write JSON, one value per line.")
 @click.option("--deadline", metavar="SECONDS", help="Give up after this time.")
+@click.option("--tls", is_flag=True, help="Connect over TLS, as to rediss://HOST:PORT.")
+@click.option("--cacert", metavar="FILE", help="CAs to trust; or set RAFTKV_CACERT.")
+@click.option("--cert", metavar="FILE", help="Certificate to show; or set RAFTKV_CERT.")
+@click.option("--key", metavar="FILE", help="Its key; or set RAFTKV_KEY.")
+@click.option("--user", metavar="NAME", help="Who logs in; or set RAFTKV_USER.")
+@click.option("--password-file", metavar="FILE", help="His password; or set RAFTKV_PASSWORD.")
 @click.version_option(__version__, prog_name="raftkv", message="%(prog)s %(version)s")
 @click.pass_context
 def command(context: click.Context, /, **shared: Any) -> None:
@@ -131,7 +140,7 @@ def command(context: click.Context, /, **shared: Any) -> None:
     Start a cluster on this machine with `raftkv up`, then try `raftkv set greeting hello`.
     Commands that talk to a cluster take these options before or after their name.
     """
-    given = {name: value for name, value in shared.items() if value}
+    given = {name.replace("_", "-"): value for name, value in shared.items() if value}
     if given and context.invoked_subcommand is not None:
         group = context.command
         assert isinstance(group, click.Group)

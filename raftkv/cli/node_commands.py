@@ -8,7 +8,7 @@ and what a node does in raftkv.node; none is imported before it is needed.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -20,7 +20,7 @@ from raftkv.errors import ConfigError
 if TYPE_CHECKING:
     from raftkv.settings import LoadedConfig
 
-_OVERRIDES = click.option(
+OVERRIDES = click.option(
     "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
     help="Override one setting; may be repeated.",
 )  # fmt: skip
@@ -36,7 +36,8 @@ def refuse(error: ConfigError) -> NoReturn:
     raise SystemExit(terminal.EXIT_USAGE)
 
 
-def _load(path: str, overrides: tuple[str, ...]) -> LoadedConfig:
+def load_file(path: str, overrides: tuple[str, ...]) -> LoadedConfig:
+    """Read the config of a node and show its warnings; end the process where it is bad."""
     from raftkv.settings import load_config
 
     try:
@@ -68,7 +69,7 @@ def _check_working_directory(path: str, data_directory: str) -> None:
 
 @click.command()
 @click.option("--config", "-c", "path", required=True, metavar="FILE", help="Config file.")
-@_OVERRIDES
+@OVERRIDES
 def start(path: str, overrides: tuple[str, ...]) -> None:
     """Run one node in the foreground until SIGTERM or Ctrl-C.
 
@@ -81,7 +82,7 @@ def start(path: str, overrides: tuple[str, ...]) -> None:
       6  the disk failed, no memory was left, or an internal error
       7  removed from the cluster, or refused by it
     """
-    loaded = _load(path, overrides)
+    loaded = load_file(path, overrides)
     _check_working_directory(path, loaded.config.node.data_dir)
     from raftkv.node import run
 
@@ -103,7 +104,13 @@ def init(nodes: int, hosts: str | None, directory: Path, base_port: int, force: 
 
     The files are for a cluster on this machine or, with --hosts, on several machines.
     """
-    from raftkv.cluster_files import HOST_CONFIG, HOST_SECRET, write_cluster, write_for_hosts
+    from raftkv.cluster_files import (
+        HOST_CONFIG,
+        HOST_PASSWORD,
+        HOST_SECRET,
+        write_cluster,
+        write_for_hosts,
+    )
 
     names = [host.strip() for host in (hosts or "").split(",") if host.strip()]
     try:
@@ -117,6 +124,11 @@ def init(nodes: int, hosts: str | None, directory: Path, base_port: int, force: 
         for host, path in zip(names, files.configs, strict=True):
             click.echo(f"{path} is {HOST_CONFIG} on {host}")
         click.echo(f"{files.peer_secret} is {HOST_SECRET} on all of them: nobody else may read it")
+        click.echo(f"{files.password} is {HOST_PASSWORD} on all of them: likewise")
+        click.echo(
+            "\nThat is the password of the user `default`, which clients need:\n"
+            f"  raftkv status --nodes {files.members[0].client} --password-file {files.password}"
+        )
         return
     for path in files.configs:
         click.echo(f"wrote {path}")
@@ -137,7 +149,7 @@ def config() -> None:
 
 @config.command(short_help="List every problem in config FILES.")
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
-@_OVERRIDES
+@OVERRIDES
 def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
     """Check config FILES and list every problem; the exit code is 2 if there is one."""
     from raftkv.settings import load_config
@@ -155,6 +167,9 @@ def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
             continue
         for warning in (*loaded.warnings, *_missing_here(loaded)):
             click.echo(f"{click.style('warning:', fg='yellow')} {path}: {warning}", err=True)
+        if broken := _broken_certificates(loaded):
+            problems += [f"{path}: {problem}" for problem in broken]
+            continue
         click.echo(f"{path}: {click.style('ok', fg='green')}")
     if problems:
         refuse(ConfigError(problems))
@@ -163,6 +178,8 @@ def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
 def _missing_here(loaded: LoadedConfig) -> Iterator[str]:
     """Say what would keep a node from starting on this machine, though the config is right."""
     from raftkv.cluster_files import makes_its_own_secret
+    from raftkv.storage.data_keys import load_data_keys
+    from raftkv.transport.certificates import missing_file
     from raftkv.transport.secret import load_secret
 
     if not makes_its_own_secret(loaded.config):
@@ -170,12 +187,30 @@ def _missing_here(loaded: LoadedConfig) -> Iterator[str]:
             load_secret(loaded.config.security.peer_secret_file)
         except ConfigError as error:
             yield f"a node cannot start here: {error.problems[0]}"
+    try:
+        load_data_keys(loaded.config.security.data_key_file)
+    except ConfigError as error:
+        yield f"a node cannot start here: {error.problems[0]}"
+    if missing := missing_file(loaded.config):
+        yield f"a node cannot start here: {missing}"
+
+
+def _broken_certificates(loaded: LoadedConfig) -> Sequence[str]:
+    """Say what is wrong with certificates that are on this machine."""
+    from raftkv.transport.certificates import missing_file, read_certificates, uses_tls
+
+    if uses_tls(loaded.config) and not missing_file(loaded.config):
+        try:
+            read_certificates(loaded.config)
+        except ConfigError as error:
+            return error.problems
+    return ()
 
 
 @config.command()
 @click.argument("file", required=False)
 @click.option("--config", "-c", "path", metavar="FILE", help="The same as the argument.")
-@_OVERRIDES
+@OVERRIDES
 @click.option("--json", "json_output", is_flag=True, help="Write JSON.")
 def show(file: str | None, path: str | None, overrides: tuple[str, ...], json_output: bool) -> None:
     """Show the effective settings of FILE and where each comes from.
@@ -186,7 +221,7 @@ def show(file: str | None, path: str | None, overrides: tuple[str, ...], json_ou
     if chosen is None:
         _show_settings(json_output)
         return
-    loaded = _load(chosen, overrides)
+    loaded = load_file(chosen, overrides)
     if json_output:
         terminal.echo_json({
             value.key: {"value": _plain(value.value), "origin": value.origin}

@@ -27,7 +27,8 @@ from raftkv import Client, __version__
 from raftkv.cli.command_book import CommandBook, load_book
 from raftkv.cli.shell import Shell
 
-_SECRET_WORDS = ("AUTH", "HELLO")
+# Commands that may have a password in them.
+_SECRET_WORDS = ("ACL", "AUTH", "CONFIG", "HELLO")
 _STYLE = Style.from_dict({
     "name": "ansicyan bold",
     "address": "ansibrightblack",

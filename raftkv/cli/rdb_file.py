@@ -1,4 +1,4 @@
-"""Reads the files that Redis saves (RDB), of all versions up to 7.4.
+"""Reads the files that Redis saves (RDB), of all versions up to 8.6.
 
 Owns what is around the values: databases, deadlines, notes of the server, the checksum at the end.
 A file may come through a pipe: it is read once, from front to back, and one value at a time is in
@@ -7,10 +7,11 @@ memory.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import BinaryIO, Final
 
 from raftkv.cli.rdb_values import pass_module_data, pass_string, pass_value
+from raftkv.cli.redis_forms import in_known_form
 from raftkv.cli.redis_records import (
     TOGETHER_BYTES,
     TOGETHER_KEYS,
@@ -20,6 +21,7 @@ from raftkv.cli.redis_records import (
 )
 from raftkv.errors import ProtocolError, RaftKvError
 from raftkv.kv.crc64 import crc64
+from raftkv.kv.databases import DATABASES
 from raftkv.kv.redis_format import Reader, read_length, read_string
 
 # How a file begins, with its version behind it; that of Valkey from version 9 on.
@@ -29,40 +31,41 @@ _HEAD_BYTES: Final = 9
 # The first version with a checksum at the end.
 _VERSION_WITH_CHECKSUM: Final = 5
 _CHECKSUM_BYTES: Final = 8
+# What modules note of a key begins with its name, in so many bytes.
+_KEY_NOTE_NAME_BYTES: Final = 4
 # Limit: what is asked of the file at once, whatever length it claims.
 _PIECE_BYTES: Final = 1024 * 1024
 
 # Source: src/rdb.h of Redis. What stands between the values.
-_SLOT_INFO, _FUNCTION, _MODULE_DATA = 244, 245, 247
+_KEY_NOTES, _SLOT_INFO, _FUNCTION, _MODULE_DATA = 243, 244, 245, 247
 _IDLE_TIME, _FREQUENCY, _NOTE, _SIZES = 248, 249, 250, 251
 _DEADLINE_MS, _DEADLINE_S, _DATABASE, _END = 252, 253, 254, 255
-_FIRST_MARK: Final = 244
+_FIRST_MARK: Final = 243
 
 
 def is_rdb(stream: BinaryIO) -> bool:
     """Whether a file that stands at its beginning was saved by Redis or Valkey."""
-    return begins_with(_MAGIC, stream) or is_of_valkey(stream)
-
-
-def is_of_valkey(stream: BinaryIO) -> bool:
-    """Whether it was saved by Valkey 9 or later."""
-    return begins_with(_MAGIC_OF_VALKEY, stream)
+    return begins_with(_MAGIC, stream) or begins_with(_MAGIC_OF_VALKEY, stream)
 
 
 def begins_with(mark: bytes, stream: BinaryIO) -> bool:
     """Whether some bytes are next in a file; False where nobody can look ahead."""
-    peek = getattr(stream, "peek", None)
-    return peek is not None and peek(len(mark)).startswith(mark)
+    return peek(stream, len(mark)).startswith(mark)
+
+
+def peek(stream: BinaryIO, size: int) -> bytes:
+    """Return what is next in a file, which is still there; nothing where nobody can look ahead."""
+    look: Callable[[int], bytes] = getattr(stream, "peek", lambda _size: b"")
+    return look(size)
 
 
 class _FileReader(Reader):
     """Reads a file as if it were in memory, and computes its checksum."""
 
-    __slots__ = ("_size", "_stream", "_taken", "_unchecked", "checksum")
+    __slots__ = ("_stream", "_taken", "_unchecked", "checksum")
 
-    def __init__(self, stream: BinaryIO, position: int) -> None:
+    def __init__(self, stream: BinaryIO) -> None:
         super().__init__(b"", bytes_max=0, items_max=0)
-        self.position = position
         self.checksum = 0
         self._stream = stream
         self._taken: list[bytes] = []
@@ -107,40 +110,39 @@ class _FileReader(Reader):
 
 
 class RdbFile:
-    """The keys of one database of a file.
+    """The keys of a file, of one database or of all.
 
     Attributes:
         left_out: What the file has besides.
+        libraries: The code of each library of functions that was read.
     """
 
-    def __init__(
-        self, stream: BinaryIO, *, offset: int, database: int, of_valkey: bool = False
-    ) -> None:
+    def __init__(self, stream: BinaryIO, *, offset: int = 0, database: int | None = None) -> None:
         """Take over a file.
 
         Args:
-            stream: Stands at `offset`.
-            offset: 0, or what an earlier reading has yielded for the same database.
-            database: Its number.
-            of_valkey: What `is_of_valkey` says of the file; needed with an offset only.
+            stream: Stands at its beginning.
+            offset: Yield only what is behind this: 0, or a place that an earlier reading has
+                yielded. The file is read from the beginning all the same, because only there it
+                says which database follows.
+            database: Its number, or None for all.
         """
-        self.left_out = LeftOut()
-        self._reader = _FileReader(stream, offset)
-        self._is_whole = not offset
-        self._wanted = self._present = database
+        self.left_out = LeftOut(one_database=database is not None)
+        self.libraries: list[bytes] = []
+        self._reader = _FileReader(stream)
+        self._offset = offset
+        self._wanted, self._present = database, 0
         self._version = _VERSION_WITH_CHECKSUM
-        self._of_valkey = of_valkey
+        self._of_valkey = False
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         """See `Source`."""
         group: list[Record] = []
         size = 0
-        place = self._reader.position
+        place = self._offset
         try:
-            if self._is_whole:
-                self._read_head()
+            self._read_head()
             for record in self._records():
-                # A database that is not wanted cannot be known again in the middle.
                 place = self._reader.position
                 group.append(record)
                 size += len(record.key) + len(record.value)
@@ -160,7 +162,6 @@ class RdbFile:
         if not version.isdigit():
             raise ProtocolError("not a file of Redis")
         self._version = int(version)
-        self._present = 0
 
     def _records(self) -> Iterator[Record]:
         reader = self._reader
@@ -181,13 +182,16 @@ class RdbFile:
                 key = read_string(reader)
                 reader.taken()
                 pass_value(code, reader, of_valkey=self._of_valkey)
-                value = bytes((code,)) + reader.taken()
-                if self._is_wanted(key, code):
-                    yield Record(key, value, expires_at_ms)
+                value = reader.taken()
+                if reader.position > self._offset:
+                    value = in_known_form(bytes((code,)) + value, of_valkey=self._of_valkey)
+                    if self._is_wanted(key, value[0]):
+                        yield Record(key, value, expires_at_ms, self._present)
                 expires_at_ms = 0
 
     def _is_wanted(self, key: bytes, code: int) -> bool:
-        if self._present != self._wanted:
+        wanted = range(DATABASES) if self._wanted is None else (self._wanted,)
+        if self._present not in wanted:
             self.left_out.databases[self._present] += 1
             return False
         reason = reason_against(code)
@@ -209,8 +213,11 @@ class RdbFile:
             pass_string(reader)
             pass_string(reader)
         elif code == _FUNCTION:
-            pass_string(reader)
-            self.left_out.functions += 1
+            self.libraries.append(read_string(reader))
+        elif code == _KEY_NOTES and not self._of_valkey:
+            for _ in range(read_length(reader)):
+                reader.take(_KEY_NOTE_NAME_BYTES)
+                pass_module_data(reader)
         elif code == _MODULE_DATA:
             read_length(reader)
             pass_module_data(reader)
@@ -225,7 +232,7 @@ class RdbFile:
         if self._version >= _VERSION_WITH_CHECKSUM:
             found = int.from_bytes(reader.take(_CHECKSUM_BYTES), "little")
             # 0 stands for none.
-            if self._is_whole and found not in (0, expected):
+            if found not in (0, expected):
                 raise ProtocolError("the checksum is wrong: the file is damaged")
         if reader.has_more():
             self.left_out.commands_at = reader.position

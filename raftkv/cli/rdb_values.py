@@ -33,6 +33,8 @@ from raftkv.kv.redis_format import (
 
 # Source: src/rdb.h of Redis 7.4. Hashes whose fields have times to live, and their first forms.
 MORTAL_FIELDS: Final = (22, 23, 24, 25)
+# Of Redis 8.6: a stream with what its producers have sent behind it.
+STREAM_4: Final = 26
 _ID_BYTES: Final = 16
 _TIME_BYTES: Final = 8
 _DOUBLE_BYTES: Final = 8
@@ -106,6 +108,9 @@ def pass_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
                 pass_part(reader)
     elif code in (STREAM_1, STREAM_2, STREAM_3):
         _pass_stream(code, reader)
+    elif code == STREAM_4:
+        _pass_stream(STREAM_3, reader)
+        _pass_producers(reader)
     elif code == MODULE:
         read_length(reader)
         pass_module_data(reader)
@@ -132,6 +137,19 @@ def _pass_stream(code: int, reader: Reader) -> None:
             reader.take(2 * _TIME_BYTES if code == STREAM_3 else _TIME_BYTES)
             for _ in range(read_length(reader)):
                 reader.take(_ID_BYTES)
+
+
+def _pass_producers(reader: Reader) -> None:
+    read_length(reader)
+    read_length(reader)
+    for _ in range(read_length(reader)):
+        pass_string(reader)
+        for _ in range(read_length(reader)):
+            pass_string(reader)
+            read_length(reader)
+            read_length(reader)
+    read_length(reader)
+    read_length(reader)
 
 
 def pass_module_data(reader: Reader) -> None:

@@ -10,9 +10,10 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, cast
 
 from raftkv.cli.bulk_format import PART_BYTES, PART_ELEMENTS, Command, Kind, Part, flat_commands
-from raftkv.cli.redis_records import Record
+from raftkv.cli.redis_records import Record, kind_of
 from raftkv.kv.dumps import VERSION_MAX, seal
-from raftkv.kv.redis_format import KINDS, Reader, groups_of
+from raftkv.kv.redis_format import Reader, groups_of
+from raftkv.kv.redis_mortal import MORTAL_HASHES, read_mortal_hash
 from raftkv.kv.redis_streams import StoredStream, build_stream, read_stream
 from raftkv.kv.redis_writing import write_value
 from raftkv.kv.streams import LOWEST
@@ -29,30 +30,37 @@ def parts_of(record: Record) -> Iterator[Part]:
         ProtocolError: The value is not readable.
     """
     code = record.value[0]
-    kind = cast(Kind, KINDS[code])
+    kind = cast(Kind, kind_of(code))
     reader = Reader(record.value, bytes_max=_ANY, items_max=_ANY)
     reader.take(1)
+    elements: Iterable[tuple[Any, ...]]
     if kind == "stream":
-        commands = _commands_of(read_stream(code, reader))
-        pieces = map(flat_commands, _pieces(commands))
+        elements = _commands_of(read_stream(code, reader))
+    elif code in MORTAL_HASHES:
+        elements = _tuples(read_mortal_hash(code, reader), 3)
     else:
         items = (item for group in groups_of(code, reader) for item in group)
-        elements = zip(*[items] * _WIDTHS.get(kind, 1), strict=True)
-        pieces = map(_joined, _pieces(elements))
+        elements = _tuples(items, _WIDTHS.get(kind, 1))
     number = 0
     before: Part | None = None
-    for piece in pieces:
+    for piece in _pieces(elements):
         if before is not None:
             yield before
             number += 1
-        before = Part(record.key, kind, piece, 0, number, more=True)
+        mortal = tuple((one[0], one[2]) for one in piece if code in MORTAL_HASHES and one[2])
+        words = flat_commands(piece) if kind == "stream" else _joined(piece)
+        before = Part(record.key, kind, words, 0, number, more=True, mortal=mortal)
     if before is not None:
         yield before._replace(more=False, expires_at_ms=record.expires_at_ms)
 
 
+def _tuples(items: Iterable[Any], width: int) -> Iterator[tuple[Any, ...]]:
+    return zip(*[iter(items)] * width, strict=True)
+
+
 def _joined(elements: Iterable[tuple[Any, ...]]) -> list[bytes]:
-    """Return the words of elements; a score is written as text."""
-    words = (word for element in elements for word in element)
+    """Return the words of elements without deadlines; a score is written as text."""
+    words = (word for element in elements for word in element[:2])
     return [word if isinstance(word, bytes) else repr(word).encode() for word in words]
 
 

@@ -8,17 +8,19 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
-from raftkv.cli.rdb_values import MORTAL_FIELDS
 from raftkv.cli.terminal import count_of, printable
+from raftkv.kv.databases import DATABASES
 from raftkv.kv.redis_format import KINDS, MODULE
+from raftkv.kv.redis_mortal import MORTAL_HASHES
 
 # Limit: what is held and sent together of small keys.
 TOGETHER_KEYS = 500
 TOGETHER_BYTES = 512 * 1024
+UNREADABLE = "values that are not readable"
 # Of a key that is shown.
-_EXAMPLE_BYTES_MAX: Final = 100
+EXAMPLE_BYTES_MAX = 100
 
 
 class Record(NamedTuple):
@@ -26,13 +28,15 @@ class Record(NamedTuple):
 
     Attributes:
         key: Any bytes.
-        value: The code of its encoding, and the value in that; see `kv.redis_format`.
+        value: The code of its encoding, and the value in that; see `kind_of`.
         expires_at_ms: Unix time at which the key dies, or 0.
+        database: Where it is.
     """
 
     key: bytes
     value: bytes
     expires_at_ms: int
+    database: int = 0
 
 
 @dataclass
@@ -42,15 +46,19 @@ class LeftOut:
     Attributes:
         keys: How many keys, by the reason.
         examples: The first key of each reason.
-        databases: How many keys, by the number of a database that was not wanted.
-        functions: Libraries of functions.
+        databases: How many keys, by the number of a database that was not taken.
+        one_database: Only one was asked for.
+        functions: Libraries of functions that were not wanted: they belong to no database.
+        refused: What was wrong with libraries that were.
         commands_at: Where commands begin that Redis has appended to a file; 0 if it has none.
     """
 
     keys: Counter[str] = field(default_factory=Counter)
     examples: dict[str, bytes] = field(default_factory=dict)
     databases: Counter[int] = field(default_factory=Counter)
+    one_database: bool = False
     functions: int = 0
+    refused: list[str] = field(default_factory=list)
     commands_at: int = 0
 
     def add(self, key: bytes, reason: str) -> None:
@@ -60,18 +68,21 @@ class LeftOut:
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether something of the wanted database is missing."""
-        return bool(self.keys or self.commands_at)
+        """Whether something is missing that was wanted."""
+        of_all = self.databases and not self.one_database
+        return bool(self.keys or self.commands_at or self.refused or of_all)
 
     def lines(self) -> Iterator[str]:
         """Yield what people are told of it."""
         for reason, count in self.keys.most_common():
-            example = printable(self.examples[reason][:_EXAMPLE_BYTES_MAX])
+            example = printable(self.examples[reason][:EXAMPLE_BYTES_MAX])
             yield f"{count_of(count, 'key')}, such as {example}: {reason}"
         for number, count in sorted(self.databases.items()):
-            yield f"database {number} with {count_of(count, 'key')}; --db {number} takes it"
+            into = " --into NUMBER" if number >= DATABASES else ""
+            yield f"database {number} with {count_of(count, 'key')}; --db {number}{into} takes it"
         if self.functions:
-            yield f"functions ({self.functions:,} libraries), which raftkv does not have"
+            yield f"libraries of functions: {self.functions:,}; an import without --db takes them"
+        yield from self.refused
         if self.commands_at:
             yield f"commands behind what was saved; --offset {self.commands_at} takes them"
 
@@ -80,7 +91,7 @@ class LeftOut:
         databases = {str(number): count for number, count in sorted(self.databases.items())}
         return {
             "left_out": dict(self.keys), "databases": databases, "functions": self.functions,
-            "commands_at": self.commands_at,
+            "refused": self.refused, "commands_at": self.commands_at,
         }  # fmt: skip
 
 
@@ -89,21 +100,26 @@ class Source(Protocol):
 
     Attributes:
         left_out: What it has and does not yield.
+        libraries: The code of each library of functions; complete when all groups are read.
     """
 
     left_out: LeftOut
+    libraries: list[bytes]
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         """Yield some records at a time, and where to go on behind them."""
         ...
 
 
+def kind_of(code: int) -> str | None:
+    """Return what TYPE answers for an encoding; None where it cannot be copied."""
+    return "hash" if code in MORTAL_HASHES else KINDS.get(code)
+
+
 def reason_against(code: int) -> str | None:
     """Return why values of an encoding cannot be copied; None if they can."""
-    if code in KINDS:
+    if kind_of(code) is not None:
         return None
     if code == MODULE:
         return "values of Redis modules"
-    if code in MORTAL_FIELDS:
-        return "hashes whose fields have times to live"
     return f"values of the type {code}, which this version does not know"

@@ -3,19 +3,34 @@
 from __future__ import annotations
 
 from raftkv.kv.crc64 import crc64
+from raftkv.kv.redis_packed import pack_items
 from tests.unit.kv.redis_payloads import PAYLOADS
-
-# In Redis 7.4: a hash of which a field dies, and a value of a module.
-MORTAL_FIELD = b"\x18" + bytes(8) + b"\x01\x05\x01f\x01v"
-OF_A_MODULE = b"\x07\x81" + b"\x11" * 8 + b"\x02\x07\x05\x02hi\x04" + bytes(8) + b"\x03abcd\0"
-# A note of the server, and what modules and functions have besides keys.
-NOTE = b"\xfa\x09redis-ver\x057.0.0"
-MODULE_DATA = b"\xf7\x81" + b"\x11" * 8 + b"\x02\x01\x02\x07\0"
-FUNCTION = b"\xf5\x04code"
 
 
 def text(data: bytes) -> bytes:
     return b"\x80" + len(data).to_bytes(4, "big") + data
+
+
+# A hash of which a field dies, by the version that writes it: f dies at `DEADLINE_MS`, g does not.
+DEADLINE_MS = 1 << 45
+_TIME = DEADLINE_MS.to_bytes(8, "little")
+_PACKED = pack_items([b"f", b"v", DEADLINE_MS, b"g", b"w", 0])
+_LONG_TIME = b"\x81" + DEADLINE_MS.to_bytes(8, "big")
+MORTAL_FIELDS = {
+    "Redis 7.4": b"\x18" + _TIME + b"\x02\x01\x01f\x01v\0\x01g\x01w",
+    "Redis 7.4, small": b"\x19" + _TIME + text(_PACKED),
+    "a candidate of 7.4": b"\x16\x02" + _LONG_TIME + b"\x01f\x01v\0\x01g\x01w",
+    "a candidate of 7.4, small": b"\x17" + text(_PACKED),
+    "Valkey 9": b"\x16\x02\x01f\x01v" + _TIME + b"\x01g\x01w" + b"\xff" * 8,
+}
+MORTAL_FIELD = MORTAL_FIELDS["Redis 7.4"]
+# A value of a module.
+OF_A_MODULE = b"\x07\x81" + b"\x11" * 8 + b"\x02\x07\x05\x02hi\x04" + bytes(8) + b"\x03abcd\0"
+# A note of the server, and what modules and functions have besides keys.
+NOTE = b"\xfa\x09redis-ver\x057.0.0"
+MODULE_DATA = b"\xf7\x81" + b"\x11" * 8 + b"\x02\x01\x02\x07\0"
+LIBRARY = b"#!lua name=lib\nredis.register_function('one', function() return 1 end)"
+FUNCTION = b"\xf5" + text(LIBRARY)
 
 
 def entry(key: bytes, value: bytes, expires_at_ms: int = 0) -> bytes:
@@ -28,8 +43,8 @@ def database(number: int, *entries: bytes) -> bytes:
     return bytes((0xFE, number, 0xFB, len(entries), 0)) + b"".join(entries)
 
 
-def file_of(*parts: bytes, version: int = 11) -> bytes:
-    body = b"REDIS%04d" % version + b"".join(parts) + b"\xff"
+def file_of(*parts: bytes, head: bytes = b"REDIS0011") -> bytes:
+    body = head + b"".join(parts) + b"\xff"
     return body + crc64(body).to_bytes(8, "little")
 
 

@@ -109,12 +109,35 @@ def test_commands_are_read_back_with_their_sizes(commands: list[tuple[bytes, ...
 
 @pytest.mark.parametrize(
     "data",
-    [b"PING\r\n", b"*1\n$1\r\na\r\n", b"*1\r\n$2\r\na\r\n", b"*1\r\n$1\r\na", b"*2\r\n$1\r\na\r\n",
+    [b"PING\r\n", b"*1\r\n$2\r\na\r\n", b"*2\r\n$1\r\na\r\n",
+     b"*1\r\n$1\r\na\n", b"*1\r\n$2\r\na\r\n\r\n", b"*1\n$3\na\n\n", b"*1\n$1\na",
      b"*0\r\n", b"*-1\r\n", b"*1\r\n:1\r\n", b"*1\r\n$99999999999\r\n", b"*" + b"1" * 100],
 )  # fmt: skip
 def test_what_is_no_command_is_refused(data: bytes) -> None:
     with pytest.raises(RaftKvError, match="not a command"):
         read_command(io.BytesIO(data))
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"*2\n$1\na\n$2\n\r\n\n",
+        b"\n \r\n*2 \r\n$1\r\na\r\n$2\r\n\r\n",
+        b"*2\n$1\r\na\r\n$2\n\r\n\n",
+    ],
+)
+def test_commands_may_have_the_line_ends_of_an_editor(data: bytes) -> None:
+    assert read_command(io.BytesIO(data)) == ((b"a", b"\r\n"), len(data))
+    assert read_command(io.BytesIO(b"\r\n\n")) is None
+
+
+def test_other_tools_write_numbers_in_their_own_ways() -> None:
+    lines = (
+        b'{"key": "z", "type": "zset", "value": [["a", 1]], "expires_at_ms": 5}',
+        b'{"key": "z", "type": "zset", "value": [["a", "1"]], "expires_at_ms": "5", "part": null}',
+        b'{"key": "z", "type": "zset", "value": [["a", 1.0]], "expires_at_ms": 5.0, "more": null}',
+    )
+    assert {repr(part_of(line)) for line in lines} == {repr(Part(b"z", "zset", [b"a", b"1.0"], 5))}
 
 
 def test_a_replay_replaces_a_key() -> None:

@@ -161,3 +161,18 @@ def test_what_lives_as_long_as_a_lease_is_not_copied(
     assert run_command(["import", str(file)], env={"RAFTKV_NODES": address}).exit_code == 0
     assert client.llen("queue") == 3000
     assert sorted(client.keys("*")) == [b"queue", b"stays"]
+
+
+def test_a_file_of_commands_may_have_a_mark_and_empty_lines(
+    address: str, client: Client[bytes], tmp_path: Path
+) -> None:
+    file = tmp_path / "commands"
+    commands = encode_command((b"INCR", b"n")) * 3
+    file.write_bytes(b"\xef\xbb\xbf" + commands + b"\r\n\r\n")
+    assert run_command(["import", str(file), "-n", address]).stdout == "imported 3 commands\n"
+    place = str(3 + len(commands) // 3)
+    again = run_command(["import", str(file), "-n", address, "--offset", place])
+    assert (again.stdout, client.get("n")) == ("imported 2 commands\n", b"5")
+    file.write_bytes(commands.decode().encode("utf-16"))
+    refused = run_command(["import", str(file), "-n", address])
+    assert (refused.exit_code, "changed to UTF-16" in refused.stderr) == (1, True)

@@ -11,11 +11,21 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import Result
 
 from raftkv import Client
 from raftkv.cli import import_redis, rdb_file
 from raftkv.cli.bulk_format import encode_command
-from tests.unit.cli.rdb import EVERYTHING, database, entry, file_of, string
+from tests.unit.cli.rdb import (
+    DEADLINE_MS,
+    EVERYTHING,
+    FUNCTION,
+    LIBRARY,
+    database,
+    entry,
+    file_of,
+    string,
+)
 from tests.unit.cli.runner import run_command
 from tests.unit.kv.redis_payloads import PAYLOADS
 from tests.unit.server.serving import serving
@@ -49,26 +59,79 @@ def test_a_file_is_known_by_its_content(
     file.write_bytes(EVERYTHING)
     result = run_command(["import", str(file), "-n", address])
     assert without_rate(result.stdout) == (
-        "imported 24 keys (set 5, string 4, list 4, zset 4, hash 4, stream 3) in S\n"
+        "imported 27 keys (string 6, set 5, hash 5, list 4, zset 4, stream 3) in S, "
+        "libraries of functions: 1\n"
     )
-    assert (result.exit_code, client.dbsize()) == (0, len(PAYLOADS))
-    assert "database 3 with 4 keys; --db 3 takes it" in result.stderr
+    assert "such as module: values of Redis modules" in result.stderr
+    assert (result.exit_code, client.dbsize()) == (1, len(PAYLOADS))
     assert client.get("an integer of 8 bits") == b"-123"
+    assert client.execute("FCALL", "one", 0) == 1
 
 
-def test_another_database_is_taken_when_it_is_named(
+def test_keys_stay_in_their_databases(
+    address: str, client: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "dump.rdb"
+    file.write_bytes(EVERYTHING)
+    with Client(f"redis://{address}/3") as third:
+        for whole_bytes_max in (import_redis._WHOLE_BYTES_MAX_DEFAULT, 0):
+            monkeypatch.setattr(import_redis, "_WHOLE_BYTES_MAX_DEFAULT", whole_bytes_max)
+            run_command(["import", str(file), "-n", address])
+            assert sorted(third.scan_iter()) == [b"hash", b"mortal", b"used"]
+            assert third.pexpiretime("mortal") == 1 << 45
+            assert third.execute("HPEXPIRETIME", "hash", "FIELDS", 2, "f", "g") == [DEADLINE_MS, -1]
+            third.flushdb()
+
+
+def test_one_database_is_taken_when_it_is_named(
     address: str, client: Client[bytes], tmp_path: Path
 ) -> None:
     file = tmp_path / "dump.rdb"
     file.write_bytes(EVERYTHING)
-    result = run_command(["import", str(file), "-n", address, "--db", "3", "--json"])
+
+    def run(*words: str) -> Result:
+        return run_command(["import", str(file), "-n", address, *words])
+
+    result = run("--db", "3", "--into", "0", "--json")
     counts = json.loads(result.stdout)
     assert result.exit_code == 1
-    assert (counts["done"], counts["types"], counts["databases"]) == (2, {"string": 2}, {"0": 24})
-    assert sum(counts["left_out"].values()) == 2
+    assert (counts["done"], counts["databases"]) == (3, {"0": len(PAYLOADS)})
+    assert counts["types"] == {"string": 2, "hash": 1}
+    assert (counts["left_out"], counts["functions"]) == ({"values of Redis modules": 1}, 1)
     assert client.pexpiretime("mortal") == 1 << 45
+    client.flushall()
+    assert (run("--db", "3").exit_code, client.dbsize()) == (1, 0)
+    assert "--into goes with one database" in run("--into", "3").stderr
+    assert "--into NUMBER says where database 16 goes" in run("--db", "16").stderr
     file.write_text('{"key": "k", "type": "string", "value": "v"}')
-    assert "--db goes with" in run_command(["import", str(file), "-n", address, "--db", "3"]).stderr
+    assert "--db and --into go with" in run("--db", "3").stderr
+
+
+def test_libraries_of_functions_replace_those_of_their_name(
+    address: str, client: Client[bytes], tmp_path: Path
+) -> None:
+    file = tmp_path / "dump.rdb"
+    client.execute("FUNCTION", "FLUSH")
+    client.execute("FUNCTION", "LOAD", LIBRARY.replace(b"return 1", b"return 2"))
+    file.write_bytes(file_of(FUNCTION))
+    kept = run_command(["import", str(file), "-n", address, "--keep-existing"])
+    assert (kept.exit_code, client.execute("FCALL", "one", 0)) == (0, 2)
+    assert run_command(["import", str(file), "-n", address]).exit_code == 0
+    assert client.execute("FCALL", "one", 0) == 1
+    file.write_bytes(file_of(FUNCTION.replace(b"name=lib", b"name=two")))
+    refused = run_command(["import", str(file), "-n", address])
+    assert refused.exit_code == 1
+    assert "#!lua name=two: ERR Function one already exists" in refused.stderr
+
+
+def test_a_hash_of_which_no_field_is_left_is_counted_as_expired(
+    address: str, client: Client[bytes], tmp_path: Path
+) -> None:
+    file = tmp_path / "dump.rdb"
+    dead = b"\x18" + (5).to_bytes(8, "little") + b"\x01\x01\x01f\x01v"
+    file.write_bytes(file_of(database(0, entry(b"dead", dead))))
+    result = run_command(["import", str(file), "-n", address])
+    assert (result.stdout, client.dbsize()) == ("imported 0 keys, 1 expired\n", 0)
 
 
 def test_existing_and_dead_keys_are_counted(
@@ -108,7 +171,7 @@ def test_what_the_cluster_refuses_is_left_out(
     address: str, client: Client[bytes], tmp_path: Path
 ) -> None:
     file = tmp_path / "dump.rdb"
-    long = string(b"x" * 5_000_000)
+    long = string(b"x" * 34_000_000)
     many = (
         b"\x02\x80"
         + (70_000).to_bytes(4, "big")
@@ -182,7 +245,20 @@ def test_a_file_may_be_packed(address: str, client: Client[bytes], tmp_path: Pat
 def test_a_file_may_come_through_a_pipe(address: str, client: Client[bytes]) -> None:
     command = [sys.executable, "-m", "raftkv", "import", "-n", address]
     done = subprocess.run(command, input=EVERYTHING, capture_output=True, check=False)
-    assert (done.returncode, client.dbsize()) == (0, len(PAYLOADS))
+    # A value of a module is left out.
+    assert (done.returncode, client.dbsize()) == (1, len(PAYLOADS))
     done = subprocess.run(command, input=EVERYTHING[:-300], capture_output=True, check=False)
     assert done.returncode == 1
     assert b"go on with a file and --offset " in done.stderr
+
+
+def test_another_cluster_is_copied_as_a_redis(address: str, client: Client[bytes]) -> None:
+    with serving() as place, Client(place) as source, Client(f"redis://{place}/3") as third:
+        source.hset("hash", {"f": "v", "g": "w"})
+        source.execute("HPEXPIREAT", "hash", DEADLINE_MS, "FIELDS", 1, "f")
+        third.set("k", "v")
+        result = run_command(["import", f"redis://{place}", "-n", address])
+        assert without_rate(result.stdout) == "imported 2 keys (hash 1, string 1) in S\n"
+    assert client.execute("HPEXPIRETIME", "hash", "FIELDS", 2, "f", "g") == [DEADLINE_MS, -1]
+    with Client(f"redis://{address}/3") as third:
+        assert third.get("k") == b"v"

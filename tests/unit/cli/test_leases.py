@@ -69,6 +69,16 @@ def test_a_command_whose_lock_is_lost_is_ended(address: str) -> None:
     assert "lost" in lost.stderr
 
 
+def test_a_lock_that_is_not_renewed_in_time_counts_as_lost(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nobody else has it yet, so that giving it back succeeds."""
+    monkeypatch.setattr(Lock, "is_held", False)
+    lost = run(address, "lock", "l", "--", "sleep", "60")
+    assert lost.exit_code == 5
+    assert "lost" in lost.stderr
+
+
 def runs(number: int) -> bool:
     """Whether a process runs; one that only waits to be reaped does not."""
     shown = subprocess.run(["ps", "-o", "stat=", "-p", str(number)], capture_output=True).stdout

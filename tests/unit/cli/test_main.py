@@ -37,7 +37,7 @@ def test_every_command_can_be_had_and_explains_itself(run: Run, name: str) -> No
 
 
 def test_the_help_lists_every_command(run: Run) -> None:
-    listed = re.findall(r"^  ([a-z]+) {2,}", run("--help").stdout, re.MULTILINE)
+    listed = re.findall(r"^  ([a-z-]+) {2,}", run("--help").stdout, re.MULTILINE)
     assert set(main._COMMANDS) <= set(listed)
 
 

@@ -112,3 +112,17 @@ def test_files_for_several_machines_say_where_they_belong(run: Run) -> None:
     checked = run("config", "check", "new/node1.toml")
     assert checked.exit_code == 0
     assert "a node cannot start here: security.peer_secret_file: /etc/raftkv" in checked.stderr
+
+
+def test_check_reads_the_certificates_that_are_here(run: Run) -> None:
+    run("init", "--dir", "made")
+    run("certs")
+    words = ["config", "check", "made/node1.toml", "--set", "listen.client_tls=127.0.0.1:7301"]
+    words += ["--set", "tls.cert_file=certs/node1.pem", "--set"]
+    assert run(*words, "tls.key_file=certs/node1-key.pem").exit_code == 0
+    absent = run(*words, "tls.key_file=none.pem")
+    assert absent.exit_code == 0
+    assert "a node cannot start here: tls.key_file: none.pem is missing" in absent.stderr
+    other = run(*words, "tls.key_file=certs/node2-key.pem")
+    assert other.exit_code == 2
+    assert "certs/node2-key.pem is not the key of the certificate in" in other.stderr
