@@ -24,6 +24,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from raftkv.errors import DiskFailedError, DiskFullError
+from raftkv.seams import DataKeys
+from raftkv.storage.data_keys import NO_KEYS
 from tests.sim.world import World
 
 SECTOR_BYTES = 512
@@ -146,6 +148,7 @@ class SimDisk:
     def __init__(self, world: World, name: str) -> None:
         self._world = world
         self._name = name
+        self.keys: DataKeys = NO_KEYS
         self._files: dict[str, _Inode] = {}
         self._durable_files: dict[str, _Inode] = {}
         self._pending: list[_NameChange] = []

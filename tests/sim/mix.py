@@ -32,6 +32,7 @@ class Mix:
         copied_share: See `SimNetwork`.
         pause_ms: Range of the time between two faults.
         changes_pause_ms: Range of the time between two membership changes.
+        is_encrypted: The nodes have keys for their disks, which change.
     """
 
     seed: int
@@ -42,6 +43,7 @@ class Mix:
     copied_share: float
     pause_ms: tuple[float, float]
     changes_pause_ms: tuple[float, float]
+    is_encrypted: bool
 
     def weights(self, names: Sequence[str]) -> dict[str, float]:
         """Return how likely each fault is: none impossible, a few much likelier."""
@@ -74,6 +76,10 @@ def draw(seed: int) -> Mix:
         log_memory_bytes_max=random.Random(f"memory of seed {seed}").choice(
             [0, 0, KIB, 4 * KIB, 16 * KIB, 8192 * KIB]
         ),
+        # Of its own source as well: a command above it comes in parts of `append_bytes_max`.
+        batch_bytes_max=random.Random(f"large commands of seed {seed}").choice(
+            [80, 300, 1024 * KIB, 1024 * KIB]
+        ),
         # Of its own source as well. All are small beside what a seed writes, but for the
         # last one, which the store knows without being told.
         history_revisions=random.Random(f"history of seed {seed}").choice([0, 50, 300, 10_000]),
@@ -88,4 +94,5 @@ def draw(seed: int) -> Mix:
         copied_share=source.choice([0.0, 0.2, 0.7]),
         pause_ms=(200 * pace, 1500 * pace),
         changes_pause_ms=source.choice([(100, 700), (300, 3000), (1000, 10_000)]),
+        is_encrypted=random.Random(f"encryption of seed {seed}").random() < 0.3,
     )

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from raftkv.config import Config
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Ready, WalRecord
-from raftkv.errors import DamagedDataError, DiskFailedError, DiskFullError
+from raftkv.errors import ConfigError, DamagedDataError, DiskFailedError, DiskFullError
 from raftkv.kv.store import KvStore
 from raftkv.replica.arrivals import ARRIVALS_BYTES_MAX
 from raftkv.replica.gathering import GATHER_CLIENTS_MIN
@@ -29,6 +29,7 @@ from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Configuration, Index, NodeId, WriteSequence
 from tests.sim.disk import SimDisk
 from tests.sim.invariants import Violation
+from tests.sim.keys import KeyKeeper
 from tests.sim.network import NodeNetwork
 from tests.sim.timeouts import with_other_timeouts
 from tests.sim.workers import Crash, SimSyncer, SimWorker
@@ -125,6 +126,7 @@ class SimNode:
     Attributes:
         debts: Slots that this process has to answer. Never walked: sets have no order.
         slow_until_ms: When the last job that its slow disk was given ends.
+        keeper: Who gives it the keys of its disk; None where that is plain.
     """
 
     core_class: type[RaftCore] = RaftCore
@@ -147,6 +149,7 @@ class SimNode:
         self.retired = False
         self.debts: set[SimSlot] = set()
         self.outside_since_ms = float("inf")
+        self.keeper: KeyKeeper | None = None
         self.replica: Replica
         self.syncer: SimWorker
         self._store_seen: KvStore | None = None
@@ -166,6 +169,11 @@ class SimNode:
             self._start()
         except (DiskFullError, DiskFailedError):
             self._end_of_start()
+        except ConfigError:
+            if self.keeper is None or not self.keeper.is_mixed_up:
+                raise
+            self._end_of_start()
+            self.cluster.note("key_missed")
         except DamagedDataError:
             if not rotten:
                 raise
@@ -177,6 +185,8 @@ class SimNode:
                 self.disk.cut_power()
             self._end_of_start()
         else:
+            if self.keeper is not None:
+                self.keeper.started()
             if rotten:
                 raise Violation(
                     f"{self.name} runs on a disk that has rotted", invariant="rot_is_noticed"
@@ -203,6 +213,8 @@ class SimNode:
         self.disk.effect = self.effect
         background = SimWorker(self, (0.2, 8.0))
         self.syncer = SimSyncer(self, (0.2, 4.0), others_busy=lambda: background.busy)
+        if self.keeper is not None:
+            self.keeper.hand_out(self.disk)
         observer = SimObserver(self)
         source = random_module.Random(self.world.random.getrandbits(64))
         with _watched_recovery(self.cluster):

@@ -22,9 +22,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftkv.kv.commands import Command, ErrorReply, Opcode, RangeReadFlag
+from raftkv.kv.prefixes import prefix_end
 from raftkv.kv.store import KvStore
 from raftkv.seams import Failure
-from raftkv.server.handlers_kv import prefix_end
 from tests.sim.cluster import Cluster, SimNode, SimSlot, Violation
 from tests.sim.past_record import Kept, PastRecord
 from tests.sim.workload import FAMILIES

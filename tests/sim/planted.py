@@ -21,7 +21,7 @@ from raftkv.engine import core as core_module
 from raftkv.engine.core import RaftCore, join_log
 from raftkv.engine.log import RaftLog
 from raftkv.engine.messages import Append, AppendReply, Heartbeat, VoteReply, WireEntry
-from raftkv.engine.ready import OutgoingMessage, Ready, RecoveredLog
+from raftkv.engine.ready import Outcome, OutgoingMessage, Ready, RecoveredLog
 from raftkv.engine.syncobj_library import CANDIDATE
 from raftkv.engine.syncobj_snapshot import SnapshotMends
 from raftkv.engine.syncobj_state import EngineState, PeerState
@@ -46,9 +46,12 @@ from raftkv.types import (
     WriteSequence,
 )
 from tests.sim import (
+    planted_encryption,
     planted_history,
+    planted_parts,
     planted_past,
     planted_reads,
+    planted_rights,
     planted_scripts,
     planted_sessions,
     planted_versions,
@@ -209,6 +212,16 @@ class _OldTermCommits(SnapshotMends):
             self.set_commit(Index(candidate))
             self._SyncObj__leaderCommitIndex = candidate
             self.refresh_admission()
+
+
+@_engine("early discard", "only what no later leader can commit was certainly not executed")
+class _DiscardsEarly(SnapshotMends):
+    def answer_lost_proposals(self) -> None:
+        known = len(self.ready.outcomes)
+        SnapshotMends.answer_lost_proposals(self)
+        self.ready.outcomes[known:] = [
+            Outcome(one.token, True, "entry discarded") for one in self.ready.outcomes[known:]
+        ]
 
 
 # ------------------------------------------------------------------ durability
@@ -617,7 +630,18 @@ planted_watches.plant_all(_mutant, patched)
 planted_versions.plant_all(_mutant, patched)
 
 
-# ----------------------------------------------------------- sessions and scripts
+# --------------------------------------------------- sessions, scripts and rights
 
 planted_sessions.plant_all(_mutant, patched)
 planted_scripts.plant_all(_mutant, patched)
+planted_rights.plant_all(_mutant, patched)
+
+
+# -------------------------------------------------------------------- encryption
+
+planted_encryption.plant_all(_mutant, patched)
+
+
+# ----------------------------------------------------------------- large commands
+
+planted_parts.plant_all(_mutant, patched)

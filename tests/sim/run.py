@@ -14,15 +14,17 @@ from raftkv.engine.core import RaftCore
 from raftkv.replica.compaction import PATIENCE_MS
 from raftkv.types import ChangeKind
 from tests.linearizability.history import Outcome
-from tests.sim import disk, hardware, network
+from tests.sim import disk, hardware, keys, network
 from tests.sim.cluster import Cluster, Violation
 from tests.sim.hardware import HardwareNemesis
+from tests.sim.keys import hand_out_keys
 from tests.sim.membership import MembershipNemesis
 from tests.sim.mix import draw
 from tests.sim.nemesis import Nemesis
 from tests.sim.node import EFFECTS
 from tests.sim.past_reads import PastReaders
 from tests.sim.read_levels import Readers
+from tests.sim.rights import Rights
 from tests.sim.sessions import SessionClients
 from tests.sim.watches import Watchers
 from tests.sim.workload import Workload
@@ -69,7 +71,7 @@ def fault_kinds() -> list[str]:
     """Return the names of all faults of the default mix."""
     kinds = [fault.__name__.removeprefix("_") for fault in Nemesis(Cluster(0))._faults]
     kinds += [f"member_{kind}" for kind in ChangeKind]
-    kinds += [*hardware.KINDS, *network.KINDS, disk.TORN_WRITE, "memory_limit"]
+    kinds += [*hardware.KINDS, *network.KINDS, *keys.KINDS, disk.TORN_WRITE, "memory_limit"]
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
 
@@ -109,6 +111,8 @@ def run_seed(
         # Fewer heartbeats leave more of a run to what matters; some runs have the default.
         heartbeat_ms=50 if seed % 5 == 0 else 90,
     )
+    if mix.is_encrypted:
+        hand_out_keys(cluster)
     try:
         return _run(cluster, seed, duration_ms, history)
     except Violation as error:
@@ -132,6 +136,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
     watchers = Watchers(cluster)
     past_readers = PastReaders(cluster)
     sessions = SessionClients(cluster, workload)
+    rights = Rights(cluster, seed)
     cluster.run(duration_ms)
     while duration_ms >= DURATION_MS and workload.count() < OPERATIONS_MIN:
         cluster.run(1000)
@@ -142,6 +147,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
         readers.stop()
         past_readers.stop()
         sessions.stop()
+        rights.stop()
         cluster.run(SETTLE_MS)
         # A change that nobody could answer may have been committed meanwhile.
         cluster.join_missing()
@@ -164,6 +170,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
     faults += watchers.counts
     faults += past_readers.counts
     faults += sessions.counts
+    faults += rights.counts
     faults["memory_limit"] = workload.refused_for_memory()
     return Report(
         seed=seed,

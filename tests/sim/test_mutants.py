@@ -14,7 +14,7 @@ from tests.sim.planted import MUTANTS
 # Name and the seed that found it first.
 QUICK = {
     "B": 0,
-    "N1": 5,
+    "N1": 4,
     "N3": 0,
     "N4": 0,
     "sent early": 0,
@@ -47,6 +47,10 @@ QUICK = {
     "range skips": 0,
     "compacted early": 0,
     "switch early": 1,
+    "rights of before": 2,
+    "rights late": 2,
+    "nonce by place": 4,
+    "received plain": 4,
 }
 MORE_SEEDS = 15
 

@@ -54,6 +54,9 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.EVAL_RO, Opcode.MOVE, Opcode.SWAPDB),
     *(Opcode.FUNCTION_LOAD, Opcode.FUNCTION_DELETE, Opcode.FUNCTION_FLUSH),
     *(Opcode.FUNCTION_LIST, Opcode.FUNCTION_DUMP, Opcode.FUNCTION_STATS),
+    *(Opcode.ACL_SETUSER, Opcode.ACL_DELUSER, Opcode.ACL_GETUSER, Opcode.ACL_LIST),
+    *(Opcode.ACL_USERS, Opcode.ACL_DRYRUN),
+    *(Opcode.PART, Opcode.WHOLE, Opcode.MARK),
 }
 # By slot: keys of one slot follow each other, see `KeyRetirement`.
 FAMILIES = (
