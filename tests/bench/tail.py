@@ -4,8 +4,9 @@
 
 Three nodes hold a million keys, and a client asks the leader at fixed times. Each work -
 a snapshot, the sending of one to a wiped node, a node that catches up, the expiry of
-100,000 keys at one moment, KEYS and SCAN, 1,000 clients idle and busy, FLUSHALL - comes
-after a control run in which nothing else is done, again and again. Judged:
+100,000 keys at one moment, KEYS and SCAN, 1,000 clients idle and busy, clients that guess
+passwords, FLUSHALL - comes after a control run in which nothing else is done, again and
+again. Judged:
 
 * the longest piece of work on a loop, in processor time of its thread, of any node;
 * p99.9 of the lateness of the loop, of the node where it is worst, over the control's;
@@ -39,8 +40,13 @@ from tests.integration.cluster import Cluster, ClusterNode
 
 SLICE_MS_MAX = 5.0
 OVER_CONTROL_MS_MAX = 10.0
-REAL = Sizes(keys=1_000_000, mortal=100_000, away=100_000, clients=1000, control_s=6.0, busy_s=6.0)
-QUICK = Sizes(keys=3_000, mortal=300, away=500, clients=30, control_s=0.5, busy_s=0.5)
+REAL = Sizes(
+    keys=1_000_000, mortal=100_000, away=100_000, clients=1000,
+    control_s=6.0, busy_s=6.0, guesses_s=60.0,
+)  # fmt: skip
+QUICK = Sizes(
+    keys=3_000, mortal=300, away=500, clients=30, control_s=0.5, busy_s=0.5, guesses_s=0.5
+)
 
 
 @dataclass(frozen=True, kw_only=True)

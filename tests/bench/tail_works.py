@@ -10,6 +10,7 @@ import shutil
 import socket
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -17,7 +18,7 @@ from tests.bench.contenders import RaftKv
 from tests.bench.goals import take_snapshots
 from tests.bench.loads import KEY_PREFIX, VALUE_BYTES, Loader, Workload, fill
 from tests.integration.cluster import ClusterNode
-from tests.integration.wire import Wire, encode, split_address
+from tests.integration.wire import ReplyError, Wire, encode, split_address
 
 LIMIT_S = 300.0
 # Of a pipeline that writes many keys.
@@ -28,6 +29,7 @@ EXPIRY_HEAD_S = 0.5
 BUSY_RATE = 5_000.0
 RATE_OF_ONE_MAX = 20.0
 SCAN_COUNT = 1000
+GUESSERS = 8
 # So long what a work has left behind is watched as well.
 AFTERWARDS_S = 1.0
 
@@ -42,6 +44,7 @@ class Sizes:
     clients: int
     control_s: float
     busy_s: float
+    guesses_s: float
 
 
 class Work(NamedTuple):
@@ -83,6 +86,7 @@ class Works:
             "idle": Work(f"{clients} idle connections", _nothing, self._idle),
             "busy": Work(f"{clients} busy connections, {self._busy_rate:,.0f}/s", _nothing,
                          self._busy),
+            "guesses": Work(f"{GUESSERS} clients guess passwords", self._add_user, self._guess),
             "flush": Work(f"FLUSHALL of {keys}", _nothing, self._flush),
         }  # fmt: skip
 
@@ -174,6 +178,27 @@ class Works:
             rate=self._busy_rate,
         )  # fmt: skip
         Loader(self._sizes.busy_s).of_bench(self._ours, workload, 1)
+
+    def _add_user(self) -> None:
+        """Make somebody whose password can be guessed."""
+        with Wire(self._ours.address) as wire:
+            assert wire.call("ACL", "SETUSER", "guessed", "on", ">a-long-password") == b"OK"
+
+    def _guess(self) -> None:
+        """Let clients try wrong passwords, each as fast as it is answered."""
+        end_s = time.monotonic() + self._sizes.guesses_s
+
+        def guess(number: int) -> None:
+            tried = 0
+            while time.monotonic() < end_s:
+                with contextlib.suppress(OSError), Wire(self._ours.address) as wire:
+                    while time.monotonic() < end_s:
+                        tried += 1
+                        reply = wire.call("AUTH", "guessed", f"{number} {tried}")
+                        assert isinstance(reply, ReplyError)
+
+        with ThreadPoolExecutor(GUESSERS) as guessers:
+            list(guessers.map(guess, range(GUESSERS)))
 
     def _flush(self) -> None:
         """Remove every key, and let the memory be freed."""

@@ -35,6 +35,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.shell import SystemClock
 from raftkv.seams import Failure
 from raftkv.settings import load_config
+from raftkv.storage.data_keys import NO_KEYS, DataKeys
 from raftkv.storage.disk import RealDisk
 from raftkv.types import NodeId
 
@@ -97,17 +98,20 @@ class Wires:
 class Group:
     """Three replicas that take turns, each when it was woken."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(
+        self, directory: Path, *, keys: DataKeys = NO_KEYS, overrides: Sequence[str] = ()
+    ) -> None:
         self.replicas: dict[NodeId, Replica] = {}
         self._awake: dict[NodeId, None] = {}
         files = write_cluster(directory, nodes=3, base_port=7001)
         clock = SystemClock()
         for number, path in enumerate(files.configs):
-            override = f"node.data_dir={directory / str(number)}"
-            config = load_config(path, overrides=[override]).config
+            place = f"node.data_dir={directory / str(number)}"
+            config = load_config(path, overrides=[place, *overrides]).config
             node = config.node.id
             source = random.Random(number)
             disk = RealDisk(config.node.data_dir)
+            disk.keys = keys
             recovered = recover(config, disk, clock=clock, observer=Quiet(), random=source)
             self.replicas[node] = Replica(
                 config=config,
@@ -146,12 +150,14 @@ class Group:
         return next(replica for replica in self.replicas.values() if replica.is_leader)
 
 
-def load(group: Group, leader: Replica, commands: int, *, reads: bool) -> float:
+def load(
+    group: Group, leader: Replica, commands: int, *, reads: bool, batches: int = BATCHES
+) -> float:
     """Carry out many batches, one after the other; return microseconds a batch."""
     answers = Answers()
-    keys = [b"key:%012d" % random.randrange(KEYS) for _ in range(BATCHES * commands)]
+    keys = [b"key:%012d" % random.randrange(KEYS) for _ in range(batches * commands)]
     begin_s = time.process_time()
-    for batch in range(BATCHES):
+    for batch in range(batches):
         for key in keys[batch * commands : (batch + 1) * commands]:
             if reads:
                 leader.read([(Opcode.GET, key)], answers)
@@ -159,7 +165,7 @@ def load(group: Group, leader: Replica, commands: int, *, reads: bool) -> float:
                 leader.propose([(Opcode.SET, key, VALUE)], answers)
         wanted = (batch + 1) * commands
         group.run(lambda wanted=wanted: answers.count >= wanted)
-    return (time.process_time() - begin_s) / BATCHES * 1e6
+    return (time.process_time() - begin_s) / batches * 1e6
 
 
 def once_in(tree: Path, commands: int) -> float:

@@ -112,13 +112,24 @@ def losses(then: Surface, now: Surface) -> Iterator[str]:
                 continue
             for key, before in facts.items():
                 after = now[group][name].get(key)
-                if before != after:
+                if before != after and not _is_raised(name, before, after):
                     for problem in _CHANGES[group, key](before, after):
                         yield f"{group}: {name}: {problem}"
 
 
+def _is_raised(name: str, before: object, after: object) -> bool:
+    """Whether a limit lets in all that it did before, and more."""
+    is_limit = name.startswith("limits.") and name.endswith("_max")
+    return is_limit and str(before).isdigit() and str(after).isdigit() and int(after) > int(before)
+
+
 def _changed(before: object, after: object) -> Iterator[str]:
     yield f"was {before}, is {after}"
+
+
+def _other_default(before: str, after: str) -> Iterator[str]:
+    if before != "required":
+        yield from _changed(before, after)
 
 
 def _lost_bases(before: list[str], after: list[str]) -> Iterator[str]:
@@ -170,7 +181,7 @@ _CHANGES: dict[tuple[str, str], Callable[[Any, Any], Iterator[str]]] = {
     ("python", "is"): _lost_bases,
     ("python", "parameters"): _lost_parameters,
     ("command line", "parameters"): _lost_options,
-    ("settings", "default"): _changed,
+    ("settings", "default"): _other_default,
     ("commands", "words"): _fewer_words,
     ("commands", "keys"): _changed,
 }

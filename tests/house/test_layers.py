@@ -70,7 +70,15 @@ def test_the_engine_the_store_and_the_protocol_are_pure() -> None:
 
 # Each library has one home, so that it can be replaced and is loaded only where it is used.
 DOORS = {
-    "aiohttp": {"raftkv.observe.http", "raftkv.observe.pages"},
+    "aiohttp": {
+        "raftkv.observe.http",
+        "raftkv.observe.pages",
+        "raftkv.observe.channels",
+        "raftkv.observe.socket_transport",
+        "raftkv.observe.visitors",
+        "raftkv.lab.reports",
+        "raftkv.lab.site",
+    },
     "click": {"raftkv.cli"},
     "prometheus_client": {"raftkv.observe.metrics"},
     "prompt_toolkit": {"raftkv.cli"},

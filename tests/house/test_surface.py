@@ -47,6 +47,7 @@ def test_what_is_written_is_what_there_is() -> None:
         ),
         ("command line", "raftkv get", "parameters", {}, "--json is gone"),
         ("settings", "timing.heartbeat_ms", "default", "51", "was 50, is 51"),
+        ("settings", "limits.value_bytes_max", "default", "4194303", "was 4194304, is 4194303"),
         ("commands", "get", "words", [3, 3], "took 2 to 2 words"),
         ("commands", "get", "keys", [2, 2, 1], "was [1, 1, 1]"),
     ],

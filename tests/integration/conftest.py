@@ -2,18 +2,23 @@
 
 Where the tests of a module share a cluster, it has a fixture `running`, with the settings
 that they need; each of them gets that as `cluster`. Beside a failure stand the logs of
-the nodes.
+the nodes. Tests of pages get a `page` in a real browser.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from tests.integration import nursery
+from tests.integration.browser import DESK, QUIET, WAIT_MS, check_is_local
 from tests.integration.cluster import Cluster
+from tests.tools import report_absence, require_tool
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser, Page
 
 
 @pytest.hookimpl(wrapper=True)
@@ -42,3 +47,29 @@ def cluster(running: Cluster) -> Cluster:
     """Three nodes which agree, whatever the test before did to them."""
     running.heal()
     return running
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    program = require_tool("chromium")
+    try:
+        from playwright.sync_api import sync_playwright
+    except ImportError:
+        report_absence("playwright")
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=program, args=list(QUIET))
+        yield browser
+        browser.close()
+
+
+@pytest.fixture
+def page(browser: Browser) -> Iterator[Page]:
+    """A page that may load nothing from elsewhere and must not complain."""
+    errors: list[str] = []
+    page = browser.new_page(viewport=DESK)  # type: ignore[arg-type]
+    page.set_default_timeout(WAIT_MS)
+    page.on("pageerror", lambda error: errors.append(str(error)))
+    page.on("request", lambda request: check_is_local(request.url, errors))
+    yield page
+    page.close()
+    assert errors == []

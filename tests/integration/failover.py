@@ -29,6 +29,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.integration.cluster import ROOT, Cluster, ClusterNode
+from tests.integration.encrypted import address_of, encrypt
 from tests.integration.python_clients import PYTHON_CLIENTS, SENTINEL_NAME
 from tests.tools import has_node_package, node_path
 
@@ -62,6 +63,8 @@ EXPECTED_ERROR = re.compile(f"{_LOST}|{_REFUSED}")
 BRIDGE_LIMIT_S = 30.0
 # Calls which a client makes before the first fault, and behind each of them.
 CALLS = 10
+# Whoever comes over TLS is this user.
+LOGIN = ("app", "a-long-password")
 PAUSE_S = 0.01
 
 
@@ -118,11 +121,13 @@ class Diary:
 class Client:
     """The program of one client in a process of its own, and the thread that hears it."""
 
-    def __init__(self, diary: Diary, addresses: Sequence[str]) -> None:
+    def __init__(
+        self, diary: Diary, addresses: Sequence[str], certificates: Path | None = None
+    ) -> None:
         self.diary = diary
         self._process = subprocess.Popen(
             [*program(diary.kind), diary.kind, diary.counter, *addresses],
-            cwd=ROOT, env=environment(), text=True,
+            cwd=ROOT, env=environment(certificates), text=True,
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         )  # fmt: skip
         self._thread = threading.Thread(target=self._hear, name=diary.kind, daemon=True)
@@ -167,8 +172,11 @@ def program(kind: str) -> list[str]:
     return ["node", str(NODE_PROGRAM)]
 
 
-def environment() -> dict[str, str]:
-    return {**os.environ, **node_path(), "SENTINEL_NAME": SENTINEL_NAME}
+def environment(certificates: Path | None) -> dict[str, str]:
+    secured = {}
+    if certificates is not None:
+        secured = {"CLIENT_CACERT": str(certificates / "ca.pem"), "CLIENT_LOGIN": ":".join(LOGIN)}
+    return {**os.environ, **node_path(), "SENTINEL_NAME": SENTINEL_NAME, **secured}
 
 
 def is_installed(kind: str) -> bool:
@@ -191,8 +199,11 @@ class Run:
         counters: Kind -> what the cluster holds at the end.
     """
 
-    def __init__(self, cluster: Cluster, kinds: Sequence[str]) -> None:
+    def __init__(
+        self, cluster: Cluster, kinds: Sequence[str], certificates: Path | None = None
+    ) -> None:
         self.cluster = cluster
+        self._certificates = certificates
         self.diaries = {kind: Diary(kind) for kind in kinds}
         self.done_s: dict[str, float] = {}
         self.spans: dict[str, tuple[float, float]] = {}
@@ -201,11 +212,20 @@ class Run:
     def live_through(self) -> None:
         """Start the clients, do every fault, stop the clients and read their counters."""
         leader = self.cluster.wait_for_leader()
+        if self._certificates is not None:
+            name, password = LOGIN
+            rules = ("on", f">{password}", "~*", "&*", "+@all")
+            assert leader.call("ACL", "SETUSER", name, *rules) == b"OK"
         asked = self.cluster.others(leader)[0]
-        addresses = [asked.client, *(node.client for node in self.cluster.others(asked))]
-        clients = [Client(diary, addresses) for diary in self.diaries.values()]
+        nodes = [asked, *self.cluster.others(asked)]
+        addresses = [
+            node.client if self._certificates is None else address_of(node) for node in nodes
+        ]
+        clients = [Client(one, addresses, self._certificates) for one in self.diaries.values()]
         try:
             self._wait_for_answers(time.monotonic())
+            if self._certificates is not None:
+                assert b"user=app" in asked.call("CLIENT", "LIST")
             # Looked for only now: a busy machine may have changed its leader meanwhile.
             leader = self._leader_other_than(asked)
             self._fault("leader killed", leader.kill)
@@ -290,12 +310,17 @@ class Run:
 
 @contextmanager
 def finished_run(
-    directory: Path, kinds: Sequence[str], overrides: Sequence[str] = ()
+    directory: Path,
+    kinds: Sequence[str],
+    overrides: Sequence[str] = (),
+    certificates: Path | None = None,
 ) -> Iterator[Run]:
-    """Run a cluster and clients of some kinds through every fault."""
+    """Run a cluster and clients through every fault; with certificates over TLS, and logged in."""
     with Cluster(directory, overrides=overrides) as cluster:
+        if certificates is not None:
+            encrypt(cluster, certificates, "tls.peers=required")
         cluster.start()
-        run = Run(cluster, [kind for kind in kinds if is_installed(kind)])
+        run = Run(cluster, [kind for kind in kinds if is_installed(kind)], certificates)
         run.live_through()
         yield run
 

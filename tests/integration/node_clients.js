@@ -1,9 +1,11 @@
 // One client of Node.js: uses each type, then counts until standard input ends.
 // Usage: node node_clients.js KIND KEY host:port host:port ...
+// Over TLS if CLIENT_CACERT names the file of a CA, and with a login: CLIENT_LOGIN is user:password.
 // Prints `types`, then for each call `ok NUMBER` or `error NAME: TEXT`; last `read VALUE`.
 'use strict';
 
 const assert = require('node:assert');
+const fs = require('node:fs');
 
 const [kind, key, ...addresses] = process.argv.slice(2);
 const [library, mode = 'plain'] = kind.split(' ');
@@ -11,17 +13,27 @@ const nodes = addresses.map((address) => {
   const [host, port] = address.split(':');
   return { host, port: Number(port) };
 });
-const urls = addresses.map((address) => ({ url: `redis://${address}` }));
+const authority = process.env.CLIENT_CACERT;
+const ca = authority && fs.readFileSync(authority);
+const [username, password] = (process.env.CLIENT_LOGIN ?? '').split(':');
+const login = ca ? { username, password } : {};
+const urls = addresses.map((address) => ({ url: `redis${ca ? 's' : ''}://${address}` }));
 // Nothing is sent a second time, so that a call is one request and can be counted.
-const once = { autoResendUnfulfilledCommands: false, maxRetriesPerRequest: 0 };
+const once = {
+  autoResendUnfulfilledCommands: false, maxRetriesPerRequest: 0, ...(ca && { tls: { ca } }), ...login,
+};
+const secured = ca ? { socket: { tls: true, ca }, ...login } : {};
 
 async function connectIoredis() {
+  const sentinelTls = ca ? {
+    enableTLSForSentinelMode: true, sentinelTLS: { ca }, sentinelUsername: username, sentinelPassword: password,
+  } : {};
   const { Redis, Cluster } = require('ioredis');
   let client;
   if (mode === 'cluster') {
     client = new Cluster(nodes, { retryDelayOnFailover: 0, redisOptions: once });
   } else if (mode === 'sentinel') {
-    client = new Redis({ sentinels: nodes, name: process.env.SENTINEL_NAME, ...once });
+    client = new Redis({ sentinels: nodes, name: process.env.SENTINEL_NAME, ...once, ...sentinelTls });
   } else {
     client = new Redis({ ...nodes[0], ...once });
   }
@@ -35,12 +47,13 @@ async function connectNodeRedis() {
   const makers = {
     // Otherwise it asks for the new leader after 5 s.
     cluster: () => redis.createCluster({
-      rootNodes: urls, topologyRefreshOnReconnectionAttemptStrategy: 100,
+      rootNodes: urls, topologyRefreshOnReconnectionAttemptStrategy: 100, defaults: secured,
     }),
     sentinel: () => redis.createSentinel({
       name: process.env.SENTINEL_NAME, sentinelRootNodes: nodes, maxCommandRediscovers: 0,
+      nodeClientOptions: secured, sentinelClientOptions: secured,
     }),
-    plain: () => redis.createClient(urls[0]),
+    plain: () => redis.createClient({ ...urls[0], ...secured }),
   };
   const client = makers[mode]();
   client.on('error', () => {});

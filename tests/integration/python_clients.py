@@ -9,8 +9,9 @@ Run as a program, one client uses each type, then counts until standard input en
 
     python -m tests.integration.python_clients KIND KEY host:port host:port ...
 
-It prints `types`, then for each call `ok NUMBER` or `error NAME: TEXT`; last `read VALUE`.
-node_clients.js does the same.
+With the file of a CA in CLIENT_CACERT it connects over TLS, and logs in with the user and the
+password in CLIENT_LOGIN, with a colon between them. It prints `types`, then for each call
+`ok NUMBER` or `error NAME: TEXT`; last `read VALUE`. node_clients.js does the same.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import inspect
+import os
 import re
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -37,6 +39,15 @@ _LEADER_LOST = re.compile("UNKNOWN|NOTAPPLIED|CLUSTERDOWN|no leader elected|Conn
 
 Addresses = Sequence[tuple[str, int]]
 Opened = Callable[[AsyncExitStack, Addresses], Any]
+
+
+def secured() -> dict[str, Any]:
+    """Return the settings of redis-py and valkey-py for TLS and a login, if they are wanted."""
+    authority = os.environ.get("CLIENT_CACERT")
+    if not authority:
+        return {}
+    user, _, password = os.environ["CLIENT_LOGIN"].partition(":")
+    return {"ssl": True, "ssl_ca_certs": authority, "username": user, "password": password}
 
 
 async def settle(value: Any) -> Any:
@@ -76,8 +87,9 @@ def plain(family: str) -> Opened:
         library = importlib.import_module(family)
         host, port = addresses[0]
         client = getattr(library, _client_class(family, cluster=False))(
-            host, port, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True, retry=_once(family)
-        )
+            host, port, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True,
+            retry=_once(family), **secured(),
+        )  # fmt: skip
         stack.callback(client.close)
         return client
 
@@ -90,7 +102,7 @@ def plain_async(family: str) -> Opened:
         host, port = addresses[0]
         client = getattr(library, _client_class(family, cluster=False))(
             host=host, port=port, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True,
-            retry=_once_async(family),
+            retry=_once_async(family), **secured(),
         )  # fmt: skip
         stack.push_async_callback(client.aclose)
         return client
@@ -104,7 +116,7 @@ def over_cluster(family: str) -> Opened:
         nodes = [library.ClusterNode(*address) for address in addresses]
         client = getattr(library, _client_class(family, cluster=True))(
             startup_nodes=nodes, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True,
-            **_cluster_settings(family, _once(family)),
+            **_cluster_settings(family, _once(family)), **secured(),
         )  # fmt: skip
         stack.callback(client.close)
         return client
@@ -118,7 +130,7 @@ def over_cluster_async(family: str) -> Opened:
         nodes = [library.ClusterNode(*address) for address in addresses]
         client = getattr(library, _client_class(family, cluster=True))(
             startup_nodes=nodes, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True,
-            **_cluster_settings(family, _once_async(family)),
+            **_cluster_settings(family, _once_async(family)), **secured(),
         )  # fmt: skip
         stack.push_async_callback(client.aclose)
         return client
@@ -129,7 +141,8 @@ def over_cluster_async(family: str) -> Opened:
 def through_sentinel(family: str) -> Opened:
     def opened(stack: AsyncExitStack, addresses: Addresses) -> Any:
         library = importlib.import_module(f"{family}.sentinel")
-        sentinel = library.Sentinel(list(addresses), socket_timeout=SOCKET_TIMEOUT_S)
+        settings = {"socket_timeout": SOCKET_TIMEOUT_S, **secured()}
+        sentinel = library.Sentinel(list(addresses), sentinel_kwargs=settings, **settings)
         for one in sentinel.sentinels:
             stack.callback(one.close)
         client = sentinel.master_for(SENTINEL_NAME, decode_responses=True, retry=_once(family))
@@ -142,7 +155,8 @@ def through_sentinel(family: str) -> Opened:
 def through_sentinel_async(family: str) -> Opened:
     def opened(stack: AsyncExitStack, addresses: Addresses) -> Any:
         library = importlib.import_module(f"{family}.asyncio.sentinel")
-        sentinel = library.Sentinel(list(addresses), socket_timeout=SOCKET_TIMEOUT_S)
+        settings = {"socket_timeout": SOCKET_TIMEOUT_S, **secured()}
+        sentinel = library.Sentinel(list(addresses), sentinel_kwargs=settings, **settings)
         for one in sentinel.sentinels:
             stack.push_async_callback(one.aclose)
         client = sentinel.master_for(

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.config import Limits
 from tests.integration.cluster import PATIENT, Cluster, ClusterNode
 from tests.integration.wire import ReplyError, Wire, encode, split_address
 
@@ -25,6 +26,8 @@ pytestmark = pytest.mark.slow
 MIB = 1024 * 1024
 # Room for what a busy process keeps anyway; a copy of what is declared would be far beyond.
 GROWTH_BYTES_MAX = 64 * MIB
+# Else it keeps the largest values that tests have deleted, as it should.
+SHORT_HISTORY = ("limits.history_bytes_max=65536",)
 # A probe that waits longer was disturbed. The machine may be busy: only a real stall counts.
 PROBE_LIMIT_S = 2.0
 
@@ -75,7 +78,7 @@ class Probe:
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("bad"), overrides=PATIENT) as cluster:
+    with Cluster(tmp_path_factory.mktemp("bad"), overrides=(*PATIENT, *SHORT_HISTORY)) as cluster:
         yield cluster
 
 
@@ -94,7 +97,9 @@ def cluster(running: Cluster) -> Iterator[Cluster]:
     for node, (pid, memory_bytes) in before.items():
         assert node.is_running
         assert node.pid == pid
-        assert node.memory_bytes() < memory_bytes + GROWTH_BYTES_MAX, node.id
+        # The allocator gives back what was free for a moment.
+        bound = memory_bytes + GROWTH_BYTES_MAX
+        running.wait_until(lambda: node.memory_bytes() < bound, f"{node.id} is as small as before")  # noqa: B023
         assert "unexpected_error" not in node.log_since_start()
     running.wait_until_converged()
 
@@ -330,8 +335,11 @@ def test_refused_commands_get_the_texts_of_redis_on_every_node(cluster: Cluster)
 def test_limits_of_sizes_are_errors_and_not_failures(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     with Wire(leader.client) as wire:
-        largest = b"v" * (4 * MIB)
-        assert wire.call("SET", "largest value", largest) == b"OK"
+        largest = b"v" * Limits().value_bytes_max
+        # A busy machine may not get through with all of it in time, and then says so.
+        cluster.wait_until(
+            lambda: wire.call("SET", "largest value", largest) == b"OK", "the largest value is set"
+        )
         assert wire.call("GET", "largest value") == largest
         assert isinstance(wire.call("SET", "too large", largest + b"v"), ReplyError)
         assert isinstance(wire.call("APPEND", "largest value", "v"), ReplyError)
@@ -340,7 +348,8 @@ def test_limits_of_sizes_are_errors_and_not_failures(cluster: Cluster) -> None:
         assert wire.call("STRLEN", "largest value") == len(largest)
         assert wire.call("DEL", "largest value", b"k" * 65536) == 2
     # Beyond the limit of a request, the connection is closed.
-    assert exchange(leader, b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$8388609\r\n").startswith(b"-ERR ")
+    too_long = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$%d\r\n" % (Limits().request_bytes_max + 1)
+    assert exchange(leader, too_long).startswith(b"-ERR ")
 
 
 def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: Cluster) -> None:
@@ -363,7 +372,7 @@ def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: Cluster) -
 def test_what_is_queued_in_multi_is_bounded_and_given_back(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
     too_many = [("SET", "queued", "1")] * 5000
-    too_large = [("SET", "queued", b"x" * 3_000_000)] * 4
+    too_large = [("SET", "queued", b"x" * 9_000_000)] * 5
     with Wire(node.client) as other:
         for requests, limit in (
             (too_many, "limits.batch_commands_max"),

@@ -20,6 +20,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.integration.encrypted import make_certificates
 from tests.integration.failover import (
     PATIENT,
     PROXIED,
@@ -29,6 +30,12 @@ from tests.integration.failover import (
     finished_run,
 )
 from tests.tools import report_absence
+
+# One family each; valkey-py is redis-py in this respect.
+ENCRYPTED = tuple(kind for kind in PROXIED if kind.startswith(("redis-py", "ioredis", "node-")))
+ENCRYPTED_CLUSTER = tuple(
+    kind for kind in REDIRECTED if kind.startswith(("redis-py", "ioredis", "node-"))
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -42,6 +49,22 @@ def redirected(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
 @pytest.fixture(scope="module")
 def proxied(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
     with finished_run(tmp_path_factory.mktemp("proxied"), PROXIED, (*PATIENT, *PROXY)) as run:
+        yield run
+
+
+@pytest.fixture(scope="module")
+def encrypted(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
+    certificates = make_certificates(tmp_path_factory.mktemp("certificates"))
+    directory = tmp_path_factory.mktemp("encrypted")
+    with finished_run(directory, ENCRYPTED, (*PATIENT, *PROXY), certificates) as run:
+        yield run
+
+
+@pytest.fixture(scope="module")
+def encrypted_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
+    certificates = make_certificates(tmp_path_factory.mktemp("certificates"))
+    directory = tmp_path_factory.mktemp("encrypted")
+    with finished_run(directory, ENCRYPTED_CLUSTER, PATIENT, certificates) as run:
         yield run
 
 
@@ -63,3 +86,15 @@ def test_a_proxied_client_is_carried_to_each_new_leader_and_loses_nothing(
     proxied: Run, kind: str
 ) -> None:
     judge(proxied, kind)
+
+
+@pytest.mark.parametrize("kind", ENCRYPTED)
+def test_a_client_with_tls_is_carried_to_each_new_leader(encrypted: Run, kind: str) -> None:
+    judge(encrypted, kind)
+
+
+@pytest.mark.parametrize("kind", ENCRYPTED_CLUSTER)
+def test_a_redirected_client_with_tls_finds_each_new_leader(
+    encrypted_cluster: Run, kind: str
+) -> None:
+    judge(encrypted_cluster, kind)

@@ -20,6 +20,7 @@ from tests.differential.redis_process import RedisConnection, running_redis
 from tests.differential.test_dumps import stream, value
 from tests.free_ports import can_listen
 from tests.integration.wire import Wire
+from tests.unit.cli.rdb import LIBRARY
 from tests.unit.cli.runner import run_command
 from tests.unit.server.serving import serving
 
@@ -89,11 +90,27 @@ def test_all_keys_are_copied(filled: RedisConnection, port: int, address: str, o
     result = run_import(port, address)
     assert result.exit_code == 0, result.stderr
     assert re.match(
-        r"imported 1,540 keys \(string 1,50\d, .*\) in \S+ s, \S+ a second", result.stdout
+        r"imported 1,541 keys \(string 1,5\d\d, .*\) in \S+ s, \S+ a second", result.stdout
     )
-    assert "database 5 with 1 key; --db 5 takes it" in result.stderr
     check_copy(filled, ours)
-    assert run_import(port, address, "--keep-existing").stdout == "imported 0 keys, 1,540 kept\n"
+    kept = run_import(port, address, "--keep-existing")
+    assert (kept.stdout, kept.stderr) == ("imported 0 keys, 1,541 kept\n", "")
+    ours.call("SELECT", "5")
+    assert ours.call("GET", "other") == b"x"
+
+
+def test_functions_come_with_all_databases(
+    filled: RedisConnection, port: int, address: str, ours: Wire
+) -> None:
+    filled.call(b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY)
+    try:
+        ours.call("FUNCTION", "FLUSH")
+        told = run_import(port, address, "--db", "5").stderr
+        assert "libraries of functions: 1; an import without --db takes them" in told
+        assert run_import(port, address).stdout.endswith(", libraries of functions: 1\n")
+        assert ours.call("FCALL", "one", "0") == 1
+    finally:
+        filled.call(b"FUNCTION", b"FLUSH")
 
 
 def test_one_database_is_taken(
@@ -101,11 +118,13 @@ def test_one_database_is_taken(
 ) -> None:
     for words, path in ((["--db", "5"], ""), ([], "/5"), (["--db", "5"], "/5")):
         ours.call("FLUSHALL")
-        assert run_import(port, address, *words, path=path).stdout.startswith("imported 1 key (")
+        result = run_import(port, address, "--into", "0", *words, path=path)
+        assert result.stdout.startswith("imported 1 key (")
+        assert "database 0 with 1540 keys; --db 0 takes it" in result.stderr
         assert ours.call("KEYS", "*") == [b"other"]
     result = run_import(port, address, "--db", "4", path="/5")
     assert (result.exit_code, "--db 4, or /5" in result.stderr) == (2, True)
-    result = run_import(port, address, "--db", "99")
+    result = run_import(port, address, "--db", "99", "--into", "0")
     assert (result.exit_code, "SELECT: ERR DB index is out of range" in result.stderr) == (1, True)
 
 
@@ -128,31 +147,41 @@ def test_a_password_comes_with_the_address_or_from_the_environment(
         filled.call(b"CONFIG", b"SET", b"requirepass", b"")
 
 
-def keys_from(port: int, offset: int, most: int) -> tuple[int, set[bytes]]:
-    """Read some groups; return the place behind them, and the keys."""
-    source = RedisSource(parse_address(f"redis://127.0.0.1:{port}"), offset=offset, database=0)
+def keys_from(
+    port: int, offset: int, most: int, database: int | None
+) -> tuple[int, set[tuple[int, bytes]]]:
+    """Read some groups; return the place behind them, and the keys with their databases."""
+    source = RedisSource(
+        parse_address(f"redis://127.0.0.1:{port}"), offset=offset, database=database
+    )
     groups = list(islice(source.groups(), most))
     source.close()
-    return groups[-1][0], {record.key for _, group in groups for record in group}
+    return groups[-1][0], {(record.database, record.key) for _, group in groups for record in group}
 
 
+@pytest.mark.parametrize("database", [None, 0])
 def test_an_interrupted_copy_goes_on(
-    filled: RedisConnection, port: int, address: str, monkeypatch: pytest.MonkeyPatch
+    filled: RedisConnection,
+    port: int,
+    address: str,
+    monkeypatch: pytest.MonkeyPatch,
+    database: int | None,
 ) -> None:
     monkeypatch.setattr(redis_source, "TOGETHER_KEYS", 100)
-    every = set(filled.call(b"KEYS", b"*"))
-    for most in (1, 5, 20):
-        place, first = keys_from(port, 0, most)
-        _, rest = keys_from(port, place, 10_000)
+    _, every = keys_from(port, 0, 10_000, database)
+    assert len(every) == (1541 if database is None else 1540)
+    for most in (1, 5, 20, 40):
+        place, first = keys_from(port, 0, most, database)
+        _, rest = keys_from(port, place, 10_000, database)
         assert first | rest == every
         assert len(rest) < len(every) or not place
     with pytest.raises(RaftKvError, match="was restarted, or is another one"):
-        keys_from(port, place ^ 1, 1)
+        keys_from(port, place ^ 1, 1, database)
     assert run_import(port, address, "--offset", str(place)).exit_code == 0
 
 
 def test_a_redis_that_is_not_there_is_named(port: int, address: str) -> None:
     result = run_command(["import", "redis://127.0.0.1:1", "-n", address])
     assert (result.exit_code, "127.0.0.1:1: Connection refused" in result.stderr) == (1, True)
-    for wrong in ("redis://", "rediss://h", "redis://h/x", "redis://h?db=1", "redis://h:99999"):
+    for wrong in ("redis://", "rediss://h?x=1", "redis://h/x", "redis://h?db=1", "redis://h:99999"):
         assert run_command(["import", wrong, "-n", address]).exit_code == 2, wrong

@@ -7,9 +7,13 @@ import contextlib
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
+import time
+import urllib.error
+import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -31,7 +35,7 @@ LIMIT_S = 120
 class Lab:
     """A running lab and its events."""
 
-    def __init__(self, directory: Path, *arguments: str) -> None:
+    def __init__(self, directory: Path, *arguments: str, limit_s: float = LIMIT_S) -> None:
         environment = {
             **os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(directory),
             # Neither an address nor a setting of a real cluster may matter.
@@ -43,7 +47,7 @@ class Lab:
             [sys.executable, "-u", "-m", "raftkv", "lab", "--json", *arguments],
             stdout=subprocess.PIPE, stderr=self.errors, text=True, env=environment,
         )  # fmt: skip
-        self._watchdog = threading.Timer(LIMIT_S, self.process.kill)
+        self._watchdog = threading.Timer(limit_s, self.process.kill)
         self._watchdog.start()
 
     def events(self) -> Iterator[dict[str, Any]]:
@@ -51,8 +55,11 @@ class Lab:
         for line in self.process.stdout:
             yield json.loads(line)
 
-    def wait_for(self, event: str) -> None:
-        assert any(one["event"] == event for one in self.events()), f"no {event}"
+    def wait_for(self, event: str) -> dict[str, Any]:
+        """Return the next event of a kind."""
+        found = next((one for one in self.events() if one["event"] == event), None)
+        assert found is not None, f"no {event}"
+        return found
 
     def end(self) -> tuple[int, list[dict[str, Any]]]:
         """Wait for the end; return the exit code and the events that were left."""
@@ -80,8 +87,8 @@ class Lab:
 
 
 @contextlib.contextmanager
-def a_lab(directory: Path, *arguments: str) -> Iterator[Lab]:
-    lab = Lab(directory, *arguments)
+def a_lab(directory: Path, *arguments: str, limit_s: float = LIMIT_S) -> Iterator[Lab]:
+    lab = Lab(directory, *arguments, limit_s=limit_s)
     try:
         yield lab
     finally:
@@ -157,6 +164,49 @@ def test_what_a_killed_lab_leaves_the_next_one_cleans_up(tmp_path: Path) -> None
             assert not any(one.is_alive() for one in records if one is not None)
             following.process.terminate()
             following.end()
+
+
+def wish(url: str, **wish: object) -> None:
+    """Send a wish until the lab is free to carry it out."""
+    end_s = time.monotonic() + LIMIT_S
+    while True:
+        try:
+            with urllib.request.urlopen(f"{url}api/lab", json.dumps(wish).encode()) as answer:
+                assert answer.status == 204
+                return
+        except urllib.error.HTTPError as error:
+            assert error.code == 409
+            assert time.monotonic() < end_s
+            time.sleep(0.05)
+
+
+def test_a_lab_that_ends_while_its_page_holds_faults_leaves_nothing(tmp_path: Path) -> None:
+    saved = tmp_path / "run.html"
+    with a_lab(tmp_path, "--web", "--save", str(saved)) as lab:
+        url = lab.wait_for("page")["text"].split()[1]
+        lab.wait_for("load")
+        wish(url, wish="fault", kind="kill", node="n1", broken=True)
+        wish(url, wish="fault", kind="freeze", node="n2", broken=True)
+        wish(url, wish="cable", between=["n1", "n3"], broken=True)
+        records = [load_record(path) for path in lab.records()]
+        lab.process.terminate()
+        code, _ = lab.end()
+        assert code == 1
+        assert not lab.directories
+        assert not any(one.is_alive() for one in records if one is not None)
+        assert (tmp_path / "errors.txt").read_text() == ""
+        assert 'id="run"' in saved.read_text()
+
+
+def test_a_page_without_a_port_leaves_nothing(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        # The page is the tenth port of the block.
+        base_port = taken.getsockname()[1] - 9
+        with a_lab(tmp_path, "--web", "--base-port", str(base_port)) as lab:
+            code, events = lab.end()
+            assert code == 4
+            assert str(base_port + 9) in (tmp_path / "errors.txt").read_text() + str(events)
+            assert not lab.directories
 
 
 def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,65 +8,20 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.integration.browser import check_every_view, headline
 from tests.integration.cluster import Cluster
 from tests.integration.writers import fill
-from tests.tools import report_absence, require_tool
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Browser, Page
+    from playwright.sync_api import Page
 
 pytestmark = pytest.mark.slow
-
-# Without these a browser asks its maker's hosts at every start.
-QUIET = (
-    "--disable-quic",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-    "--no-first-run",
-)
-WAIT_MS = 60_000
 
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("page")) as cluster:
         yield cluster
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    program = require_tool("chromium")
-    try:
-        from playwright.sync_api import sync_playwright
-    except ImportError:
-        report_absence("playwright")
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=program, args=list(QUIET))
-        yield browser
-        browser.close()
-
-
-@pytest.fixture
-def page(browser: Browser) -> Iterator[Page]:
-    """A page that may load nothing from elsewhere and must not complain."""
-    errors: list[str] = []
-    page = browser.new_page()
-    page.set_default_timeout(WAIT_MS)
-    page.on("pageerror", lambda error: errors.append(str(error)))
-    page.on("request", lambda request: check_is_local(request.url, errors))
-    yield page
-    page.close()
-    assert errors == []
-
-
-def check_is_local(url: str, errors: list[str]) -> None:
-    if not re.match(r"(http://127\.0\.0\.1:\d+/|data:)", url):
-        errors.append(f"asked for {url}")
-
-
-def headline(page: Page, text: str) -> None:
-    page.get_by_role("heading", level=1, name=text).wait_for()
 
 
 @pytest.mark.parametrize("opened_at", ["the leader", "a follower"])
@@ -145,3 +100,11 @@ def test_the_logs_lie_side_by_side(cluster: Cluster, page: Page) -> None:
     last = cluster.wait_until_converged()["last_index"]
     applied = page.get_by_role("img", name=re.compile(rf"^Entry {last:,}, term \d+: applied"))
     cluster.wait_until(lambda: applied.count() == 3, "the last entry in each log")
+
+
+def test_every_view_can_be_used_by_everybody(cluster: Cluster, page: Page) -> None:
+    leader = cluster.wait_for_leader()
+    fill(leader.client, prefix="seen", count=3, value_bytes=10)
+    page.goto(f"http://{leader.admin}/")
+    headline(page, "All is well")
+    check_every_view(page, ["Cluster", "Timeline", "Now", "Replication"])

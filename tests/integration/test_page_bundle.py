@@ -7,7 +7,6 @@ with them in `NODE_MODULES_OF_PAGE`. Nothing is downloaded.
 from __future__ import annotations
 
 import gzip
-import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -15,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.house.tree import PACKAGE
+from tests.integration.browser import modules_of_page
 from tests.tools import report_absence, require_tool
 
 pytestmark = pytest.mark.slow
@@ -31,7 +31,9 @@ def bundled() -> dict[str, bytes]:
 
 def test_the_bundle_is_small_and_whole() -> None:
     files = bundled()
-    assert set(files) == {"index.html", "page.css", "page.js"}
+    assert set(files) == {
+        "index.html", "page.css", "page.js", "work.css", "work.js", "lab.html", "lab.css", "lab.js",
+    }  # fmt: skip
     assert sum(len(gzip.compress(text)) for text in files.values()) < COMPRESSED_BYTES_MAX
 
 
@@ -39,7 +41,7 @@ def test_the_bundle_is_small_and_whole() -> None:
 def workshop(tmp_path: Path) -> Path:
     """A copy of the sources beside the packages that build them."""
     require_tool("node")
-    modules = Path(os.environ.get("NODE_MODULES_OF_PAGE") or SOURCES / "node_modules")
+    modules = modules_of_page()
     if not (modules / "vite").is_dir():
         report_absence("vite, for the live page,")
     copy = tmp_path / "dashboard"

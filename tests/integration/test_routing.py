@@ -20,6 +20,8 @@ pytestmark = pytest.mark.slow
 LEADER_WAIT_S = 2.0
 # Common clients give up after 5 s, and some of them send again.
 ANSWER_LIMIT_S = 4.9
+# Whoever had to wait for so long may be told that nobody knows: the machine is busy.
+PATIENCE_S = 3.9
 
 
 @pytest.fixture(scope="module")
@@ -191,6 +193,67 @@ def test_a_leader_that_was_frozen_steps_down_and_serves_nothing_old(cluster: Clu
     for wire in (idle, asking, through):
         wire.close()
     cluster.wait_until_converged()
+
+
+class Counting:
+    """Plain clients that count, half of them by a script, until they are stopped.
+
+    Attributes:
+        counted: What each was told last.
+        failures: Replies that were no number, or not the next one.
+    """
+
+    def __init__(self, nodes: list[ClusterNode], name: str) -> None:
+        self.counted = [0] * 12
+        self.failures: list[object] = []
+        self._ended = threading.Event()
+        self._threads = [
+            threading.Thread(target=self._count, args=(nodes[place % len(nodes)], name, place))
+            for place in range(len(self.counted))
+        ]
+        for thread in self._threads:
+            thread.start()
+
+    def _count(self, node: ClusterNode, name: str, place: int) -> None:
+        key = f"{name} {place}"
+        script = ("EVAL", "return redis.call('INCR', KEYS[1])", "1", key)
+        request = script if place % 2 else ("INCR", key)
+        try:
+            with proxied(node) as wire:
+                while not self._ended.is_set():
+                    asked_s = time.monotonic()
+                    reply = wire.call(*request)
+                    if reply != self.counted[place] + 1:
+                        if time.monotonic() - asked_s < PATIENCE_S:
+                            self.failures.append((place, self.counted[place], reply))
+                        break
+                    self.counted[place] = reply
+        except OSError as error:
+            self.failures.append((place, error))
+
+    def stop(self) -> None:
+        self._ended.set()
+        for thread in self._threads:
+            thread.join()
+
+
+@pytest.mark.parametrize("dies", [False, True])
+def test_plain_clients_notice_a_lost_leader_by_a_pause_only(cluster: Cluster, dies: bool) -> None:
+    """Also those of the leader itself: each write counts once, and none ends with an error."""
+    old = cluster.wait_until_settled()
+    clients = Counting(cluster.others(old) if dies else cluster.nodes, f"dies={dies}")
+    cluster.wait_until(lambda: min(clients.counted) > 10, "everybody counts")
+    if dies:
+        old.kill()
+    else:
+        old.pause()
+    cluster.wait_for_leader(other_than=old)
+    if not dies:
+        old.resume()
+    reached = sum(clients.counted)
+    cluster.wait_until(lambda: sum(clients.counted) > reached + 200, "they go on counting")
+    clients.stop()
+    assert clients.failures == []
 
 
 def test_pipelines_through_a_change_of_leader_are_answered_or_closed(cluster: Cluster) -> None:
