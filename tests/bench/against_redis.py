@@ -25,6 +25,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.free_ports import free_port
 from tests.integration.cluster import Cluster
 
 KEYS = 100_000
@@ -109,9 +110,7 @@ def measure_leader(cluster: Cluster, workload: Workload) -> Measurement:
 
 def start_redis(directory: Path) -> tuple[subprocess.Popen[bytes], int]:
     """Start the Redis to compare with; returns its process and port."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
+    port = free_port()
     command = [
         "redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory),
         "--save", "", "--appendonly", "yes", "--appendfsync", "always",

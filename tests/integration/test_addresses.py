@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.free_ports import free_port
 from tests.integration.cluster import Cluster, run_raftkv
 
 pytestmark = pytest.mark.slow
@@ -19,7 +20,7 @@ def test_a_node_at_another_address_does_not_lead_until_the_cluster_knows_it(
         cluster.wait_until_converged()
         third = cluster["n3"]
         third.stop()
-        moved = third.client.replace(":28", ":27") if ":28" in third.client else "127.0.0.1:27999"
+        moved = f"127.0.0.1:{free_port()}"
         text = third.config.read_text()
         third.config.write_text(text.replace(third.client, moved))
         third.client = moved

@@ -10,6 +10,7 @@ import pytest
 
 import raftkv
 from raftkv.cluster_files import write_cluster
+from tests.free_ports import free_base_port
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +21,9 @@ DISK_FAILED = 6
 def test_something_else_in_the_place_of_a_file_or_directory_is_6(
     tmp_path: Path, blocked: str
 ) -> None:
-    files = write_cluster(tmp_path, base_port=26701, data_directory=str(tmp_path / "data"))
+    files = write_cluster(
+        tmp_path, base_port=free_base_port(), data_directory=str(tmp_path / "data")
+    )
     place = tmp_path / blocked
     place.parent.mkdir(parents=True, exist_ok=True)
     if blocked.endswith(("identity", "lock")):

@@ -16,11 +16,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.free_ports import free_base_port
 from tests.tools import has_node_package, node_path, report_absence
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-BASE_PORT = 25301
+BASE_PORT = free_base_port()
 TIME_LIMIT_S = 60
 
 pytestmark = pytest.mark.slow

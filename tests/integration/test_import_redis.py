@@ -18,7 +18,7 @@ from raftkv.errors import RaftKvError
 from tests.differential.compare import restored
 from tests.differential.redis_process import RedisConnection, running_redis
 from tests.differential.test_dumps import stream, value
-from tests.free_ports import can_listen
+from tests.free_ports import free_port
 from tests.integration.wire import Wire
 from tests.unit.cli.rdb import LIBRARY
 from tests.unit.cli.runner import run_command
@@ -32,7 +32,7 @@ KINDS = ("string", "list", "set", "hash", "zset")
 
 @pytest.fixture(scope="module")
 def port() -> int:
-    return next(port for port in range(26950, 26990) if can_listen(port))
+    return free_port()
 
 
 @pytest.fixture(scope="module")

@@ -25,6 +25,7 @@ from raftkv.errors import RaftKvError
 from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
 from raftkv.processes import load_record
+from tests.free_ports import free_port
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -199,14 +200,16 @@ def test_a_lab_that_ends_while_its_page_holds_faults_leaves_nothing(tmp_path: Pa
 
 
 def test_a_page_without_a_port_leaves_nothing(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        # The page is the tenth port of the block.
-        base_port = taken.getsockname()[1] - 9
-        with a_lab(tmp_path, "--web", "--base-port", str(base_port)) as lab:
-            code, events = lab.end()
-            assert code == 4
-            assert str(base_port + 9) in (tmp_path / "errors.txt").read_text() + str(events)
-            assert not lab.directories
+    base_port = free_port(40)
+    page_port = base_port + 9
+    with (
+        socket.create_server(("127.0.0.1", page_port)),
+        a_lab(tmp_path, "--web", "--base-port", str(base_port)) as lab,
+    ):
+        code, events = lab.end()
+        assert code == 4
+        assert str(page_port) in (tmp_path / "errors.txt").read_text() + str(events)
+        assert not lab.directories
 
 
 def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPatch) -> None:

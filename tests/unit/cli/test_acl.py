@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import socket
 from pathlib import Path
 
 import pytest
 
 from raftkv.cluster_files import write_cluster
+from tests.free_ports import free_port
 from tests.unit.cli.conftest import Run
 
 
@@ -15,8 +15,7 @@ from tests.unit.cli.conftest import Run
 def reset(tmp_path: Path) -> tuple[str, ...]:
     """The command for a node that does not run."""
     files = write_cluster(tmp_path, nodes=1, working_directory=tmp_path)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = free_port()
     settings = (f"listen.client=127.0.0.1:{port}", f"security.peer_secret_file={files.peer_secret}")
     given = [word for one in settings for word in ("--set", one)]
     return ("acl", "reset", "--config", str(files.configs[0]), *given)

@@ -19,12 +19,15 @@ from raftkv.cli.local_cluster import (
 from raftkv.cli.local_commands import exit_meaning
 from raftkv.errors import ConfigError
 from raftkv.processes import ProcessRecord, identity_of, save_record
+from tests.free_ports import free_base_port
 from tests.unit.cli.conftest import Run
+
+PORT = free_base_port()
 
 
 @pytest.fixture
 def cluster_here(tmp_path: Path) -> LocalCluster:
-    return make_cluster(tmp_path / "here", nodes=3, base_port=26401)
+    return make_cluster(tmp_path / "here", nodes=3, base_port=PORT)
 
 
 @pytest.fixture
@@ -39,7 +42,7 @@ def child() -> Iterator[subprocess.Popen[bytes]]:
 
 def test_a_cluster_is_made_once_and_found_again(cluster_here: LocalCluster) -> None:
     assert [node.node_id for node in cluster_here.nodes] == ["n1", "n2", "n3"]
-    assert cluster_here.clients == "127.0.0.1:26401,127.0.0.1:26402,127.0.0.1:26403"
+    assert cluster_here.clients == f"127.0.0.1:{PORT},127.0.0.1:{PORT + 1},127.0.0.1:{PORT + 2}"
     assert (cluster_here.directory / "data" / "peer.secret").exists()
     before = (cluster_here.directory / "node1.toml").read_bytes()
     again = make_cluster(cluster_here.directory, nodes=None, base_port=None)
@@ -47,16 +50,16 @@ def test_a_cluster_is_made_once_and_found_again(cluster_here: LocalCluster) -> N
     assert (cluster_here.directory / "node1.toml").read_bytes() == before
 
 
-@pytest.mark.parametrize(("nodes", "base_port"), [(5, None), (None, 26501)])
+@pytest.mark.parametrize(("nodes", "base_port"), [(5, None), (None, 9001)])
 def test_what_is_there_is_not_changed(
     cluster_here: LocalCluster, nodes: int | None, base_port: int | None
 ) -> None:
-    with pytest.raises(LocalClusterError, match="3 nodes from port 26401"):
+    with pytest.raises(LocalClusterError, match=f"3 nodes from port {PORT}"):
         make_cluster(cluster_here.directory, nodes=nodes, base_port=base_port)
 
 
 def test_more_than_nine_nodes_stay_in_order(tmp_path: Path) -> None:
-    cluster = make_cluster(tmp_path, nodes=11, base_port=26401)
+    cluster = make_cluster(tmp_path, nodes=11, base_port=PORT)
     assert [node.node_id for node in cluster.nodes] == [f"n{number}" for number in range(1, 12)]
 
 
@@ -72,8 +75,8 @@ def test_a_bad_config_is_told(cluster_here: LocalCluster) -> None:
 
 def test_a_port_that_is_taken_is_named(cluster_here: LocalCluster) -> None:
     cluster_here.check_free()
-    with socket.create_server(("127.0.0.1", 26502)):
-        with pytest.raises(InUseError, match=r"127\.0\.0\.1:26502 \(n2\)"):
+    with socket.create_server(("127.0.0.1", PORT + 101)):
+        with pytest.raises(InUseError, match=rf"127\.0\.0\.1:{PORT + 101} \(n2\)"):
             cluster_here.check_free()
 
 
@@ -81,10 +84,10 @@ def test_nothing_is_written_where_a_port_of_a_new_cluster_is_taken(
     run: Run, tmp_path: Path
 ) -> None:
     directory = tmp_path / "new"
-    with socket.create_server(("127.0.0.1", 26602)):
-        result = run("up", "--dir", str(directory), "--base-port", "26401")
+    with socket.create_server(("127.0.0.1", PORT + 201)):
+        result = run("up", "--dir", str(directory), "--base-port", str(PORT))
     assert result.exit_code == 4
-    assert "in use by another program: 127.0.0.1:26602. " in result.stderr
+    assert f"in use by another program: 127.0.0.1:{PORT + 201}. " in result.stderr
     assert not directory.exists()
 
 
@@ -180,18 +183,18 @@ def test_down_where_nothing_runs(run: Run, cluster_here: LocalCluster) -> None:
 
 
 def test_down_names_what_it_leaves_alone(run: Run, cluster_here: LocalCluster) -> None:
-    with socket.create_server(("127.0.0.1", 26402)):
+    with socket.create_server(("127.0.0.1", PORT + 1)):
         result = run("down", "--dir", str(cluster_here.directory))
     assert result.exit_code == 0
-    assert "left alone: 127.0.0.1:26402 (n2)" in result.stderr
+    assert f"left alone: 127.0.0.1:{PORT + 1} (n2)" in result.stderr
 
 
 def test_up_says_what_is_in_the_way(run: Run, cluster_here: LocalCluster) -> None:
     directory = str(cluster_here.directory)
-    with socket.create_server(("127.0.0.1", 26401)):
+    with socket.create_server(("127.0.0.1", PORT)):
         result = run("up", "--dir", directory)
     assert result.exit_code == 4
-    assert "in use by another program: 127.0.0.1:26401 (n1)" in result.stderr
+    assert f"in use by another program: 127.0.0.1:{PORT} (n1)" in result.stderr
     result = run("up", "--dir", directory, "--nodes", "5")
     assert result.exit_code == 2
     assert "holds a cluster of 3 nodes" in result.stderr

@@ -18,6 +18,8 @@ from typing import Any
 
 import hiredis
 
+from tests.free_ports import free_port
+
 Reply = Any
 
 
@@ -62,7 +64,7 @@ class FakeNode:
         self.name = f"n{position + 1}"
         self.acts: deque[str] = deque()
         self.connections = 0
-        self.port = 0
+        self.port = free_port()
         self._listener: socket.socket | None = None
         self._sockets: set[socket.socket] = set()
         self._threads: list[threading.Thread] = []
@@ -76,7 +78,6 @@ class FakeNode:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(("127.0.0.1", self.port))
         listener.listen(64)
-        self.port = listener.getsockname()[1]
         self._listener = listener
         self._spawn(self._accept, listener)
 

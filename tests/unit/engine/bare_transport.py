@@ -23,6 +23,7 @@ import pysyncobj.tcp_connection
 import pysyncobj.transport
 from pysyncobj import SyncObjConf
 
+from tests.free_ports import free_port
 from tests.unit.engine.bare_world import PATIENT, Clock, Counter
 
 _HOST = "127.0.0.1"
@@ -89,11 +90,7 @@ class _Network:
 
 def _free_addresses(count: int) -> list[str]:
     """Return addresses with ports that were free, as the library sorts them."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind((_HOST, 0))
-        return sorted(f"{_HOST}:{one.getsockname()[1]}" for one in sockets)
+    return sorted(f"{_HOST}:{free_port()}" for _ in range(count))
 
 
 class _Stranger:

@@ -12,6 +12,7 @@ from raftkv.framing import HEADER_SIZE, decode_frame_header, encode_frame
 from raftkv.lab.proxies import Doorway, ProxiedLinks
 from raftkv.transport.handshake import Handshake, LocalHello, LocalIdentity, claimed_sender
 from raftkv.types import NodeId
+from tests.free_ports import free_port
 
 HELLO = LocalHello(cluster_id="", disk_id="", term=0, last_index=0, founding=True, admitted=False)
 WAIT_S = 10.0
@@ -55,11 +56,7 @@ class Node:
 
 
 def free_address() -> str:
-    import socket
-
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+    return f"127.0.0.1:{free_port()}"
 
 
 @asynccontextmanager

@@ -12,7 +12,7 @@ import pytest
 from raftkv.lab.hands import RefusedError
 from raftkv.lab.saved import Recording
 from raftkv.lab.site import LabSite, is_here, may_act
-from tests.unit.observe.test_http import free_port
+from tests.free_ports import free_port
 
 
 class FakePicture:

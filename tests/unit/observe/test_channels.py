@@ -15,8 +15,8 @@ from raftkv.observe.channels import CHANNELS_MAX, Channels
 from raftkv.observe.http import CONNECTIONS_MAX, AdminServer
 from raftkv.observe.socket_transport import FRAME_BYTES_MAX, SocketTransport
 from raftkv.server import page_client
+from tests.free_ports import free_port
 from tests.unit.observe.statuses import LEADER
-from tests.unit.observe.test_http import free_port
 
 ELSEWHERE = {"X-Forwarded-For": "10.0.0.9"}
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import socket
 from collections.abc import Awaitable, Callable
 
 import aiohttp
@@ -20,13 +19,8 @@ from raftkv.observe.http import (
     unready_reasons,
 )
 from raftkv.types import NodeId, Role, Status
+from tests.free_ports import free_port
 from tests.unit.observe.statuses import LEADER, status
-
-
-def free_port() -> int:
-    with socket.socket() as trial:
-        trial.bind(("127.0.0.1", 0))
-        return int(trial.getsockname()[1])
 
 
 class RecordingObserver:

@@ -19,9 +19,9 @@ from raftkv.observe.http import AdminServer
 from raftkv.observe.pages import LivePages
 from raftkv.server.page_client import PageEntrance
 from raftkv.server.visitors import Visitors
+from tests.free_ports import free_port
 from tests.unit.observe.exchanges import Network
 from tests.unit.observe.statuses import LEADER
-from tests.unit.observe.test_http import free_port
 from tests.unit.server.harness import Node, encode
 
 # How a browser on this machine looks when a proxy hands on the request of another one.

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from tests.free_ports import free_port
 
 ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 60.0
@@ -19,9 +20,7 @@ def serving() -> Iterator[str]:
 
     Time moves in it only with what goes through the log.
     """
-    with socket.socket() as claimed:
-        claimed.bind(("127.0.0.1", 0))
-        port = claimed.getsockname()[1]
+    port = free_port()
     program = [sys.executable, "-m", "tests.unit.server.serve", str(port)]
     process = subprocess.Popen(program, stdout=subprocess.PIPE, cwd=ROOT)
     try:

@@ -30,6 +30,7 @@ from raftkv import Client
 from raftkv.config import Limits, TimingConfig, WritesConfig
 from raftkv.server.listener import ClientListener
 from raftkv.types import Configuration, NodeId
+from tests.free_ports import free_port
 from tests.unit.server.fake_replica import (
     FakeClock,
     FakeNetwork,
@@ -52,13 +53,7 @@ class RealClock(FakeClock):
 
 
 def free_ports(count: int) -> list[int]:
-    sockets = [socket.socket() for _ in range(count)]
-    for held in sockets:
-        held.bind(("127.0.0.1", 0))
-    ports = [held.getsockname()[1] for held in sockets]
-    for held in sockets:
-        held.close()
-    return ports
+    return [free_port() for _ in range(count)]
 
 
 class LiveCluster:

@@ -14,12 +14,12 @@ from raftkv.transport.dialer import Backoff
 from raftkv.transport.handshake import RefusalReason
 from raftkv.transport.names import KnownName
 from raftkv.types import NodeId
+from tests.free_ports import free_port
 from tests.unit.transport.wiring import (
     TIMING,
     Cluster,
     Node,
     RawPeer,
-    free_port,
     member,
     run,
     until,

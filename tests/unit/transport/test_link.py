@@ -28,13 +28,13 @@ from raftkv.transport.handshake import (
 )
 from raftkv.transport.link import KIND_PING, KIND_PONG
 from raftkv.transport.mesh import UNPROVEN_LINKS_MAX, MeshTiming, TlsContexts
+from tests.free_ports import free_port
 from tests.tools import require_tool
 from tests.unit.transport.wiring import (
     TIMING,
     Cluster,
     Node,
     RawPeer,
-    free_port,
     make_nodes,
     member,
     run,

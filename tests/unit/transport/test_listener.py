@@ -14,7 +14,8 @@ import pytest
 
 from raftkv.cli.certificates import write_certificates
 from raftkv.transport.listener import HANDSHAKES_MAX, Listener
-from tests.unit.transport.wiring import RawPeer, RecordingObserver, free_port, run, until
+from tests.free_ports import free_port
+from tests.unit.transport.wiring import RawPeer, RecordingObserver, run, until
 
 
 class Greeter(asyncio.Protocol):

@@ -11,13 +11,13 @@ from raftkv.config import Limits
 from raftkv.errors import ConfigError
 from raftkv.transport.handshake import RefusalReason
 from raftkv.transport.mesh import MeshTiming
+from tests.free_ports import free_port
 from tests.unit.transport.wiring import (
     HELLO,
     TIMING,
     BlackHole,
     Cluster,
     Node,
-    free_port,
     make_nodes,
     member,
     numbers,

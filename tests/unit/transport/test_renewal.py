@@ -12,12 +12,12 @@ from raftkv.cli.certificates import write_certificates
 from raftkv.config import Config, ListenConfig, NodeConfig, SecurityConfig, TlsConfig
 from raftkv.transport.renewal import TLS_METRICS, Renewal
 from raftkv.types import Member, NodeId
+from tests.free_ports import free_port
 from tests.unit.transport.wiring import (
     SECRET,
     Cluster,
     Node,
     RecordingObserver,
-    free_port,
     make_nodes,
     run,
     until,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import socket
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
@@ -25,6 +24,7 @@ from raftkv.transport.handshake import (
 )
 from raftkv.transport.mesh import MeshTiming, PeerMesh, TlsContexts
 from raftkv.types import Member, NodeId
+from tests.free_ports import free_port
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 HELLO = LocalHello(
@@ -36,21 +36,6 @@ TIMING = MeshTiming(
 )
 LIMITS = Limits(peer_frame_bytes_max=4 << 20, peer_queue_bytes_max=8 << 20)
 DEADLINE_S = 10.0
-
-_ports = iter(range(24_100, 24_900))
-
-
-def free_port() -> int:
-    """Return a port nobody listens on."""
-    for port in _ports:
-        with socket.socket() as trial:
-            try:
-                trial.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            return port
-    raise AssertionError("no free port left")
-
 
 _raw_writers: list[asyncio.StreamWriter] = []
 

@@ -1,0 +1,33 @@
+"""Tests that run side by side never meet at a port."""
+
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.free_ports import free_base_port, free_port
+
+# Linux gives outgoing connections the ports from here on; other systems begin higher.
+EPHEMERAL = 32768
+
+
+def test_no_outgoing_connection_can_take_a_port():
+    assert max(free_base_port() for _ in range(200)) + 202 < EPHEMERAL
+
+
+def test_another_process_gets_other_ports():
+    own = {free_port() for _ in range(500)}
+    program = "from tests.free_ports import *; print(*(free_port() for _ in range(500)))"
+    said = subprocess.check_output([sys.executable, "-c", program], cwd=Path(__file__).parents[2])
+    assert len(said.split()) == 500
+    assert own.isdisjoint(map(int, said.split()))
+
+
+def test_ports_differ_before_anybody_listens():
+    assert len({free_port() for _ in range(100)}) == 100
+
+
+def test_no_row_has_a_port_that_is_taken():
+    taken = free_port()
+    with socket.create_server(("127.0.0.1", taken)):
+        assert not any(0 <= taken - free_port(40) < 40 for _ in range(30))
