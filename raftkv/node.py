@@ -36,12 +36,13 @@ from raftkv.errors import (
     StorageError,
 )
 from raftkv.observe.journal import PEER_OBSERVE, Journal
-from raftkv.observe.latencies import Latencies
+from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver, configure_logging
+from raftkv.observe.loop_lag import LoopLag
 from raftkv.observe.roster import member_events
 from raftkv.replica.allocator import give_back
 from raftkv.replica.collector import CollectorTimer
-from raftkv.replica.ports import Stopped
+from raftkv.replica.ports import Stopped, Stopwatches
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
 from raftkv.replica.shell import SyncWorker, SystemClock, ThreadWorker, TurnScheduler
@@ -171,7 +172,8 @@ class Node:
         self._clock = SystemClock()
         self._observer = observer
         self._journal = journal
-        self._latencies = Latencies()
+        self._timings = Timings()
+        self._loop_lag = LoopLag(self._timings.loop_lag.count)
         self._draining = False
         self._ended = asyncio.Event()
         self._stopped: Stopped | None = None
@@ -238,7 +240,10 @@ class Node:
         self._scheduler = TurnScheduler(loop, self._clock)
         self._collector = CollectorTimer(loop)
         self._background = ThreadWorker(loop, "raftkv-background", when_idle=give_back)
-        self._syncer = SyncWorker(loop, "raftkv-sync", others_busy=lambda: self._background.busy)
+        timings = self._timings
+        self._syncer = SyncWorker(
+            loop, "raftkv-sync", others_busy=lambda: self._background.busy, took=timings.sync.count
+        )
         self.mesh = PeerMesh(
             node_id=config.node.id,
             listen=config.listen.peer,
@@ -268,7 +273,7 @@ class Node:
             on_stop=self._replica_stopped,
             on_configuration=self._configuration_changed,
             collector=self._collector,
-            stopwatch=self._latencies,
+            stopwatches=Stopwatches(timings.write, timings.read, timings.commit, timings.apply),
         )
         self.mesh.set_members(self.replica.contacts)
         self._members = self.replica.configuration
@@ -278,7 +283,7 @@ class Node:
             config,
             self._clock,
             observer,
-            write_times=self._latencies,
+            write_times=timings.write,
             tls=renewal.context_for("clients"),
         )
         self.listener.service.situation.addresses.learn(
@@ -324,7 +329,8 @@ class Node:
                 MetricGroup("clients", self.listener.counters, CLIENT_METRICS),
                 MetricGroup("tls", self._tls_counters, TLS_METRICS),
             ),
-            latencies=self._latencies,
+            timings=self._timings,
+            round_trips=self.mesh.round_trips,
         )
         views = NodeViews(
             status=self.replica.status,
@@ -333,7 +339,7 @@ class Node:
             numbers=self.listener.counters,
             is_draining=lambda: self._draining,
             failure=self._failure,
-            latencies=self._latencies,
+            timings=self._timings,
         )
         visitors = Visitors(self.listener.service)
         self._live = live = Live(
@@ -479,6 +485,7 @@ class Node:
         loop.call_soon(self._tick)
         # Before the first turn, which would walk over all that was loaded.
         self._collector.start()
+        self._loop_lag.start()
         self._scheduler.start(self.replica)
         admin = await self._make_admin()
         await _open("listen.admin", listen.admin, admin.start)
@@ -514,6 +521,7 @@ class Node:
         await self._until_settled()
         self._scheduler.stop()
         self._collector.stop()
+        self._loop_lag.stop()
         await self.mesh.stop()
         if self.admin is not None:
             await self.admin.stop()
@@ -544,6 +552,7 @@ class Node:
         """Close everything without another word to anybody."""
         self._scheduler.stop()
         self._collector.stop()
+        self._loop_lag.stop()
         await self.listener.stop()
         await self.mesh.stop()
         if self.admin is not None:

@@ -1,10 +1,10 @@
-"""How long writes take, from their proposal to their answer, as a histogram.
+"""How long things take on a node, as histograms.
 
-Owns the bounds and the counts; two readings of a clock and one search a batch, nothing a
-command. Every client who waits for a batch counts once.
+Owns the bounds and the counts; a few readings of a clock and searches a batch, nothing a
+command.
 
-Who calls: the replica, through `replica.ports.Stopwatch`; `observe.metrics` and
-`observe.reports` read.
+Who calls: the replica, through `replica.ports.Stopwatch`; its sync worker; `observe.loop_lag`.
+`observe.metrics` and `observe.reports` read.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ _BOUNDS_S: Final = tuple(bound / 1000 for bound in BOUNDS_MS)
 
 
 class Latencies:
-    """Times of writes on this node while it leads.
+    """One histogram.
 
     Attributes:
         bounds_ms: `BOUNDS_MS`.
-        counts: Clients answered within each bound and above the one before.
+        counts: How many ended within each bound and above the one before.
         sum_s: All their times together.
     """
 
@@ -41,7 +41,22 @@ class Latencies:
         return time.perf_counter()
 
     def end(self, begun_s: float, clients: int) -> None:
-        """Count a batch that is answered now."""
-        taken_s = time.perf_counter() - begun_s
-        self.counts[bisect_left(_BOUNDS_S, taken_s)] += clients
-        self.sum_s += taken_s * clients
+        """Count what ends now, once for each client who waited for it."""
+        self.count(time.perf_counter() - begun_s, clients)
+
+    def count(self, taken_s: float, times: int = 1) -> None:
+        """Count a time that somebody else has measured."""
+        self.counts[bisect_left(_BOUNDS_S, taken_s)] += times
+        self.sum_s += taken_s * times
+
+
+class Timings:
+    """All histograms of a node; `observe.metrics` says what each one means."""
+
+    def __init__(self) -> None:
+        self.write = Latencies()
+        self.read = Latencies()
+        self.commit = Latencies()
+        self.apply = Latencies()
+        self.sync = Latencies()
+        self.loop_lag = Latencies()

@@ -17,7 +17,7 @@ from raftkv.config import Config, is_loopback, is_wildcard, split_address
 from raftkv.observe.exchange import Exchange, Links
 from raftkv.observe.feed import Feed
 from raftkv.observe.journal import Journal
-from raftkv.observe.latencies import Latencies
+from raftkv.observe.latencies import Timings
 from raftkv.observe.pages import LivePages
 from raftkv.observe.reports import NodeReport, Surroundings, node_report
 from raftkv.observe.visitors import Visitors
@@ -41,7 +41,7 @@ class NodeViews(NamedTuple):
         numbers: Counters and gauges by name.
         is_draining: Whether it is stopping.
         failure: Why it cannot go on; empty while it can.
-        latencies: Times of its writes.
+        timings: How long things take on it.
     """
 
     status: Callable[[], Status]
@@ -50,7 +50,7 @@ class NodeViews(NamedTuple):
     numbers: Callable[[], Mapping[str, int]]
     is_draining: Callable[[], bool]
     failure: Callable[[], str]
-    latencies: Latencies
+    timings: Timings
 
 
 class Live:
@@ -129,7 +129,9 @@ class Live:
                 disk_free_bytes=self._disk.free_bytes,
                 links=views.links(),
                 numbers=views.numbers(),
-                write_counts=views.latencies.counts,
+                write_counts=views.timings.write.counts,
+                read_counts=views.timings.read.counts,
+                sync_counts=views.timings.sync.counts,
             ),
         )
 

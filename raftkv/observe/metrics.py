@@ -27,13 +27,21 @@ from prometheus_client.core import (
 from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
-from raftkv.observe.latencies import BOUNDS_MS, Latencies
+from raftkv.observe.latencies import BOUNDS_MS, Timings
 from raftkv.types import Role, Status
 
 # Name -> meaning of the one histogram.
 HISTOGRAMS: Final[Mapping[str, str]] = {
     "raftkv_write_seconds": "Histogram: time from the proposal of a write to its answer, once "
     "for each client who waited for the batch (leader only)",
+    "raftkv_read_seconds": "Histogram: time from the start of a round for linearizable reads to "
+    "their answer, once for each client who waited for it (leader only)",
+    "raftkv_commit_seconds": "Histogram: time from the proposal of a batch until a majority holds "
+    "it (leader only)",
+    "raftkv_apply_seconds": "Histogram: time to apply the entries of one turn",
+    "raftkv_sync_seconds": "Histogram: time of one sync of the log",
+    "raftkv_loop_lag_seconds": "Histogram: how late the event loop calls a timer, ten times a "
+    "second; accurate to a millisecond",
 }
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -111,6 +119,10 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_peer_connected": ("1 while a link to the peer is up", ("peer",)),
     "raftkv_peer_lag_entries": ("Entries the peer has not acknowledged (leader only)", ("peer",)),
     "raftkv_peer_match_index": ("Last index the peer acknowledged (leader only)", ("peer",)),
+    "raftkv_peer_round_trip_seconds": (
+        "Time that the last ping to the peer took, queues on both sides included",
+        ("peer",),
+    ),
     "raftkv_role": ("1 for the role of this node", ("role",)),
 }
 
@@ -139,7 +151,8 @@ class NodeMetrics:
         status: Callable[[], Status],
         events: Callable[[], Mapping[str, int]],
         groups: tuple[MetricGroup, ...] = (),
-        latencies: Latencies | None = None,
+        timings: Timings | None = None,
+        round_trips: Callable[[], Mapping[str, float]] = dict,
     ) -> None:
         """Prepare.
 
@@ -148,12 +161,12 @@ class NodeMetrics:
             status: As the replica gives it.
             events: Count of each event so far, as `LogObserver.counts`.
             groups: Further numbers.
-            latencies: Times of writes.
+            timings: The histograms.
+            round_trips: Seconds, by peer.
         """
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(_NodeCollector(version, status, events, groups))
-        if latencies is not None:
-            self._registry.register(_LatencyCollector(latencies))
+        self._registry.register(_TimeCollector(timings or Timings(), round_trips))
         ProcessCollector(registry=self._registry)
         GCCollector(registry=self._registry)
 
@@ -206,23 +219,28 @@ class _NodeCollector(Collector):
         return family
 
 
-class _LatencyCollector(Collector):
-    """Shows the times of writes as a histogram."""
+class _TimeCollector(Collector):
+    """Shows how long things take."""
 
-    def __init__(self, latencies: Latencies) -> None:
-        self._latencies = latencies
+    def __init__(self, timings: Timings, round_trips: Callable[[], Mapping[str, float]]) -> None:
+        self._timings = timings
+        self._round_trips = round_trips
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the one family. Called by the registry."""
-        sums = list(accumulate(self._latencies.counts))
+        """Yield the histograms and the round trips. Called by the registry."""
         bounds = [*(f"{bound / 1000:g}" for bound in BOUNDS_MS), "+Inf"]
-        for name, meaning in HISTOGRAMS.items():
+        for kind, latencies in vars(self._timings).items():
+            name = f"raftkv_{kind}_seconds"
             yield HistogramMetricFamily(
                 name,
-                meaning,
-                buckets=list(zip(bounds, map(float, sums), strict=True)),
-                sum_value=self._latencies.sum_s,
+                HISTOGRAMS[name],
+                buckets=list(zip(bounds, map(float, accumulate(latencies.counts)), strict=True)),
+                sum_value=latencies.sum_s,
             )
+        trips = _labelled("raftkv_peer_round_trip_seconds")
+        for peer, seconds in sorted(self._round_trips().items()):
+            trips.add_metric([peer], seconds)
+        yield trips
 
 
 def _labelled(name: str) -> GaugeMetricFamily:

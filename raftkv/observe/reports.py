@@ -62,6 +62,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         write_bounds_ms: Bounds of `write_counts`, as in `observe.latencies`.
         write_counts: Writes answered within each bound and above the one before, since
             the start; the last number is of those above all.
+        read_counts: The same of linearizable reads.
+        sync_counts: The same of syncs.
     """
 
     id: str
@@ -96,6 +98,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     tail: list[tuple[int, int, int]] = []
     write_bounds_ms: list[float] = []
     write_counts: list[int] = []
+    read_counts: list[int] = []
+    sync_counts: list[int] = []
 
 
 class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,6 +116,8 @@ class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
     links: Mapping[str, str] = {}
     numbers: Mapping[str, int] = {}
     write_counts: Sequence[int] = ()
+    read_counts: Sequence[int] = ()
+    sync_counts: Sequence[int] = ()
 
 
 def node_report(status: Status, tail: LogTail, around: Surroundings) -> NodeReport:
@@ -165,4 +171,6 @@ def node_report(status: Status, tail: LogTail, around: Surroundings) -> NodeRepo
         tail=[(entry.term, entry.kind, entry.size) for entry in tail.entries],
         write_bounds_ms=list(BOUNDS_MS),
         write_counts=list(around.write_counts),
+        read_counts=list(around.read_counts),
+        sync_counts=list(around.sync_counts),
     )

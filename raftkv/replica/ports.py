@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from raftkv.errors import DamagedDataError, DiskFullError, IdentityRefusedError
 
@@ -68,15 +68,24 @@ class Collector(Protocol):
 
 
 class Stopwatch(Protocol):
-    """Who wants to know how long writes take."""
+    """Who wants to know how long something takes."""
 
     def begin(self) -> float:
-        """Return the time at which a batch is proposed."""
+        """Return the time at which it begins."""
         ...
 
     def end(self, begun_s: float, clients: int) -> None:
-        """Take the time of a batch that is answered."""
+        """Take the time of what ends now, for so many clients."""
         ...
+
+
+class Stopwatches(NamedTuple):
+    """One for each thing that a replica times; None where nobody wants to know."""
+
+    write: Stopwatch | None = None
+    read: Stopwatch | None = None
+    commit: Stopwatch | None = None
+    apply: Stopwatch | None = None
 
 
 @dataclass(frozen=True, slots=True)

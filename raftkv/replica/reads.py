@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from raftkv.engine.ready import ReadsReady
+from raftkv.replica.ports import Stopwatch
 from raftkv.seams import NOT_LEADER, READ_TIMEOUT, Failure, Slot
 from raftkv.types import Index
 
@@ -33,12 +34,14 @@ class _Round(NamedTuple):
     ticket: int
     deadline_ms: int
     reads: list[Read]
+    begun_s: float
 
 
 class Reads:
     """Reads by stage: new, waiting for a round, waiting for the store."""
 
-    def __init__(self, request_timeout_ms: int) -> None:
+    def __init__(self, request_timeout_ms: int, stopwatch: Stopwatch | None = None) -> None:
+        self._stopwatch = stopwatch
         self._timeout_ms = request_timeout_ms
         self._new: list[Read] = []
         self._rounds: deque[_Round] = deque()
@@ -71,7 +74,8 @@ class Reads:
     def begin(self, ticket: int, now_ms: int) -> None:
         """Let everything new wait for the round of this step."""
         new, self._new = self._new, []
-        self._rounds.append(_Round(ticket, now_ms + self._timeout_ms, new))
+        begun_s = 0.0 if self._stopwatch is None else self._stopwatch.begin()
+        self._rounds.append(_Round(ticket, now_ms + self._timeout_ms, new, begun_s))
 
     def confirm(self, ready: ReadsReady) -> None:
         """Let the rounds up to that ticket wait for the store only."""
@@ -81,7 +85,10 @@ class Reads:
     def serve(self, applied_index: Index, execute: Callable[[list[Read]], None]) -> None:
         """Hand out every read whose index is applied, those of a round together."""
         while self._confirmed and self._confirmed[0][0] <= applied_index:
-            execute(self._confirmed.popleft()[1].reads)
+            _, round_ = self._confirmed.popleft()
+            execute(round_.reads)
+            if self._stopwatch is not None:
+                self._stopwatch.end(round_.begun_s, len(round_.reads))
 
     def fail_all(self, failure: Failure = NOT_LEADER) -> None:
         """Answer every read that was not served."""

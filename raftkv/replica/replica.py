@@ -71,7 +71,7 @@ from raftkv.replica.ports import (
     Listener,
     RandomSource,
     Stopped,
-    Stopwatch,
+    Stopwatches,
     stopped_by,
 )
 from raftkv.replica.read_levels import ReadLevels
@@ -135,7 +135,7 @@ class Replica(ReadLevels):
         arrivals_bytes_max: int = ARRIVALS_BYTES_MAX,
         collector: Collector | None = None,
         newest_level: int = levels.NEWEST,
-        stopwatch: Stopwatch | None = None,
+        stopwatches: Stopwatches | None = None,
     ) -> None:
         """Take over what recovery found; `start` begins.
 
@@ -155,7 +155,7 @@ class Replica(ReadLevels):
             arrivals_bytes_max: What a turn takes of messages, apart from the last one.
             collector: Hears of large batches that are applied.
             newest_level: What this node claims to know, as `kv.levels` says.
-            stopwatch: Hears how long writes take.
+            stopwatches: Hear how long things take.
         """
         syncer = GuardedWorker(syncer, self.fail)
         background = GuardedWorker(background, self.fail)
@@ -177,14 +177,15 @@ class Replica(ReadLevels):
         self._arrivals = Arrivals(arrivals_bytes_max)
         limits = config.limits
         timeout = config.timing.request_timeout_ms
+        self._stopwatches = stopwatches or Stopwatches()
         self._batches = Batches(
             limits,
             timeout,
-            stopwatch,
+            self._stopwatches.write,
             make_number=lambda: random.getrandbits(63),
             wake=wake,
         )
-        self._reads = Reads(timeout)
+        self._reads = Reads(timeout, self._stopwatches.read)
         self._batch_gathering = Gathering(gather_clients_min)
         self._read_gathering = Gathering(gather_clients_min)
         self._follower_reads = FollowerReads(timeout)
@@ -400,7 +401,7 @@ class Replica(ReadLevels):
                 return
         self._note_changes(ready)
         if ready.committed:
-            self._apply_collected(ready)
+            self._apply_timed(ready)
         self._answer(ready, now_ms)
         self._end_gathering(now_ms)
         self._housekeeping(ready, now_ms)
@@ -550,6 +551,17 @@ class Replica(ReadLevels):
         self._standing.note_committed(meta.configuration)
         self._placement.compare(meta.configuration)
         self._observer.event("snapshot_installed", index=meta.index, keys=meta.keys)
+
+    def _apply_timed(self, ready: Ready) -> None:
+        commit, apply = self._stopwatches.commit, self._stopwatches.apply
+        if commit is not None:
+            for entry in ready.committed:
+                if type(entry.token) is Batch:
+                    commit.end(entry.token.begun_s, 1)
+        begun_s = 0.0 if apply is None else apply.begin()
+        self._apply_collected(ready)
+        if apply is not None:
+            apply.end(begun_s, 1)
 
     def _apply_collected(self, ready: Ready) -> None:
         collector = self._collector

@@ -160,6 +160,7 @@ class SyncWorker(ThreadWorker):
         others_busy: Callable[[], bool],
         fast_s: float = SYNC_FAST_S,
         slow_s: float = SYNC_SLOW_S,
+        took: Callable[[float], None] = lambda _: None,
     ) -> None:
         """Start the thread.
 
@@ -169,9 +170,11 @@ class SyncWorker(ThreadWorker):
             others_busy: Whether something else is working on the disk.
             fast_s: Highest average of the last syncs for which the loop waits.
             slow_s: What takes longer sends the next ones to the thread.
+            took: Hears the seconds of each sync, on the loop.
         """
         super().__init__(loop, name)
         self._others_busy = others_busy
+        self._took = took
         self._fast_s = fast_s
         self._slow_s = slow_s
         self._under_way = False
@@ -186,12 +189,14 @@ class SyncWorker(ThreadWorker):
             super().submit(partial(_timed, job), partial(self._finished, done))
             return
         outcome, seconds = _timed(job)
+        self._took(seconds)
         self._learn(seconds)
         done(outcome)
 
     def _finished(self, done: Callable[[T | BaseException], None], result: Any) -> None:
         self._under_way = False
         outcome, seconds = result
+        self._took(seconds)
         if self._slow_left > 0:
             self._fastest_s = min(self._fastest_s, seconds)
             self._slow_left -= 1

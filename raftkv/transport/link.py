@@ -18,6 +18,7 @@ import asyncio
 import contextlib
 import socket
 import struct
+import time
 from collections.abc import Callable, Collection
 from typing import Any, Protocol, cast
 
@@ -35,6 +36,9 @@ from raftkv.types import NodeId
 
 KIND_PING = 243
 KIND_PONG = 244
+# Of pings that measure the round trip; those of probes count up from 1.
+_TIMED_TOKEN = 1 << 62
+_MEASURE_TICKS = 20
 # Kinds below are the replica's; these and above stay inside the link.
 KIND_LINK_FIRST = 240
 
@@ -108,6 +112,7 @@ class PeerLink(asyncio.Protocol):
         close_reason: Words for the log; empty while open.
         bytes_sent: Bytes handed to the operating system for frames.
         bytes_received: Bytes that arrived.
+        round_trip_s: Of the last ping that was timed; None before the first.
     """
 
     __slots__ = (
@@ -118,6 +123,7 @@ class PeerLink(asyncio.Protocol):
         "_outgoing",
         "_outgoing_bytes",
         "_owner",
+        "_pinged_s",
         "_queue_bytes_max",
         "_silent_ticks",
         "_times",
@@ -131,6 +137,7 @@ class PeerLink(asyncio.Protocol):
         "handshake",
         "is_closed",
         "is_up",
+        "round_trip_s",
     )
 
     def __init__(
@@ -153,6 +160,8 @@ class PeerLink(asyncio.Protocol):
         self.bytes_received = 0
         self.frames_sent = 0
         self.frames_received = 0
+        self.round_trip_s: float | None = None
+        self._pinged_s: float | None = None
         self._owner = owner
         self._times = times
         self._frame_bytes_max = frame_bytes_max
@@ -311,7 +320,7 @@ class PeerLink(asyncio.Protocol):
                     return others, _QUEUE_FULL
                 self._write(encode_frame(KIND_PONG, body))
             elif kind == KIND_PONG and len(body) == _TOKEN.size:
-                self._owner.link_pong(self, _TOKEN.unpack(body)[0])
+                self._pong(_TOKEN.unpack(body)[0])
             elif kind == KIND_REFUSED:
                 self.handshake.receive(kind, body)
                 return others, str(self.handshake.refusal)
@@ -356,6 +365,12 @@ class PeerLink(asyncio.Protocol):
         """Ask for a sign of life; the answer comes as `link_pong`."""
         self._write(encode_frame(KIND_PING, _TOKEN.pack(token)))
 
+    def _pong(self, token: int) -> None:
+        if token == _TIMED_TOKEN and self._pinged_s is not None:
+            self.round_trip_s, self._pinged_s = time.perf_counter() - self._pinged_s, None
+        else:
+            self._owner.link_pong(self, token)
+
     def _write(self, data: bytes) -> None:
         if data and self._transport is not None:
             self.bytes_sent += len(data)
@@ -378,6 +393,9 @@ class PeerLink(asyncio.Protocol):
                 self.close("handshake took too long")
         elif self._silent_ticks >= self._times.dead_ticks:
             self.close("nothing heard for too long")
+        elif self._age_ticks % _MEASURE_TICKS == 0 and self._pinged_s is None:
+            self._pinged_s = time.perf_counter()
+            self.ping(_TIMED_TOKEN)
         elif self._silent_ticks >= self._times.ping_ticks:
             self.ping(0)
 

@@ -363,6 +363,11 @@ class PeerMesh:
         dialer = self._dialers.get(node)
         return "" if dialer is None else dialer.failure
 
+    def round_trips(self) -> dict[str, float]:
+        """Return the seconds that the last ping took on each link that is up."""
+        found = ((node, link.round_trip_s) for node, link in self._up.items())
+        return {node: seconds for node, seconds in found if seconds is not None}
+
     def queued_bytes(self, node: NodeId) -> int:
         """Bytes sent to that node which the operating system has not taken."""
         link = self._up.get(node)

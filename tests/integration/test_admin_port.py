@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -78,3 +79,23 @@ def test_what_is_not_there_is_404(cluster: Cluster, path: str) -> None:
     code, text = cluster.nodes[0].http(path)
     assert code == 404
     assert "error" in json.loads(text)
+
+
+def test_every_stage_is_timed(cluster: Cluster) -> None:
+    leader = cluster.wait_for_leader()
+
+    def counts() -> dict[str, float]:
+        found = re.findall(r"^raftkv_(\w+)_seconds_count (\S+)", leader.http("/metrics")[1], re.M)
+        return {name: float(count) for name, count in found}
+
+    before = counts()
+    assert set(before) == {"write", "read", "commit", "apply", "sync", "loop_lag"}
+    leader.call("SET", "timed", "1")
+    leader.call("GET", "timed")
+    cluster.wait_until(
+        lambda: all(count > before[name] for name, count in counts().items()), "all have counted"
+    )
+    cluster.wait_until(
+        lambda: leader.http("/metrics")[1].count("raftkv_peer_round_trip_seconds{") == 2,
+        "both peers have a round trip",
+    )

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftkv.observe.latencies import Latencies
+from raftkv.observe.latencies import Timings
 from raftkv.observe.metrics import (
     HISTOGRAMS,
     LABELLED_METRICS,
@@ -33,7 +33,11 @@ def scrape(metrics: NodeMetrics) -> Samples:
 
 def node_metrics(shown=LEADER, events=None, groups=()) -> NodeMetrics:
     return NodeMetrics(
-        version="1.2.3", status=lambda: shown, events=lambda: events or {}, groups=groups
+        round_trips=lambda: {"n2": 0.001},
+        version="1.2.3",
+        status=lambda: shown,
+        events=lambda: events or {},
+        groups=groups,
     )
 
 
@@ -120,10 +124,11 @@ def test_groups_are_read_at_each_scrape_and_typed_by_their_names() -> None:
 
 
 def test_times_of_writes_are_a_histogram() -> None:
-    latencies = Latencies()
+    timings = Timings()
+    latencies = timings.write
     latencies.end(latencies.begin(), 3)
     latencies.end(latencies.begin() - 10.0, 1)
-    metrics = NodeMetrics(version="1.2.3", status=lambda: LEADER, events=dict, latencies=latencies)
+    metrics = NodeMetrics(version="1.2.3", status=lambda: LEADER, events=dict, timings=timings)
     samples = scrape(metrics)
     assert samples["raftkv_write_seconds_bucket", (("le", "5"),)] == 3
     assert samples["raftkv_write_seconds_bucket", (("le", "+Inf"),)] == 4
