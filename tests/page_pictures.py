@@ -49,6 +49,7 @@ def write_until(ended: threading.Event, cluster: Cluster) -> None:
         if leader is not None:
             try:
                 fill(leader.client, prefix="picture", count=200, value_bytes=100)
+                leader.call("GET", "picture")
             except (OSError, AssertionError):
                 continue  # The leader was killed in the middle.
         ended.wait(0.05)
@@ -86,9 +87,21 @@ def take_page(browser: Browser) -> None:
             page.wait_for_timeout(AFTER_MS)
             take(page, "Cluster", "live-page.png")
             take(page, "Now", "live-page-now.png")
+            take_request(page, cluster)
         finally:
             ended.set()
             writing.join()
+
+
+def take_request(page: Page, cluster: Cluster) -> None:
+    """The steps of one write."""
+    page.get_by_role("link", name="Replication").click()
+    card = page.get_by_role("region", name="Follow a request")
+    card.get_by_role("button", name=f"Send to {cluster.wait_for_leader().id}").click()
+    card.get_by_text("the reply has left").wait_for()
+    picture = PICTURES / "live-page-request.png"
+    card.screenshot(path=picture)
+    tell(picture)
 
 
 SHOP = {

@@ -328,6 +328,10 @@ class RaftCore:
         state = self._engine.peers.get(node_id)
         return Index(0 if state is None else self._engine.match_indexes[state.node])
 
+    def index_of(self, token: object) -> Index | None:
+        """Return the index of a proposal that waits to be committed."""
+        return self._engine.index_of(token)
+
     def fed_from(self) -> Index | None:
         """Return up to where every follower holds the log that is sent the log now."""
         engine = self._engine

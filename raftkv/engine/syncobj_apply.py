@@ -57,6 +57,13 @@ class ApplyMends(ChangeMends):
         self.log.add(_COMMANDS_PREFIX + proposal.payload, index, self.term)
         self._SyncObj__commandsWaitingCommit[index].append((self.term, proposal.token))
 
+    def index_of(self, token: object) -> Index | None:
+        """Return the index of a proposal that waits to be committed."""
+        for index, waiting in self._SyncObj__commandsWaitingCommit.items():
+            if any(proposed is token for _, proposed in waiting):
+                return Index(index)
+        return None
+
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
         """Hand out what is committed, one entry and as many more as one step may apply."""
         size = 0

@@ -1413,6 +1413,9 @@ RAFT|TOKEN
 RAFT|AFTER token
     Wait until this node has applied what a token names, and read nothing older here
     raft 0.1.0 O(1); loading stale
+RAFT|TRACE NEXT|LAST
+    Follow the next request of this connection, or return its steps with their times
+    raft 0.2.0 O(1); loading stale fast; own stateful
 RAFT|SNAPSHOT
     Write a snapshot of this node and return its index
     raft 0.1.0 O(N); admin loading stale; own audited

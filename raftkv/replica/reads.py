@@ -53,6 +53,11 @@ class Reads:
         return bool(self._new)
 
     @property
+    def new(self) -> Sequence[Read]:
+        """The reads that arrived since the last step."""
+        return self._new
+
+    @property
     def new_count(self) -> int:
         """How many reads arrived since the last step."""
         return len(self._new)

@@ -61,6 +61,7 @@ from raftkv.replica.gathering import GATHER_CLIENTS_MIN, Gathering
 from raftkv.replica.guarded_worker import GuardedWorker
 from raftkv.replica.handover import Handover
 from raftkv.replica.history_bounds import HistoryBounds
+from raftkv.replica.journeys import Journeys
 from raftkv.replica.level_switch import LevelSwitch
 from raftkv.replica.log_reader import LogReader
 from raftkv.replica.membership import Membership, PendingChange
@@ -189,6 +190,9 @@ class Replica(ReadLevels):
         self._batch_gathering = Gathering(gather_clients_min)
         self._read_gathering = Gathering(gather_clients_min)
         self._follower_reads = FollowerReads(timeout)
+        self._journeys = Journeys(
+            recovered.core, waits_for_syncs=config.durability.sync == "always"
+        )
         self._slices = Slices()
         self._handover = Handover(recovered.core, timeout)
         self._membership = Membership(recovered.core, observer, timeout)
@@ -374,23 +378,10 @@ class Replica(ReadLevels):
             self.fail(error)
 
     def _turn(self, now_ms: int) -> None:
-        proposals = self._take_proposals(now_ms)
-        inbox = self._take_inbox(proposals)
-        has_reads = self._takes_reads(now_ms, proposals)
-        ready = self._core.step(
-            now_ms,
-            inbox,
-            proposals,
-            changes=self._membership.take(now_ms),
-            reads=has_reads,
-            asks=self._follower_reads.has_new,
-            wall_ms=self._clock.wall_ms(),
-            log_time_ms=self._time_keeper.log_time_ms(now_ms),
-        )
-        if has_reads and ready.read_ticket:
-            self._read_gathering.begin(now_ms, self._reads.new_count)
-            self._reads.begin(ready.read_ticket, now_ms)
+        ready = self._step(now_ms)
         self._persist(ready)
+        if self._journeys.followed:
+            self._journeys.stepped(ready)
         self._outbox.post(ready.messages)
         # At once: the others work on it while this node applies and answers.
         self._network.flush()
@@ -419,6 +410,30 @@ class Replica(ReadLevels):
         if retirement is not None:
             self._observer.event("removed", reason=retirement.reason)
             self._on_stop(retirement)
+
+    def _step(self, now_ms: int) -> Ready:
+        """Give the engine everything that has arrived."""
+        proposals = self._take_proposals(now_ms)
+        if self._journeys.followed:
+            self._journeys.batched(proposals)
+        inbox = self._take_inbox(proposals)
+        has_reads = self._takes_reads(now_ms, proposals)
+        ready = self._core.step(
+            now_ms,
+            inbox,
+            proposals,
+            changes=self._membership.take(now_ms),
+            reads=has_reads,
+            asks=self._follower_reads.has_new,
+            wall_ms=self._clock.wall_ms(),
+            log_time_ms=self._time_keeper.log_time_ms(now_ms),
+        )
+        if has_reads and ready.read_ticket:
+            if self._journeys.followed:
+                self._journeys.asked(self._reads.new, ready.read_ticket)
+            self._read_gathering.begin(now_ms, self._reads.new_count)
+            self._reads.begin(ready.read_ticket, now_ms)
+        return ready
 
     def _take_proposals(self, now_ms: int) -> list[Proposal]:
         core = self._core
@@ -507,6 +522,8 @@ class Replica(ReadLevels):
         except StorageError as error:
             self.fail(error)
             return
+        if self._journeys.followed:
+            self._journeys.synced(sequence)
         self._outbox.release(sequence)
         self._arrivals.add(Synced(sequence))
         self._network.flush()
@@ -562,6 +579,8 @@ class Replica(ReadLevels):
         self._apply_collected(ready)
         if apply is not None:
             apply.end(begun_s, 1)
+        if self._journeys.followed:
+            self._journeys.applied(ready)
 
     def _apply_collected(self, ready: Ready) -> None:
         collector = self._collector

@@ -15,6 +15,7 @@ from raftkv.kv.commands import ErrorReply, Opcode
 from raftkv.replica.batches import Batches
 from raftkv.replica.gathering import Gathering
 from raftkv.replica.handover import Handover
+from raftkv.replica.journeys import Journeys
 from raftkv.replica.level_switch import LevelSwitch
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Stopped
@@ -41,6 +42,7 @@ class ReplicaRequests(ReplicaViews):
     _membership: Membership
     _levels: LevelSwitch
     _scripts: ScriptStops
+    _journeys: Journeys
     _slices: Slices
     _wake: Callable[[], None]
     _draining: bool
@@ -68,6 +70,10 @@ class ReplicaRequests(ReplicaViews):
             self._batches.add(list(commands), slot)
             if not self._batch_gathering.active and self._can_propose():
                 self._wake()
+
+    def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
+        """Tell each step that the slots of an asker take, with a detail; None ends it."""
+        self._journeys.follow(asker, tell)
 
     def expect_large(self) -> None:
         """Look at the size of each write for a while, because a large one is on its way."""

@@ -33,6 +33,7 @@ from raftkv.server.request_stages import Place, Stage, StagedParser, with_stage
 from raftkv.server.selected import SelectedDatabase, with_own_names
 from raftkv.server.service import Service
 from raftkv.server.session import Session
+from raftkv.server.traces import Trace
 from raftkv.server.transactions import Transaction
 
 CLIENTS_MAX_REPLY = encode_error("ERR max number of clients reached")
@@ -97,6 +98,7 @@ class ClientConnection(asyncio.Protocol):
         resting: It is read again in the next pass of the loop only.
         is_paused: It is read again when a pause is over.
         quotas: What it counts for; none where its user and address have no limits.
+        trace: Of the request that it has asked to follow, if any.
         certificate_name: Common name in the certificate that the client has shown, if any.
     """
 
@@ -125,6 +127,7 @@ class ClientConnection(asyncio.Protocol):
         "service",
         "session",
         "stream",
+        "trace",
         "transaction",
         "writable",
     )
@@ -154,6 +157,7 @@ class ClientConnection(asyncio.Protocol):
         self._stalled_ms = 0
         self._stalled_bytes = 0
         self._held_bytes = 0
+        self.trace: Trace | None = None
         self.number = 0
         self.client_address = self.local_address = ""
         self.opened_second = self.active_second = service.clients.seconds
@@ -203,6 +207,9 @@ class ClientConnection(asyncio.Protocol):
         """Carry out every request that is now whole."""
         clients = self.service.clients
         stream = self.stream
+        trace = self.trace
+        if trace is not None:
+            trace.received()
         size = len(data)
         self.service.statistics.bytes_received += size
         if size >= LARGE_READ_BYTES:
@@ -219,7 +226,7 @@ class ClientConnection(asyncio.Protocol):
             if requests:
                 # What is no command may be long.
                 self.last_word = requests[-1][0][:_SHOWN_BYTES]
-                stream.take(requests)
+                (trace or stream).take(requests)
             if stream.replies.ready or stream.dirty:
                 stream.flush()
         except Exception as error:
@@ -239,7 +246,7 @@ class ClientConnection(asyncio.Protocol):
                 requests = self._parser.pass_on(requests)
             if self.quotas:
                 requests = self.service.quotas.admit(self, requests, 0)
-            stream.take(requests)
+            (self.trace or stream).take(requests)
             stream.flush()
         except Exception as error:
             stream.break_off(error)
@@ -406,6 +413,8 @@ class ClientConnection(asyncio.Protocol):
             transport.write(data)
         else:
             transport.writelines(parts)
+        if self.trace is not None:
+            self.trace.sent()
 
     def messages_taken(self) -> None:
         """Let the mailbox begin to count anew."""
@@ -500,6 +509,8 @@ class ClientConnection(asyncio.Protocol):
     def _let_go(self) -> None:
         """Keep nothing that only a client needs which is still there."""
         self._parser.forget()
+        if self.trace is not None:
+            self.trace.end()
         self.service.clients.let_go(self)
         self.service.parting.forget(self.stream)
         self.stream.quit()

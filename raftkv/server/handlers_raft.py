@@ -18,6 +18,7 @@ from raftkv.server.connection import ClientConnection
 from raftkv.server.runs import Later, Run
 from raftkv.server.session import Session
 from raftkv.server.topology import redis_address
+from raftkv.server.traces import Trace
 from raftkv.types import (
     ChangeKind,
     Index,
@@ -48,6 +49,8 @@ TOKEN
     Return a token of what this connection has seen.
 AFTER <token>
     Wait until this node has applied what a token names; read nothing older here.
+TRACE NEXT|LAST
+    Follow the next request of this connection, or return its steps with their times.
 MEMBER ADD <id> <client address> <peer address>
     Add a node as a learner; it gets the log and does not vote.
 MEMBER PROMOTE|DEMOTE|REMOVE <id>
@@ -209,6 +212,20 @@ def handle_staleness(connection: ClientConnection, arguments: list[bytes]) -> ob
     return connection.service.replica.staleness_ms()
 
 
+def handle_trace(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """RAFT TRACE next | last"""
+    word, trace = arguments[2].lower(), connection.trace
+    if word == b"last":
+        steps = [] if trace is None else trace.steps
+        return [[step.name.encode(), step.at_us, step.detail.encode()] for step in steps]
+    if word != b"next":
+        raise CommandError("ERR RAFT TRACE takes NEXT or LAST")
+    if trace is not None:
+        trace.end()
+    connection.trace = Trace(connection.stream)
+    return "OK"
+
+
 def handle_token(connection: ClientConnection, arguments: list[bytes]) -> object:
     """RAFT TOKEN"""
     replica = connection.service.replica
@@ -325,6 +342,7 @@ HANDLERS = {
     "raft|reads": handle_reads,
     "raft|staleness": handle_staleness,
     "raft|token": handle_token,
+    "raft|trace": handle_trace,
     "raft|after": handle_after,
     "raft|snapshot": handle_snapshot,
     "raft|resetuser": handle_resetuser,

@@ -8,7 +8,7 @@ took it or at any later time, exactly once.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Any, Protocol
 
 from raftkv.kv.access.judge import Refusal
@@ -153,6 +153,10 @@ class Replica(Protocol):
     @property
     def history(self) -> History:
         """The last changes that this node has applied; another one after a snapshot."""
+        ...
+
+    def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
+        """Tell each step that the slots of an asker take, with a detail; None ends it."""
         ...
 
     def expect_large(self) -> None:

@@ -93,6 +93,19 @@ def test_load_is_shown_as_it_comes(cluster: Cluster, page: Page) -> None:
     cluster.wait_until(is_shown, "a time of writes on the page")
 
 
+@pytest.mark.parametrize(("title", "word"), [("Time of a read", "GET"), ("Time of a sync", "INCR")])
+def test_reads_and_syncs_are_timed(cluster: Cluster, page: Page, title: str, word: str) -> None:
+    leader = cluster.wait_for_leader()
+    page.goto(f"http://{cluster.others(leader)[0].admin}/#now")
+    time = page.get_by_role("figure").filter(has_text=title).get_by_role("definition").first
+
+    def is_shown() -> bool:
+        leader.call(word, "timed")
+        return "ms" in time.inner_text()
+
+    cluster.wait_until(is_shown, "the chart has a time")
+
+
 def test_the_logs_lie_side_by_side(cluster: Cluster, page: Page) -> None:
     leader = cluster.wait_for_leader()
     page.goto(f"http://{leader.admin}/#replication")

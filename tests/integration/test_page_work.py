@@ -46,6 +46,23 @@ def enter(page: Page, line: str) -> None:
     page.get_by_label("Command").press("Enter")
 
 
+def test_a_request_is_followed_at_the_leader(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    open_at(page, cluster.others(leader)[0], "replication")
+    card = page.get_by_role("region", name="Follow a request")
+    for line, shown in (
+        ("FLUSHALL", "Not sent. It deletes every key"),
+        ("GET followed", "a majority says yes"),
+        ("INCR followed", f"{leader.id} has carried it out"),
+    ):
+        card.get_by_label("Request", exact=True).fill(line)
+        card.get_by_role("button", name=f"Send to {leader.id}").click()
+        card.get_by_text(shown).wait_for()
+    assert leader.call("GET", "followed") == b"1"
+    check_every_view(page, ["Replication"])
+
+
 def test_keys_are_found_and_shown_by_their_types(
     cluster: Cluster, page: Page, leader: ClusterNode
 ) -> None:

@@ -173,6 +173,7 @@ class FakeReplica:
         self.snapshots: list[Slot] = []
         self.transfers: list[tuple[NodeId | None, Slot]] = []
         self.changes: list[tuple[MembershipChange, Slot]] = []
+        self.followed = {}
         self.asked: list[tuple[str, list[Command]]] = []
         self._scheduled = False
         self.leased = False
@@ -209,6 +210,12 @@ class FakeReplica:
 
     def read_stale(self, command: Command) -> object:
         return self.shared.store.execute(command)
+
+    def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
+        """Tell each step that the slots of an asker take, with a detail; None ends it."""
+        self.followed[asker] = tell
+        if tell is None:
+            del self.followed[asker]
 
     def expect_large(self) -> None:
         """Nothing to look for: every command is one entry."""

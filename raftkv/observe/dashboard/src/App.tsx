@@ -29,6 +29,9 @@ const WORK_TITLES: [string, string][] = [
 ];
 const loadWork = () => import("./work/work");
 const Work = lazy(() => loadWork().catch(() => ({ default: Missing })));
+const Follow = lazy(async () => ({
+  default: (await loadWork().catch(() => null))?.Follow ?? Missing,
+}));
 
 function isWork(view: string): view is (typeof WORK_VIEWS)[number] {
   return WORK_VIEWS.some((one) => one === view);
@@ -87,6 +90,11 @@ export function App() {
                 </Suspense>
               ) : (
                 <ClusterPart view={view} live={live} />
+              )}
+              {view === "replication" && (
+                <Suspense>
+                  <Follow cluster={cluster} address={live.address} credentials={credentials} />
+                </Suspense>
               )}
             </div>
           )}

@@ -61,6 +61,9 @@ export interface Node {
   tail: [number, number, number][];
   write_bounds_ms: number[];
   write_counts: number[];
+  /** Missing where a node of an earlier version serves the page. */
+  read_counts?: number[];
+  sync_counts?: number[];
 }
 
 export interface Happening {

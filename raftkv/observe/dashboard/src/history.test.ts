@@ -14,7 +14,8 @@ describe("the history", () => {
     let history = record(NO_HISTORY, at(1000));
     history = record(history, at(1500, { n1: { numbers: { commands: 100 } } }));
     expect(history.points).toEqual([]);
-    const later = { n1: { numbers: { commands: 300 }, write_counts: [8, 1, 1, 0] } };
+    const counts = { write_counts: [8, 1, 1, 0], sync_counts: [0, 0, 3, 0] };
+    const later = { n1: { numbers: { commands: 300 }, ...counts } };
     history = record(history, at(3000, later));
     expect(history.points).toEqual([
       {
@@ -22,6 +23,8 @@ describe("the history", () => {
         operations: 150,
         half_ms: 1,
         most_ms: 100,
+        reads: { half_ms: null, most_ms: null },
+        syncs: { half_ms: 100, most_ms: 100 },
         uncommitted: 0,
         held: 0,
         leader: "n1",

@@ -2,8 +2,14 @@
 
 import { type Cluster, type Node, isAlive, leaderOf } from "./cluster";
 
+const TIMED = ["writes", "reads", "syncs"] as const;
 const POINT_MS = 1000;
 export const SPAN_MS = 300_000;
+
+export interface Times {
+  half_ms: number | null;
+  most_ms: number | null;
+}
 
 export interface Point {
   at_ms: number;
@@ -12,6 +18,9 @@ export interface Point {
   /** Milliseconds within which half and 99 of 100 writes were answered; null without writes. */
   half_ms: number | null;
   most_ms: number | null;
+  /** The same of linearizable reads, and of the syncs of all nodes. */
+  reads: Times;
+  syncs: Times;
   /** Entries in the leader's log that a majority does not hold yet. */
   uncommitted: number;
   /** Clients with requests that wait for a leader. */
@@ -24,6 +33,8 @@ interface Counts {
   started_ms: number;
   commands: number;
   writes: number[];
+  reads: number[];
+  syncs: number[];
 }
 
 export interface History {
@@ -66,21 +77,24 @@ export function record(history: History, cluster: Cluster): History {
 
   const counts = countsOf(alive, history.counts);
   let commands = 0;
-  const writes: number[] = [];
+  const grown: Record<(typeof TIMED)[number], number[]> = { writes: [], reads: [], syncs: [] };
   for (const [id, now] of counts) {
     const before = history.counts.get(id);
     if (before === undefined || before.started_ms !== now.started_ms) continue;
     commands += Math.max(0, now.commands - before.commands);
-    for (const [place, value] of now.writes.entries()) {
-      writes[place] = (writes[place] ?? 0) + value - (before.writes[place] ?? 0);
+    for (const kind of TIMED) {
+      for (const [place, value] of now[kind].entries()) {
+        grown[kind][place] = (grown[kind][place] ?? 0) + value - (before[kind][place] ?? 0);
+      }
     }
   }
   const bounds = alive.find((node) => node.write_bounds_ms.length > 0)?.write_bounds_ms ?? [];
   const point: Point = {
     at_ms: cluster.at_ms,
     operations: (commands * 1000) / passedMs,
-    half_ms: share(bounds, writes, 0.5),
-    most_ms: share(bounds, writes, 0.99),
+    ...timesOf(bounds, grown.writes),
+    reads: timesOf(bounds, grown.reads),
+    syncs: timesOf(bounds, grown.syncs),
     uncommitted: seen.uncommitted,
     held: seen.held,
     leader: seen.wasWithoutLeader ? "" : (leader?.id ?? ""),
@@ -106,9 +120,15 @@ function countsOf(nodes: Node[], before: Map<string, Counts>): Map<string, Count
       started_ms: node.started_ms,
       commands: node.numbers.commands ?? 0,
       writes: node.write_counts,
+      reads: node.read_counts ?? [],
+      syncs: node.sync_counts ?? [],
     });
   }
   return counts;
+}
+
+function timesOf(bounds: number[], counts: number[]): Times {
+  return { half_ms: share(bounds, counts, 0.5), most_ms: share(bounds, counts, 0.99) };
 }
 
 /** Return the bound within which a share of all were answered; null where there were none. */

@@ -4,8 +4,14 @@ import { useState } from "react";
 
 import type { Cluster } from "../cluster";
 import { clock, count } from "../format";
-import { type History, type Point, SPAN_MS } from "../history";
+import { type History, type Point, type Times, SPAN_MS } from "../history";
 import { Chart, type Mark } from "./Chart";
+
+const TIMED: [string, string, (point: Point) => Times][] = [
+  ["Time of a write", "from its proposal to its answer", (point) => point],
+  ["Time of a read", "with the leader's question to a majority", (point) => point.reads],
+  ["Time of a sync", "on the disks of all nodes", (point) => point.syncs],
+];
 
 export function NowView({ cluster, history }: { cluster: Cluster; history: History }) {
   const [pointed, point] = useState<number | null>(null);
@@ -37,17 +43,20 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
         least={10}
         format={count}
       />
-      <Chart
-        {...shared}
-        title="Time of a write"
-        meaning="from its proposal to its answer"
-        lines={[
-          { name: "half take at most", values: values((one) => one.half_ms) },
-          { name: "99 of 100", values: values((one) => one.most_ms), isSecond: true },
-        ]}
-        least={10}
-        format={milliseconds}
-      />
+      {TIMED.map(([title, meaning, of]) => (
+        <Chart
+          {...shared}
+          key={title}
+          title={title}
+          meaning={meaning}
+          lines={[
+            { name: "half take at most", values: values((one) => of(one).half_ms) },
+            { name: "99 of 100", values: values((one) => of(one).most_ms), isSecond: true },
+          ]}
+          least={10}
+          format={milliseconds}
+        />
+      ))}
       <Chart
         {...shared}
         title="Waiting"

@@ -10,6 +10,8 @@ import { useChannel } from "./hooks";
 import { OperateView } from "./OperateView";
 import "./work.css";
 
+export { Follow } from "./Follow";
+
 // So many attempts to connect take a few seconds.
 const FAILURES = 5;
 

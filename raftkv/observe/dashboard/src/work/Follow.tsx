@@ -1,0 +1,137 @@
+// Sends one request, and shows where its time went.
+
+import { useState } from "react";
+
+import { type Cluster, leaderOf } from "../cluster";
+import type { Credentials } from "../login";
+import type { Channel } from "./channel";
+import { tell } from "./Confirm";
+import { useChannel } from "./hooks";
+import { dangerOf, unfitness, wordsIn } from "./line";
+import { ReplyView } from "./ReplyView";
+import type { Reply } from "./resp";
+import { show } from "./text";
+import { type Step, stepsOf } from "./trace";
+
+const EXAMPLE = "SET raftkv:example hello NX EX 60";
+// After these, the connection would not answer the question for the steps.
+const LASTING = /^(MULTI|QUIT|RESET|[PS]?(UN)?SUBSCRIBE|RAFT TRACE)\b/i;
+
+interface Props {
+  cluster: Cluster;
+  address: string;
+  credentials: Credentials | null;
+}
+
+interface Outcome {
+  reply?: Reply;
+  steps?: Step[];
+  problem?: string;
+}
+
+export function Follow({ cluster, address, credentials }: Props) {
+  const [line, setLine] = useState(EXAMPLE);
+  const [outcome, setOutcome] = useState<Outcome>({});
+  const [busy, setBusy] = useState<Channel | null>(null);
+  // The leader sees every step. Where the browser cannot reach it, this page's node stands in.
+  const leader = leaderOf(cluster);
+  const elsewhere = leader !== null && leader.id !== cluster.via ? leader.page : "";
+  const here = useChannel(address, credentials);
+  const there = useChannel(elsewhere, credentials);
+  const isThere = leader !== null && elsewhere !== "" && there?.state.phase === "open";
+  const [channel, node] = isThere ? [there, leader.id] : [here, cluster.via];
+
+  const submit = async (event: React.FormEvent) => {
+    event.preventDefault();
+    if (channel === null || busy !== null) return;
+    setBusy(channel);
+    setOutcome({});
+    setOutcome(await follow(channel, node, line));
+    setBusy(null);
+  };
+  return (
+    <section className="card follow" aria-labelledby="follow">
+      <h2 id="follow">Follow a request</h2>
+      <p className="legend">
+        Send a command and see where its time goes. It is carried out like any other.
+      </p>
+      <form onSubmit={submit}>
+        <input
+          aria-label="Request"
+          autoCapitalize="off"
+          autoComplete="off"
+          spellCheck={false}
+          value={line}
+          onChange={(event) => setLine(event.target.value)}
+        />
+        <button type="submit" disabled={!line.trim()}>
+          Send to {node}
+        </button>
+      </form>
+      <div role="status">
+        {busy && (
+          <small>
+            waits for an answer …{" "}
+            <button type="button" onClick={() => busy.restart()}>
+              Stop
+            </button>
+          </small>
+        )}
+        {outcome.steps && <Steps steps={outcome.steps} />}
+        {outcome.reply && (
+          <div className="entered">
+            <b>Reply</b>
+            <ReplyView reply={outcome.reply} />
+          </div>
+        )}
+        {outcome.problem && <p className="refusal">{outcome.problem}</p>}
+      </div>
+    </section>
+  );
+}
+
+async function follow(channel: Channel, node: string, line: string): Promise<Outcome> {
+  const words = wordsIn(line.trim());
+  if (typeof words === "string") return { problem: `Not sent: ${words}.` };
+  const names = words.map(show);
+  if (unfitness(names)) return { problem: `Not sent: ${unfitness(names)}.` };
+  if (dangerOf(names) || LASTING.test(names.join(" "))) {
+    return { problem: `Not sent. ${dangerOf(names)} Use the console under Data for this command.` };
+  }
+  let reply: Reply;
+  try {
+    await channel.ask("RAFT", "TRACE", "NEXT");
+  } catch (error) {
+    return { problem: `Not sent: ${(error as Error).message}` };
+  }
+  try {
+    reply = await channel.request(words);
+  } catch (error) {
+    return { problem: tell(error) };
+  }
+  const steps = await channel.ask("RAFT", "TRACE", "LAST").then(
+    (told) => stepsOf(told, node),
+    () => [],
+  );
+  return steps.length > 0 ? { reply, steps } : { reply, problem: `${node} did not tell its steps.` };
+}
+
+function Steps({ steps }: { steps: Step[] }) {
+  const total = Math.max(1, ...steps.map((step) => step.at_us));
+  const share = (us: number) => `${(100 * us) / total}%`;
+  return (
+    <ol aria-label="Steps, with the time since the first byte">
+      {steps.map((step, place) => (
+        <li key={place}>
+          <span>
+            <b>{step.name}</b> <small>{step.meaning}</small>
+          </span>
+          <span className="span" aria-hidden="true">
+            <i style={{ marginLeft: share(step.from_us), width: share(step.at_us - step.from_us) }} />
+          </span>
+          <span className="when">at {(step.at_us / 1000).toFixed(2)} ms</span>
+        </li>
+      ))}
+    </ol>
+  );
+}
