@@ -140,6 +140,11 @@ class LevelSwitch(LeaderProposal):
             if member.id != self._node_id and self._known_by(member.id) < self.newest
         )
 
+    @property
+    def may_all_know_the_newest(self) -> bool:
+        """Whether no member that is linked knows less than this node."""
+        return all(hello.level >= self.newest for hello in self._linked.values())
+
     def version_of(self, node: NodeId) -> str:
         """Return the version that a linked member runs; empty where it has not said it."""
         hello = self._linked.get(node)

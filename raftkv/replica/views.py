@@ -10,6 +10,7 @@ from __future__ import annotations
 from raftkv.config import Config
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerHello
+from raftkv.kv import levels
 from raftkv.kv.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.agreement import Agreement
@@ -131,6 +132,14 @@ class ReplicaViews:
     def level_required(self) -> int:
         """What a peer must know to be linked with, as `kv.levels` says."""
         return self._levels.required(self.store.level)
+
+    @property
+    def is_raising_level(self) -> bool:
+        """Whether newer formats are about to begin, as in the first moments of a cluster."""
+        level, switch = self.store.level, self._levels
+        if level == levels.UNKNOWN:
+            return switch.may_all_know_the_newest
+        return level < switch.newest and not switch.held_back_by(level, self.configuration)
 
     def is_news(self, hello: PeerHello) -> bool:
         """Whether a node that is not known here may be a member that this node missed."""

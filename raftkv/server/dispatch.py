@@ -207,6 +207,10 @@ class RequestDispatcher:
         """Let a command of the server's own answer, and maybe change the session."""
         requests, position, spec, _ = single
         arguments = requests[position]
+        needs_databases = spec.name == "select" and arguments[1] != b"0"
+        if needs_databases and stream.is_patient and self._replica.is_raising_level:
+            self._situation.awaits_level = True
+            return self._hold(stream, single)
         spec.calls += 1
         selected = stream.session.selected
         note = note_for(self._context.observer, stream, arguments) if spec.is_audited else None

@@ -155,6 +155,11 @@ class Replica(Protocol):
         """The last changes that this node has applied; another one after a snapshot."""
         ...
 
+    @property
+    def is_raising_level(self) -> bool:
+        """Whether newer formats are about to begin, as in the first moments of a cluster."""
+        ...
+
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Tell each step that the slots of an asker take, with a detail; None ends it."""
         ...

@@ -385,6 +385,9 @@ class Service(Generic[C]):
         if self.situation.is_catching_up and self.situation.catch_up():
             self.forwarder.take_early()
             self.holding.retry()
+        if self.situation.awaits_level and not self.replica.is_raising_level:
+            self.situation.awaits_level = False
+            self.holding.retry()
         if self.forwarder.lost:
             self.forwarder.settle()
         if (self.watches.count or self.watches.on_change is not None) and not self._watches_rest:

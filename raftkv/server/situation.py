@@ -27,7 +27,9 @@ class Situation:
         replica: Knows the members, and which of them leads.
         linked: Members to which a link is up.
         draining: No new work is taken; the node is about to stop.
-        is_catching_up: It leads, and has not applied all that was in its log when it began.
+        is_catching_up: It leads, and has not applied all that was in its log when it began,
+            or newer formats are about to begin.
+        awaits_level: A request is held until they have begun.
         addresses: Where clients reach the members.
     """
 
@@ -37,7 +39,8 @@ class Situation:
         self.linked: set[NodeId] = set()
         self.draining = False
         self.is_catching_up = False
-        self._own_index = 0
+        self.awaits_level = False
+        self._own_index = self._leads_since_ms = 0
         self.addresses = ClientAddresses()
         self._clock = clock
         self._patience_ms = _ELECTIONS * election_timeout_ms_max
@@ -114,6 +117,7 @@ class Situation:
         self._leader_id = None if leader is None else leader.id
         if leads and not self._was_leader:
             self._own_index = self.replica.status().last_index
+            self._leads_since_ms = self._clock.now_ms()
             self.is_catching_up = True
             self.catch_up()
         stepped_down = self._was_leader and not leads
@@ -123,6 +127,10 @@ class Situation:
     def catch_up(self) -> bool:
         """Look whether a new leader has applied enough by now; return whether that is news."""
         if self.replica.store.applied_index < self._own_index:
+            return False
+        # Not for ever: with a full disk the formats stay as they are, and reads must go on.
+        is_new = self._clock.now_ms() - self._leads_since_ms < self._patience_ms
+        if is_new and self.replica.is_raising_level:
             return False
         self.is_catching_up = False
         return True

@@ -174,6 +174,7 @@ class FakeReplica:
         self.transfers: list[tuple[NodeId | None, Slot]] = []
         self.changes: list[tuple[MembershipChange, Slot]] = []
         self.followed = {}
+        self.is_raising_level = False
         self.asked: list[tuple[str, list[Command]]] = []
         self._scheduled = False
         self.leased = False

@@ -1,0 +1,39 @@
+"""Requests wait for formats that are about to begin, but not for ever."""
+
+from tests.unit.server.harness import Cluster, Node, pipeline
+
+
+def test_select_waits_with_all_that_follows_it():
+    node = Node()
+    node.replica.is_raising_level = True
+    client = node.client()
+    assert client.ask("SELECT 0") == b"OK"
+    client.send(pipeline("SELECT 1", "SET k v"))
+    node.replica.turn()
+    assert client.replies() == []
+    node.replica.is_raising_level = False
+    node.replica.turn()
+    node.replica.turn()
+    assert client.replies() == [b"OK", b"OK"]
+    assert (client.ask("GET k"), node.client().ask("GET k")) == (b"v", None)
+
+
+def test_select_is_answered_if_they_never_begin():
+    node = Node()
+    node.replica.is_raising_level = True
+    client = node.client()
+    client.send(pipeline("SELECT 1"))
+    node.wait(60_000)
+    assert len(client.replies()) == 1
+
+
+def test_a_new_leader_serves_if_they_never_begin():
+    cluster = Cluster()
+    node = cluster["n2"]
+    node.replica.is_raising_level = True
+    cluster.lead("n2")
+    cluster.turn()
+    assert not node.service.situation.leads
+    node.wait(60_000)
+    cluster.turn()
+    assert node.client().ask("SET k v") == b"OK"
