@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Generator
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -33,6 +33,7 @@ from raftkv.kv.lease_commands import LEASE_EXISTS, NO_LEASE, TOO_MANY_KEYS, TOO_
 from raftkv.kv.sessions import RESULT_BYTES_MAX
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NoList
+from tests import costs
 from tests.unit.kv.driver import apply, check_invariants, reload
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "kv" / "image-2-leases.bin"
@@ -331,9 +332,7 @@ def test_counting_keys_does_not_look_at_all_that_is_lost_again_and_again() -> No
             others = [b"%d %s" % (number, key) for key in keys]
             run_unchecked(store, *map(set_, others), attach(number, *others))
         run_unchecked(store, *map(set_, keys), attach(1, *keys))
-        began_s = time.process_time()
-        run_unchecked(store, *revoked, *overwritten)
-        seconds.append(time.process_time() - began_s)
+        seconds.append(costs.seconds(partial(run_unchecked, store, *revoked, *overwritten)))
         check_invariants(store)
     assert seconds[1] < 20 * seconds[0]
 
@@ -410,9 +409,7 @@ def test_many_revocations_in_a_transaction_cost_no_more_each_than_alone() -> Non
         for number in range(1, 301):
             keys = [b"%d %d" % (number, one) for one in range(100)]
             run_unchecked(store, grant(number), *map(set_, keys), attach(number, *keys))
-        began_s = time.process_time()
-        run_unchecked(store, *commands)
-        seconds.append(time.process_time() - began_s)
+        seconds.append(costs.seconds(partial(run_unchecked, store, *commands)))
     assert seconds[0] < 20 * seconds[1]
 
 

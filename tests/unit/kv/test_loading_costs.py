@@ -1,13 +1,12 @@
-"""Four times as much takes about four times as long to load, of whatever a value is made.
+"""Sixteen times as much takes about sixteen times as long to load, of whatever a value is made.
 
 Compares processor times of two sizes in the same run: the machine's speed does not matter.
 """
 
 from __future__ import annotations
 
-import gc
-import time
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 
@@ -21,26 +20,12 @@ from raftkv.kv.sets import Set
 from raftkv.kv.sorted_sets import SortedSet
 from raftkv.kv.streams import Delivery, Stream
 from raftkv.kv.values import Collection, parts_of
+from tests.costs import assert_cheaper
 
-SIZE = 4000
-GROWTH = 4
+SIZE = 1000
+GROWTH = 16
 # Between that and the square of it.
-GROWTH_MAX = 10
-
-
-def seconds(work: Callable[[], object]) -> float:
-    """Return the least processor time of a few runs, without the collector, as on a node."""
-    times = []
-    gc.collect()
-    gc.disable()
-    try:
-        for _ in range(5):
-            began = time.process_time()
-            work()
-            times.append(time.process_time() - began)
-    finally:
-        gc.enable()
-    return min(times)
+GROWTH_MAX = 100
 
 
 def names(count: int) -> list[bytes]:
@@ -98,21 +83,20 @@ def loaded(value: Collection, parts: list[list[object]]) -> Collection:
 
 @pytest.mark.parametrize("kind", MADE)
 def test_values_of_an_image(kind: str) -> None:
-    times = []
+    loads = []
     for size in (SIZE, GROWTH * SIZE):
         value = MADE[kind](size)
         parts = [part for part, _ in parts_of(value)]
         again = loaded(value, parts)
         assert [part for part, _ in parts_of(again)] == parts
         assert (again.size, again.content_bytes) == (value.size, value.content_bytes)
-        times.append(seconds(lambda value=value, parts=parts: loaded(value, parts)))
-    assert times[1] < GROWTH_MAX * times[0]
+        loads.append(partial(loaded, value, parts))
+    assert_cheaper(loads[1], GROWTH_MAX, loads[0])
 
 
 @pytest.mark.parametrize("kind", MADE)
 def test_values_of_a_dump(kind: str) -> None:
-    times = [seconds(lambda size=size: MADE[kind](size)) for size in (SIZE, GROWTH * SIZE)]
-    assert times[1] < GROWTH_MAX * times[0]
+    assert_cheaper(partial(MADE[kind], GROWTH * SIZE), GROWTH_MAX, partial(MADE[kind], SIZE))
 
 
 def test_a_run_in_order_costs_less_than_its_elements_one_by_one() -> None:
@@ -122,8 +106,9 @@ def test_a_run_in_order_costs_less_than_its_elements_one_by_one() -> None:
         if first < 200_000:
             run = [first + number / 3000 for number in range(2000)]
         grown = sequences.updated(node, [], run)
-        together = seconds(lambda run=run: sequences.updated(node, [], run))
-        singly = seconds(lambda run=run: [sequences.updated(node, [], [one]) for one in run])
-        assert together < singly / 10
-        together = seconds(lambda run=run, grown=grown: sequences.updated(grown, run, []))
-        assert together < singly / 10
+
+        def singly(run=run):
+            return [sequences.updated(node, [], [one]) for one in run]
+
+        assert_cheaper(partial(sequences.updated, node, [], run), 1 / 10, singly)
+        assert_cheaper(partial(sequences.updated, grown, run, []), 1 / 10, singly)

@@ -52,12 +52,12 @@ def measure(steps: Iterable[object]) -> tuple[float, float]:
     durations = []
     iterator = iter(steps)
     while True:
-        started = time.process_time()
+        started = time.thread_time()
         try:
             next(iterator)
         except StopIteration:
             break
-        durations.append(time.process_time() - started)
+        durations.append(time.thread_time() - started)
     durations.sort()
     return durations[-1 - OUTLIERS], sum(durations)
 
@@ -133,9 +133,9 @@ def test_expiry_and_flush_are_sliced(store: KvStore) -> None:
     assert store.key_count == KEYS - mortal_keys
     # More than a hundred slices.
     assert longest < total / 20
-    started = time.process_time()
+    started = time.thread_time()
     apply(store, [(int(Opcode.FLUSH),)])
-    flush = time.process_time() - started
+    flush = time.thread_time() - started
     longest, total = measure(frees(store))
     assert store.key_count == 0
     assert longest < total / 20

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import random
-import time
 
 import pytest
 from hypothesis import given
@@ -12,6 +11,7 @@ from hypothesis import strategies as st
 
 from raftkv.framing import HEADER_SIZE, MAGIC, encode_frame
 from raftkv.transport.frames import Frame, FrameDecoder
+from tests.costs import assert_cheaper
 
 LIMIT = 4096
 
@@ -154,17 +154,11 @@ def test_a_large_body_in_pieces_of_mixed_sizes(sizes: list[int]) -> None:
 
 
 def test_small_pieces_cost_time_in_proportion() -> None:
-    def seconds(size: int) -> float:
+    def feed(size: int) -> None:
         stream = encode_frame(1, bytes(size))
-        pieces = [stream[at : at + 64] for at in range(0, len(stream), 64)]
-        best = float("inf")
-        for _ in range(3):
-            decoder = FrameDecoder(size)
-            begin = time.process_time()
-            for piece in pieces:
-                decoder.feed(piece)
-            best = min(best, time.process_time() - begin)
-        return best
+        decoder = FrameDecoder(size)
+        for at in range(0, len(stream), 64):
+            decoder.feed(stream[at : at + 64])
 
     # 16 times the bytes: quadratic buffering would take 256 times as long.
-    assert seconds(1 << 20) < 80 * seconds(1 << 16)
+    assert_cheaper(lambda: feed(1 << 20), 80, lambda: feed(1 << 16))

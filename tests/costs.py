@@ -1,0 +1,36 @@
+"""Compares what two pieces of work cost, on a machine whose speed keeps changing."""
+
+from __future__ import annotations
+
+import gc
+import time
+from collections.abc import Callable
+
+# A verdict takes so many rounds that agree.
+ROUNDS_TO_WIN = 5
+
+
+def seconds(work: Callable[[], object]) -> float:
+    """Return the processor time of this thread, without the collector, as on a node."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        began = time.thread_time()
+        work()
+        return time.thread_time() - began
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+def assert_cheaper(work: Callable[[], object], factor: float, other: Callable[[], object]) -> None:
+    """Fail unless `work` costs less than `factor` times `other` in most rounds.
+
+    The two take turns, so that a slow moment hits both, or spoils one round only.
+    """
+    within: list[float] = []
+    beyond: list[float] = []
+    while len(within) < ROUNDS_TO_WIN:
+        ratio = seconds(work) / seconds(other)
+        (within if ratio < factor else beyond).append(ratio)
+        assert len(beyond) < ROUNDS_TO_WIN, f"{beyond} times the cost, {factor} allowed"
