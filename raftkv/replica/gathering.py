@@ -24,6 +24,9 @@ GATHER_CLIENTS_MIN = 8
 GATHER_MS = 2
 # Longest wait for those who were answered.
 RETURN_MS = 1
+# The same before scripts run. Whoever misses their stop waits for a whole commit, and the time
+# counts from the start of the turn that writes the answers.
+STOP_RETURN_MS = 5
 
 
 class Gathering:
@@ -68,10 +71,10 @@ class Gathering:
         self.expect_return(now_ms)
         return True
 
-    def expect_return(self, now_ms: int) -> None:
+    def expect_return(self, now_ms: int, wait_ms: int = RETURN_MS) -> None:
         """Wait a moment for those who were just answered."""
         self.active = False
-        self._return_until_ms = now_ms + RETURN_MS
+        self._return_until_ms = now_ms + wait_ms
         self._seen = 0
 
     def grows(self, now_ms: int, count: int) -> bool:

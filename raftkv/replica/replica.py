@@ -57,7 +57,7 @@ from raftkv.replica.dataset_limit import DatasetLimit
 from raftkv.replica.disk_space import DiskSpaceGuard, needed_bytes
 from raftkv.replica.durability import Durability
 from raftkv.replica.follower_reads import FollowerReads
-from raftkv.replica.gathering import GATHER_CLIENTS_MIN, Gathering
+from raftkv.replica.gathering import GATHER_CLIENTS_MIN, STOP_RETURN_MS, Gathering
 from raftkv.replica.guarded_worker import GuardedWorker
 from raftkv.replica.handover import Handover
 from raftkv.replica.history_bounds import HistoryBounds
@@ -478,7 +478,7 @@ class Replica(ReadLevels):
         batches, reads = self._batches, self._reads
         if batches.has_scripts and self._scripts.may_run(self.store):
             # Those just answered ask again at once: they come along.
-            self._batch_gathering.expect_return(now_ms)
+            self._batch_gathering.expect_return(now_ms, STOP_RETURN_MS)
             self._wake()
         if self._batch_gathering.ends(now_ms, under_way=batches.pending) and batches.has_new:
             self._wake()

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
-from raftkv.replica.gathering import GATHER_CLIENTS_MIN, GATHER_MS, RETURN_MS, Gathering
+from raftkv.replica.gathering import (
+    GATHER_CLIENTS_MIN,
+    GATHER_MS,
+    RETURN_MS,
+    STOP_RETURN_MS,
+    Gathering,
+)
 
 
 def test_nobody_waits_for_few() -> None:
@@ -50,3 +56,12 @@ def test_those_who_come_back_are_not_waited_for_long() -> None:
     gathering = ended(100)
     assert gathering.grows(100, 5)
     assert not gathering.grows(100 + RETURN_MS, 6)
+
+
+def test_scripts_wait_longer_for_those_who_return_but_only_while_more_come() -> None:
+    gathering = Gathering()
+    gathering.expect_return(0, STOP_RETURN_MS)
+    assert gathering.grows(STOP_RETURN_MS - 1, 10)
+    assert not gathering.grows(STOP_RETURN_MS - 1, 10)
+    gathering.expect_return(0, STOP_RETURN_MS)
+    assert not gathering.grows(STOP_RETURN_MS, 20)
