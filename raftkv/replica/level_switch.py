@@ -50,6 +50,7 @@ class LevelSwitch(LeaderProposal):
         observer: Observer,
         newest: int = levels.NEWEST,
         limits: Limits = Limits(),  # noqa: B008 frozen
+        level: int = levels.UNKNOWN,
     ) -> None:
         """Know nobody yet.
 
@@ -58,6 +59,7 @@ class LevelSwitch(LeaderProposal):
             observer: Hears when the level has risen.
             newest: See `newest`.
             limits: Of this node: where its file says nothing, neither do those of the others.
+            level: Of the store as it was recovered, which is no news.
         """
         super().__init__()
         is_set = limits.request_bytes_max != Limits().request_bytes_max
@@ -67,7 +69,7 @@ class LevelSwitch(LeaderProposal):
         self.newest = newest
         self._linked: dict[NodeId, PeerHello] = {}
         self._proposed = levels.UNKNOWN
-        self._seen = levels.UNKNOWN
+        self._seen = level
         self._enforced = 0
 
     def linked(self, node: NodeId, hello: PeerHello) -> None:

@@ -263,7 +263,7 @@ class Replica(ReadLevels):
         self._placement.compare(recovered.core.committed_configuration)
         # Nobody is linked yet, and each hello will say it.
         self._placement.take_untold()
-        self._levels = LevelSwitch(config.node.id, observer, newest_level, limits)
+        self._levels = LevelSwitch(config.node.id, observer, newest_level, limits, self.store.level)
         self._leader_proposals = (
             self._checkpoints,
             self._levels,

@@ -33,3 +33,16 @@ def test_what_waited_for_the_first_leader_is_not_refused_as_too_new(tmp_path):
             wire.send(encode_request(line.split()))
         last.resume()
         assert {line: wire.read() for line, wire in wires.items()} == ASKED
+
+
+def test_a_restart_is_not_told_as_an_upgrade(tmp_path):
+    with Cluster(tmp_path, size=1) as cluster:
+        (node,) = cluster.nodes
+        told = []
+        for _ in range(2):
+            cluster.start()
+            assert node.call("PFADD", "visitors", "ada") in (0, 1)
+            node.call("RAFT", "SNAPSHOT")
+            node.stop()
+            told.append("formats_raised" in node.log_since_start())
+        assert told == [True, False]
