@@ -83,7 +83,7 @@ export function App() {
           <Notices live={live} />
           {hasNews && (
             <div className="fresh" data-stale={!isConnected}>
-              <Verdict health={judge(cluster)} isBrief={isWork(view)} />
+              <Verdict health={judge(cluster)} isBrief={view !== "cluster"} />
               {isWork(view) ? (
                 <Suspense fallback={<p className="nothing">Loading …</p>}>
                   <Work view={view} live={live} credentials={credentials} logIn={logIn} />

@@ -9,7 +9,7 @@ import { Chart, type Mark } from "./Chart";
 
 const TIMED: [string, string, (point: Point) => Times][] = [
   ["Time of a write", "from its proposal to its answer", (point) => point],
-  ["Time of a read", "with the leader's question to a majority", (point) => point.reads],
+  ["Time of a read", "linearizable, at the leader", (point) => point.reads],
   ["Time of a sync", "on the disks of all nodes", (point) => point.syncs],
 ];
 

@@ -80,7 +80,7 @@ export function Follow({ cluster, address, credentials }: Props) {
         {outcome.steps && <Steps steps={outcome.steps} />}
         {outcome.reply && (
           <div className="entered">
-            <b>Reply</b>
+            <b>result</b>{" "}
             <ReplyView reply={outcome.reply} />
           </div>
         )}

@@ -15,11 +15,12 @@ export function urlOf(address: string): string {
   return `${scheme}://${address}/api/client`;
 }
 
-/** Return a connection to the node at an address, renewed whenever it is lost. */
+/** Return a connection to the node at an address, renewed when it is lost or has a new purpose. */
 export function useChannel(
   address: string,
   credentials: Credentials | null,
   database = 0,
+  purpose = "",
 ): Channel | null {
   const [, changed] = useReducer((count: number) => count + 1, 0);
   const [channel, setChannel] = useState<Channel | null>(null);
@@ -28,7 +29,7 @@ export function useChannel(
     const own = new Channel(urlOf(address), credentials, changed, database);
     setChannel(own);
     return () => own.close();
-  }, [address, credentials, database]);
+  }, [address, credentials, database, purpose]);
   return channel;
 }
 

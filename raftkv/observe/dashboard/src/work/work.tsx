@@ -25,7 +25,8 @@ interface Props {
 export default function Work({ view, live, credentials, logIn }: Props) {
   const { address, cluster } = live;
   const [database, enter] = useState(0);
-  const channel = useChannel(address, credentials, database);
+  // Each view has its own: what Data has asked may wait for a leader, and Operate must not.
+  const channel = useChannel(address, credentials, database, view);
   if (channel === null) return null;
   const { state } = channel;
   if (state.phase === "login") {
