@@ -40,15 +40,15 @@ class TestRelay:
         # The collector does not look at what has been there for long.
         cluster = proxied()
         client = cluster["n2"].client()
-        gc.collect()
+        parts = (RelayedClient, RequestStream)
+        # Other tests of this process may have left some.
+        before = {id(one): one for one in gc.get_objects() if isinstance(one, parts)}
         gc.disable()
         try:
             client.send(pipeline("SET a 1", "INCR a"))
             cluster.turn()
             assert client.replies() == [b"OK", 2]
-            assert [one for one in gc.get_objects() if isinstance(one, RelayedClient)] == []
-            streams = [one for one in gc.get_objects() if isinstance(one, RequestStream)]
-            assert streams == [client.connection.stream]
+            assert {id(one) for one in gc.get_objects() if isinstance(one, parts)} == set(before)
         finally:
             gc.enable()
 
