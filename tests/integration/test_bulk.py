@@ -85,6 +85,7 @@ def whole_streams(client: Client[bytes]) -> list[Any]:
 
 
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
+@pytest.mark.long
 def test_streams_come_back_with_their_groups(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:

@@ -56,7 +56,8 @@ def test_without_a_majority(cluster: Cluster, connect: Callable[..., Any], survi
     assert client.incr("n") > 0
 
 
-@pytest.mark.parametrize("call", [pytest.param("get", marks=pytest.mark.long), "set", "lock"])
+@pytest.mark.long
+@pytest.mark.parametrize("call", ["get", "set", "lock"])
 def test_a_majority_that_comes_back_is_waited_for(
     cluster: Cluster, connect: Callable[..., Any], call: str
 ) -> None:

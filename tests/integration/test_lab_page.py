@@ -17,7 +17,7 @@ from tests.integration.test_lab import Lab, a_lab
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Locator, Page
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 # Only a lab that hangs is ended by this.
 LIMIT_S = 600

@@ -16,7 +16,7 @@ from tests.integration.wire import Wire
 if TYPE_CHECKING:
     from playwright.sync_api import Page
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 HURT = "<img src=x onerror='window.isHurt = 1'>"
 BINARY = bytes(range(256))
