@@ -82,6 +82,9 @@ class KeyKeeper:
         source = self._source
         used = keys_in_use(disk)
         self._check(used)
+        if self._stranger.id.hex() in used:
+            # A start that crashed may have got far enough to write with it.
+            self.started()
         self.is_mixed_up = False
         keys, is_plain = self._keys, self._is_plain
         choice = source.random()
@@ -118,6 +121,11 @@ class KeyKeeper:
         """Remember the key of another node, if this one had no need of its own."""
         if self.is_mixed_up:
             self._keys.insert(0, self._stranger)
+            self.is_mixed_up = False
+
+    def refused(self) -> None:
+        """Forget the key of another node: this one has ended, and must not have used it."""
+        self.is_mixed_up = False
 
 
 def hand_out_keys(cluster: Cluster) -> None:

@@ -173,6 +173,7 @@ class SimNode:
             if self.keeper is None or not self.keeper.is_mixed_up:
                 raise
             self._end_of_start()
+            self.keeper.refused()
             self.cluster.note("key_missed")
         except DamagedDataError:
             if not rotten:
