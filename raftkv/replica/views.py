@@ -137,7 +137,8 @@ class ReplicaViews:
     def is_raising_level(self) -> bool:
         """Whether newer formats are about to begin, as in the first moments of a cluster."""
         level, switch = self.store.level, self._levels
-        if level == levels.UNKNOWN:
+        if level == levels.UNKNOWN and not self._core.is_leader:
+            # Members may still be starting; a leader does not wait for those that are down.
             return switch.may_all_know_the_newest
         return level < switch.newest and not switch.held_back_by(level, self.configuration)
 
