@@ -42,6 +42,9 @@ class Described(Protocol):
     opened_second: int
     active_second: int
     last_word: bytes
+    bytes_received: int
+    bytes_sent: int
+    request_count: int
 
     def buffers(self) -> Buffers:
         """Say what is in its buffers."""
@@ -120,6 +123,9 @@ def describe(connection: Described, command: bytes = b"") -> bytes:
         "resp": session.protocol,
         "lib-name": session.library_name,
         "lib-ver": session.library_version,
+        "tot-net-in": connection.bytes_received,
+        "tot-net-out": connection.bytes_sent,
+        "tot-cmds": connection.request_count,
     }
     shown = (
         b"%b=%b" % (name.encode(), value if isinstance(value, bytes) else b"%d" % value)

@@ -94,6 +94,7 @@ class ClientConnection(asyncio.Protocol):
         opened_second: Clock second of the connection's start.
         active_second: Clock second of the last input.
         last_word: First word of the newest request.
+        bytes_received: Since it connected, as are `bytes_sent` and `request_count`.
         writable: The client takes its replies.
         resting: It is read again in the next pass of the loop only.
         is_paused: It is read again when a pause is over.
@@ -115,6 +116,8 @@ class ClientConnection(asyncio.Protocol):
         "_transport",
         "_unchecked_max",
         "active_second",
+        "bytes_received",
+        "bytes_sent",
         "client_address",
         "is_paused",
         "last_word",
@@ -123,6 +126,7 @@ class ClientConnection(asyncio.Protocol):
         "number",
         "opened_second",
         "quotas",
+        "request_count",
         "resting",
         "service",
         "session",
@@ -158,6 +162,7 @@ class ClientConnection(asyncio.Protocol):
         self._stalled_bytes = 0
         self._held_bytes = 0
         self.trace: Trace | None = None
+        self.bytes_received = self.bytes_sent = self.request_count = 0
         self.number = 0
         self.client_address = self.local_address = ""
         self.opened_second = self.active_second = service.clients.seconds
@@ -212,6 +217,7 @@ class ClientConnection(asyncio.Protocol):
             trace.received()
         size = len(data)
         self.service.statistics.bytes_received += size
+        self.bytes_received += size
         if size >= LARGE_READ_BYTES:
             clients.note_large_read(self, size)
             if self._parser.held_bytes >= _LARGE_REQUEST_BYTES:
@@ -226,6 +232,7 @@ class ClientConnection(asyncio.Protocol):
             if requests:
                 # What is no command may be long.
                 self.last_word = requests[-1][0][:_SHOWN_BYTES]
+                self.request_count += len(requests)
                 (trace or stream).take(requests)
             if stream.replies.ready or stream.dirty:
                 stream.flush()
@@ -246,6 +253,7 @@ class ClientConnection(asyncio.Protocol):
                 requests = self._parser.pass_on(requests)
             if self.quotas:
                 requests = self.service.quotas.admit(self, requests, 0)
+            self.request_count += len(requests)
             (self.trace or stream).take(requests)
             stream.flush()
         except Exception as error:
@@ -403,6 +411,7 @@ class ClientConnection(asyncio.Protocol):
             size = sum(map(len, parts))
             data = b"".join(parts) if size <= _JOINED_BYTES_MAX else b""
         self.service.statistics.bytes_sent += size
+        self.bytes_sent += size
         if self.quotas:
             self.service.quotas.sent(self, size)
         if (

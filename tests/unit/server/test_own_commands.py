@@ -90,7 +90,7 @@ class TestClient:
         described = first.ask("CLIENT INFO").decode()
         for part in ("id=1 ", "addr=127.0.0.1:50000 ", "laddr=127.0.0.1:7001 ", "name=me "):
             assert part in described
-        assert described.endswith("lib-name=lib lib-ver=1.2\n")
+        assert " lib-name=lib lib-ver=1.2 " in described
         assert first.ask(encode("CLIENT", "SETNAME", "")) == b"OK"
         assert first.ask("CLIENT GETNAME") is None
 
@@ -572,3 +572,9 @@ class TestSentinel:
         client = node.client()
         assert client.ask("SENTINEL CKQUORUM raftkv") == "NOQUORUM 3 members. No leader is known"
         assert pairs(client.ask("SENTINEL MASTER raftkv"))[b"flags"] == b"master,s_down"
+
+
+def test_a_client_is_listed_with_its_bytes_and_commands() -> None:
+    node = Node()
+    node.client().send(b"PING\r\nPING\r\n")
+    assert b" tot-net-in=12 tot-net-out=14 tot-cmds=2\n" in node.client().ask("CLIENT LIST")

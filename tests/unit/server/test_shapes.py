@@ -168,8 +168,8 @@ def test_clients_are_described_with_the_fields_of_redis(redis: RedisConnection) 
     for name in (b"INFO", b"LIST"):
         theirs, ours = redis.call(b"CLIENT", name), ask(client, b"CLIENT", name)
         names = [field.split(b"=")[0] for field in theirs.removeprefix(b"txt:").split()]
-        # Since 7.2.
-        names += [b"lib-name", b"lib-ver"]
+        # Of versions after 7.0.
+        names += [b"lib-name", b"lib-ver", b"tot-net-in", b"tot-net-out", b"tot-cmds"]
         assert [field.split(b"=")[0] for field in ours.split()] == names
         assert b" cmd=client|%b " % name.lower() in ours
 
