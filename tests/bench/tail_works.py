@@ -6,6 +6,7 @@ Owns what is done and what has to be there before; `tail` runs, watches and judg
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import socket
 import time
@@ -87,6 +88,7 @@ class Works:
             "busy": Work(f"{clients} busy connections, {self._busy_rate:,.0f}/s", _nothing,
                          self._busy),
             "guesses": Work(f"{GUESSERS} clients guess passwords", self._add_user, self._guess),
+            "large": Work("a value of 32 MiB is written", _nothing, self._write_large),
             "flush": Work(f"FLUSHALL of {keys}", _nothing, self._flush),
         }  # fmt: skip
 
@@ -199,6 +201,17 @@ class Works:
 
         with ThreadPoolExecutor(GUESSERS) as guessers:
             list(guessers.map(guess, range(GUESSERS)))
+
+    def _write_large(self) -> None:
+        """Write a value of the largest size, in pieces that do not hold up this process."""
+        piece, count = os.urandom(1 << 16), 512
+        with Wire(self._ours.address) as wire:
+            wire.send(b"*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n$%d\r\n" % (len(piece) * count))
+            for _ in range(count):
+                wire.send(piece)
+            wire.send(b"\r\n")
+            assert wire.read() == b"OK"
+        time.sleep(AFTERWARDS_S)
 
     def _flush(self) -> None:
         """Remove every key, and let the memory be freed."""

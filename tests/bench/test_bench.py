@@ -135,7 +135,7 @@ def test_a_load_program_that_fails_is_told() -> None:
 @pytest.mark.slow
 def test_a_short_long_tail(tmp_path: Path) -> None:
     facts = run_bench("tail", tmp_path)
-    assert len(facts["turns"]) == 9
+    assert len(facts["turns"]) == 10
     assert all(one["busy"]["slice_ms"] > 0 for one in facts["turns"])
     assert all(one["busy"]["latency_p50_ms"] > 0 for one in facts["turns"])
 
