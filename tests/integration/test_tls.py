@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 import redis
+import uvloop
 
 from raftkv import AsyncClient, Client, ConnectFailedError
 from tests.integration.cluster import PATIENT, Cluster, run_raftkv
@@ -115,6 +116,33 @@ def test_the_python_clients_connect(cluster: Cluster, certificates: Path) -> Non
         assert client.mget(*[f"tls:{number}" for number in range(1, 5)]) == [large] * 4
         with pytest.raises(ConnectFailedError, match="it does not speak TLS on this port"):
             client.node(cluster.nodes[0].client).get("tls:0")
+
+
+@pytest.mark.parametrize("make_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_a_closed_client_has_no_socket_left_though_its_node_is_silent(
+    cluster: Cluster, certificates: Path, make_loop
+) -> None:
+    leader = cluster.wait_for_leader()
+
+    sessions = []
+
+    async def use() -> list[bool]:
+        address, authority = f"rediss://{address_of(leader)}", str(certificates / "ca.pem")
+        async with AsyncClient(address, cacert=authority) as client:
+            await client.incr("closing")
+            sessions.append(leader.call("KV", "SESSION", "LIST"))
+            connections = client._pool._open.all()
+            leader.pause()
+        return [connection.closed.done() for connection in connections]
+
+    with asyncio.Runner(loop_factory=make_loop) as runner:
+        try:
+            assert set(runner.run(use())) == {True}
+        finally:
+            leader.resume()
+    cluster.wait_until(
+        lambda: leader.call("KV", "SESSION", "LIST") != sessions[0], "its session is closed"
+    )
 
 
 def test_each_client_is_told_the_ports_that_it_can_use(

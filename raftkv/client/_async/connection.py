@@ -216,7 +216,7 @@ class AsyncConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Close at once; `closed` is done when the loop has done so."""
-        if self._transport is not None:
+        if self._transport is not None and not self.closed.done():
             self._transport.abort()
 
     async def exchange(self, payload: bytes, reply_count: int, *, reply_s_max: float) -> Exchanged:
@@ -259,8 +259,12 @@ async def open_connection(
 
 async def end_all(connections: Iterable[AsyncConnection]) -> None:
     """Close connections, also those in use, and wait until the loop has done so."""
-    ending = [connection for connection in connections if not connection.is_leaving]
+    ending = list(connections)
     for connection in ending:
-        connection.close()
+        if connection.is_leaving:
+            # Its last request leaves in this pass. TLS would then wait for the node's goodbye.
+            asyncio.get_running_loop().call_soon(connection.close)
+        else:
+            connection.close()
     for connection in ending:
         await connection.closed
