@@ -10,8 +10,8 @@ from raftkv.cli.certificates import write_certificates
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.wire import Wire
 
-# Below the ports of clusters.
-_TLS_STEP = -7000
+# Below the ports of clusters, and above those of labs.
+_TLS_STEP = -2600
 CLIENT = "ada"
 
 
