@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import pytest
@@ -22,11 +21,11 @@ def test_fields_expire_while_nobody_writes(tmp_path: Path) -> None:
         assert leader.call("RAFT", "SNAPSHOT") > 0
         leader.stop()
         leader.start()
-        deadline = time.monotonic() + 30
-        while cluster.wait_for_leader().call("HEXISTS", "h", "a"):
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
+        cluster.wait_until(
+            lambda: cluster.wait_for_leader().call("EXISTS", "gone") == 0, "the last one expires"
+        )
         leader = cluster.wait_for_leader()
+        assert leader.call("HEXISTS", "h", "a") == 0
         assert leader.call("EXISTS", "gone", "h") == 1
         assert leader.call("HGETALL", "h") == [b"b", b"2"]
         assert 500 < leader.call("HTTL", "h", "FIELDS", 1, "b")[0] <= 600
