@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import redis
 from redis.cache import CacheConfig
-from redis.connection import CacheProxyConnection
+from redis.connection import CacheProxyConnection, DefaultParser
 
 from tests.integration.cluster import PATIENT, Cluster, ClusterNode
 from tests.integration.wire import Wire
@@ -56,6 +56,10 @@ def test_redis_py_understands_the_answers(cluster: Cluster) -> None:
             assert any(next(lines)["command"] == "GET a" for _ in range(20))
 
 
+@pytest.mark.skipif(
+    not hasattr(DefaultParser, "set_invalidation_push_handler"),
+    reason="this version of redis-py cannot cache where hiredis is installed",
+)
 def test_the_cache_of_redis_py_follows_changes(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
