@@ -46,7 +46,7 @@ QUICK = {
     "range without changed": 0,
     "range skips": 0,
     "compacted early": 0,
-    "switch early": 1,
+    "switch early": 21,
     "rights of before": 2,
     "rights late": 2,
     "nonce by place": 4,
