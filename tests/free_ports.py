@@ -2,7 +2,8 @@
 
 A port that the system has chosen is safe only while its socket is open: afterwards any
 outgoing connection may take it, and its neighbours at any time. So each process claims a
-block below the system's range, and hands out its ports in turn.
+block below the system's range, and hands out its ports in turn. The first half of a block
+is for clusters, which have three rows of ports, and the second half for everybody else.
 
 Others keep out of these blocks: labs use 17400 to 25400, `integration.cluster` 28000 to
 30700, and benchmarks 31000 and up.
@@ -15,8 +16,10 @@ import itertools
 import socket
 from collections.abc import Iterator, Sequence
 
-_BLOCK_PORTS = 400
-_BLOCKS = (*range(10000, 16800, _BLOCK_PORTS), *range(25600, 28000, _BLOCK_PORTS))
+_ROW_PORTS = 100
+_ROWS = (0, 100, 200)
+_BLOCK_PORTS = 600
+_BLOCKS = (*range(10000, 16600, _BLOCK_PORTS), *range(25600, 28000, _BLOCK_PORTS))
 
 
 def can_listen(port: int) -> bool:
@@ -31,7 +34,7 @@ def can_listen(port: int) -> bool:
 
 
 @functools.cache
-def _own_block() -> tuple[range, Iterator[int]]:
+def _own_block() -> range:
     """Claim a block by holding its first port until this process ends."""
     for first in _BLOCKS:
         with socket.socket() as claim:
@@ -40,22 +43,30 @@ def _own_block() -> tuple[range, Iterator[int]]:
             except OSError:
                 continue
             claim.detach()
-        block = range(first + 1, first + _BLOCK_PORTS)
-        return block, itertools.cycle(block)
+        return range(first, first + _BLOCK_PORTS)
     raise AssertionError("other processes have claimed every block of ports")
 
 
-def free_port(width: int = 1, rows: Sequence[int] = (0,)) -> int:
-    """Return the first of `width` free ports, which are free at the offset of each row too."""
-    block, turns = _own_block()
-    for _ in block:
-        base, *_ = itertools.islice(turns, width)
+@functools.cache
+def _turns(ports: range) -> Iterator[int]:
+    return itertools.cycle(ports)
+
+
+def _take(ports: range, width: int, rows: Sequence[int]) -> int:
+    """Return the first of `width` of these ports, which are free at the offset of each row."""
+    for _ in ports:
+        base, *_ = itertools.islice(_turns(ports), width)
         wanted = (base + row + place for row in rows for place in range(width))
-        if all(port in block and can_listen(port) for port in wanted):
+        if base + width <= ports.stop and all(map(can_listen, wanted)):
             return base
     raise AssertionError("no free ports")
 
 
-def free_base_port() -> int:
-    """Return a port from which a local cluster of three finds all its nine ports free."""
-    return free_port(3, rows=(0, 100, 200))
+def free_port(width: int = 1) -> int:
+    """Return the first of `width` free ports."""
+    return _take(_own_block()[len(_ROWS) * _ROW_PORTS :], width, rows=(0,))
+
+
+def free_base_port(nodes: int = 3) -> int:
+    """Return a port from which a local cluster finds all three ports of each node free."""
+    return _take(_own_block()[1:_ROW_PORTS], nodes, _ROWS)

@@ -1,5 +1,6 @@
 """Tests that run side by side never meet at a port."""
 
+import re
 import socket
 import subprocess
 import sys
@@ -31,3 +32,17 @@ def test_no_row_has_a_port_that_is_taken():
     taken = free_port()
     with socket.create_server(("127.0.0.1", taken)):
         assert not any(0 <= taken - free_port(40) < 40 for _ in range(30))
+
+
+def test_nobody_else_gets_a_port_of_a_cluster_that_does_not_listen_yet():
+    bases = [free_base_port() for _ in range(20)]
+    theirs = {base + row + node for base in bases for row in (0, 100, 200) for node in range(3)}
+    assert len(theirs) == 20 * 9
+    assert theirs.isdisjoint(free_port() for _ in range(1000))
+
+
+def test_no_module_takes_a_port_while_it_is_imported():
+    """By the time its tests run, that port would have had its next turn."""
+    at_import = re.compile(r"^\w+ = .*\bfree_(base_)?port\(", re.MULTILINE)
+    files = Path(__file__).parents[1].rglob("*.py")
+    assert [file.name for file in files if at_import.search(file.read_text("utf-8"))] == []

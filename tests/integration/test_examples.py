@@ -5,6 +5,7 @@ Only the ports differ. The two command lines that install are run by `.ci/run`.
 
 from __future__ import annotations
 
+import functools
 import importlib.util
 import os
 import re
@@ -21,21 +22,26 @@ from tests.tools import has_node_package, node_path, report_absence
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-BASE_PORT = free_base_port()
 TIME_LIMIT_S = 60
 
 pytestmark = pytest.mark.slow
 
 
+@functools.cache
+def base_port() -> int:
+    """Of the one cluster of this module."""
+    return free_base_port()
+
+
 def moved(text: str) -> str:
     """Give the ports of the README those of this test."""
-    return re.sub(r"\b700([123])\b", lambda match: str(BASE_PORT - 1 + int(match[1])), text)
+    return re.sub(r"\b700([123])\b", lambda match: str(base_port() - 1 + int(match[1])), text)
 
 
 def environment() -> dict[str, str]:
     """A user's environment, with the package of this tree."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
-    nodes = ",".join(f"127.0.0.1:{BASE_PORT + number}" for number in range(3))
+    nodes = ",".join(f"127.0.0.1:{base_port() + number}" for number in range(3))
     return kept | node_path() | {"RAFTKV_NODES": nodes, "PYTHONPATH": str(ROOT)}
 
 
@@ -60,7 +66,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     directory = tmp_path_factory.mktemp("readme")
     raftkv = [sys.executable, "-m", "raftkv"]
     place = ["--dir", str(directory / "cluster")]
-    run([*raftkv, "up", "--detach", *place, "--base-port", str(BASE_PORT)], directory)
+    run([*raftkv, "up", "--detach", *place, "--base-port", str(base_port())], directory)
     yield directory
     run([*raftkv, "down", *place], directory)
 

@@ -22,12 +22,15 @@ from raftkv.processes import ProcessRecord, identity_of, save_record
 from tests.free_ports import free_base_port
 from tests.unit.cli.conftest import Run
 
-PORT = free_base_port()
+
+@pytest.fixture
+def port() -> int:
+    return free_base_port()
 
 
 @pytest.fixture
-def cluster_here(tmp_path: Path) -> LocalCluster:
-    return make_cluster(tmp_path / "here", nodes=3, base_port=PORT)
+def cluster_here(tmp_path: Path, port: int) -> LocalCluster:
+    return make_cluster(tmp_path / "here", nodes=3, base_port=port)
 
 
 @pytest.fixture
@@ -40,9 +43,9 @@ def child() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_a_cluster_is_made_once_and_found_again(cluster_here: LocalCluster) -> None:
+def test_a_cluster_is_made_once_and_found_again(cluster_here: LocalCluster, port: int) -> None:
     assert [node.node_id for node in cluster_here.nodes] == ["n1", "n2", "n3"]
-    assert cluster_here.clients == f"127.0.0.1:{PORT},127.0.0.1:{PORT + 1},127.0.0.1:{PORT + 2}"
+    assert cluster_here.clients == f"127.0.0.1:{port},127.0.0.1:{port + 1},127.0.0.1:{port + 2}"
     assert (cluster_here.directory / "data" / "peer.secret").exists()
     before = (cluster_here.directory / "node1.toml").read_bytes()
     again = make_cluster(cluster_here.directory, nodes=None, base_port=None)
@@ -52,14 +55,14 @@ def test_a_cluster_is_made_once_and_found_again(cluster_here: LocalCluster) -> N
 
 @pytest.mark.parametrize(("nodes", "base_port"), [(5, None), (None, 9001)])
 def test_what_is_there_is_not_changed(
-    cluster_here: LocalCluster, nodes: int | None, base_port: int | None
+    cluster_here: LocalCluster, nodes: int | None, base_port: int | None, port: int
 ) -> None:
-    with pytest.raises(LocalClusterError, match=f"3 nodes from port {PORT}"):
+    with pytest.raises(LocalClusterError, match=f"3 nodes from port {port}"):
         make_cluster(cluster_here.directory, nodes=nodes, base_port=base_port)
 
 
 def test_more_than_nine_nodes_stay_in_order(tmp_path: Path) -> None:
-    cluster = make_cluster(tmp_path, nodes=11, base_port=PORT)
+    cluster = make_cluster(tmp_path, nodes=11, base_port=free_base_port(11))
     assert [node.node_id for node in cluster.nodes] == [f"n{number}" for number in range(1, 12)]
 
 
@@ -73,21 +76,21 @@ def test_a_bad_config_is_told(cluster_here: LocalCluster) -> None:
         open_cluster(cluster_here.directory)
 
 
-def test_a_port_that_is_taken_is_named(cluster_here: LocalCluster) -> None:
+def test_a_port_that_is_taken_is_named(cluster_here: LocalCluster, port: int) -> None:
     cluster_here.check_free()
-    with socket.create_server(("127.0.0.1", PORT + 101)):
-        with pytest.raises(InUseError, match=rf"127\.0\.0\.1:{PORT + 101} \(n2\)"):
+    with socket.create_server(("127.0.0.1", port + 101)):
+        with pytest.raises(InUseError, match=rf"127\.0\.0\.1:{port + 101} \(n2\)"):
             cluster_here.check_free()
 
 
 def test_nothing_is_written_where_a_port_of_a_new_cluster_is_taken(
-    run: Run, tmp_path: Path
+    run: Run, tmp_path: Path, port: int
 ) -> None:
     directory = tmp_path / "new"
-    with socket.create_server(("127.0.0.1", PORT + 201)):
-        result = run("up", "--dir", str(directory), "--base-port", str(PORT))
+    with socket.create_server(("127.0.0.1", port + 201)):
+        result = run("up", "--dir", str(directory), "--base-port", str(port))
     assert result.exit_code == 4
-    assert f"in use by another program: 127.0.0.1:{PORT + 201}. " in result.stderr
+    assert f"in use by another program: 127.0.0.1:{port + 201}. " in result.stderr
     assert not directory.exists()
 
 
@@ -182,19 +185,19 @@ def test_down_where_nothing_runs(run: Run, cluster_here: LocalCluster) -> None:
     assert "Nothing is running" in result.stdout
 
 
-def test_down_names_what_it_leaves_alone(run: Run, cluster_here: LocalCluster) -> None:
-    with socket.create_server(("127.0.0.1", PORT + 1)):
+def test_down_names_what_it_leaves_alone(run: Run, cluster_here: LocalCluster, port: int) -> None:
+    with socket.create_server(("127.0.0.1", port + 1)):
         result = run("down", "--dir", str(cluster_here.directory))
     assert result.exit_code == 0
-    assert f"left alone: 127.0.0.1:{PORT + 1} (n2)" in result.stderr
+    assert f"left alone: 127.0.0.1:{port + 1} (n2)" in result.stderr
 
 
-def test_up_says_what_is_in_the_way(run: Run, cluster_here: LocalCluster) -> None:
+def test_up_says_what_is_in_the_way(run: Run, cluster_here: LocalCluster, port: int) -> None:
     directory = str(cluster_here.directory)
-    with socket.create_server(("127.0.0.1", PORT)):
+    with socket.create_server(("127.0.0.1", port)):
         result = run("up", "--dir", directory)
     assert result.exit_code == 4
-    assert f"in use by another program: 127.0.0.1:{PORT} (n1)" in result.stderr
+    assert f"in use by another program: 127.0.0.1:{port} (n1)" in result.stderr
     result = run("up", "--dir", directory, "--nodes", "5")
     assert result.exit_code == 2
     assert "holds a cluster of 3 nodes" in result.stderr
