@@ -179,6 +179,8 @@ class Node:
         self._stopped: Stopped | None = None
         self.admin: AdminServer | None = None
         self._live: Live | None = None
+        # What each member asked for its live page before there was anybody to answer.
+        self._early_questions: dict[NodeId, bytes] = {}
 
     async def run(self) -> int:
         """Start, serve, stop; return the exit code."""
@@ -352,6 +354,8 @@ class Node:
             wall_ms=self._clock.wall_ms,
             visitors=visitors,
         )
+        while self._early_questions:
+            live.exchange.received(*self._early_questions.popitem())
         channels = Channels(
             PageEntrance(self.listener.service),
             names=live.names,
@@ -433,8 +437,9 @@ class Node:
                 except ProtocolError as error:
                     self._observer.event("peer_protocol_error", peer=node, reason=str(error))
             elif kind == PEER_OBSERVE:
-                # Before the admin port is open there is nobody to answer.
-                if self._live is not None:
+                if self._live is None:
+                    self._early_questions[node] = bytes(body)
+                else:
                     self._live.exchange.received(node, bytes(body))
             else:
                 self.listener.received(node, kind, body)

@@ -50,7 +50,7 @@ class LevelSwitch(LeaderProposal):
         observer: Observer,
         newest: int = levels.NEWEST,
         limits: Limits = Limits(),  # noqa: B008 frozen
-        level: int = levels.UNKNOWN,
+        recovered_index: int = 0,
     ) -> None:
         """Know nobody yet.
 
@@ -59,7 +59,7 @@ class LevelSwitch(LeaderProposal):
             observer: Hears when the level has risen.
             newest: See `newest`.
             limits: Of this node: where its file says nothing, neither do those of the others.
-            level: Of the store as it was recovered, which is no news.
+            recovered_index: End of the log at the start; what is replayed is no news.
         """
         super().__init__()
         is_set = limits.request_bytes_max != Limits().request_bytes_max
@@ -69,7 +69,7 @@ class LevelSwitch(LeaderProposal):
         self.newest = newest
         self._linked: dict[NodeId, PeerHello] = {}
         self._proposed = levels.UNKNOWN
-        self._seen = level
+        self._recovered_index = recovered_index
         self._enforced = 0
 
     def linked(self, node: NodeId, hello: PeerHello) -> None:
@@ -114,18 +114,16 @@ class LevelSwitch(LeaderProposal):
         required = max(level, self._proposed) if self.is_under_way else level
         return required if required >= levels.SAID else 0
 
+    def raised(self, level: int, index: int) -> None:
+        """The store has a new level, by the entry or the snapshot of this index."""
+        if level >= levels.SAID and index > self._recovered_index:
+            self._observer.event("formats_raised", to=level)
+
     def take_outdated(self, level: int) -> tuple[NodeId, ...]:
         """Return, once, who is linked and knows less than has just become required.
 
         No member does, but one that wants to be added may.
-
-        Args:
-            level: Of the store; the observer hears when it has risen.
         """
-        if level != self._seen:
-            self._seen = level
-            if level >= levels.SAID:
-                self._observer.event("formats_raised", to=level)
         required = self.required(level)
         if required == self._enforced:
             return ()

@@ -263,7 +263,9 @@ class Replica(ReadLevels):
         self._placement.compare(recovered.core.committed_configuration)
         # Nobody is linked yet, and each hello will say it.
         self._placement.take_untold()
-        self._levels = LevelSwitch(config.node.id, observer, newest_level, limits, self.store.level)
+        self._levels = LevelSwitch(
+            config.node.id, observer, newest_level, limits, recovered.core.log.last_index
+        )
         self._leader_proposals = (
             self._checkpoints,
             self._levels,
@@ -556,6 +558,8 @@ class Replica(ReadLevels):
         """Replace the store by the one that was loaded from this snapshot."""
         if self._loaded is None or self._loaded[0] != meta:
             raise AssertionError("a snapshot was adopted that was not loaded")
+        if self._loaded[1].level != self.store.level:
+            self._levels.raised(self._loaded[1].level, meta.index)
         self._slices.retire(self.store)
         self._loaded[1].count_on(self.store.counts)
         self.store = self._loaded[1]
@@ -594,7 +598,7 @@ class Replica(ReadLevels):
 
     def _apply(self, ready: Ready) -> None:
         store, batches, agreement = self.store, self._batches, self._agreement
-        stamped = 0
+        stamped, level = 0, store.level
         for entry in ready.committed:
             self._compactor.note_applied(len(entry.payload))
             if entry.kind == KIND_COMMANDS:
@@ -617,6 +621,9 @@ class Replica(ReadLevels):
                     self._placement.compare(self._core.committed_configuration)
                 if type(entry.token) is PendingChange:
                     entry.token.resolve()
+            if store.level != level:
+                level = store.level
+                self._levels.raised(level, entry.index)
             self.applied_term = entry.term
             agreement.note_applied(entry.index, store.state_hash)
             if store.at_checkpoint:
