@@ -732,9 +732,10 @@ class Keyspace:
         present = bucket.get(key)
         if self.views:
             self.note(number, key, present)
+        has_moved = present is None or before is None or present[1] != before[1]
         if present is not None:
             self.dataset_bytes -= bytes_of(key, present[0], present[1])
-            if present[1]:
+            if present[1] and has_moved:
                 self.deadlines.discard((present[1], key))
         if self.mortal_hashes or (before is not None and type(before[0]) is not bytes):
             self.note_fields(key, present, None if before is None else before[0])
@@ -743,7 +744,7 @@ class Keyspace:
         else:
             bucket[key] = before
             self.dataset_bytes += bytes_of(key, before[0], before[1])
-            if before[1]:
+            if before[1] and has_moved:
                 self.deadlines.add((before[1], key))
         self.orders.pop(number, None)
 

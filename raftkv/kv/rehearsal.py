@@ -14,7 +14,7 @@ tests/unit/kv/test_scripting.py, tests/sim.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
@@ -29,7 +29,7 @@ from raftkv.kv.sessions import RESULT_BYTES_MAX, pack_result, size_of
 from raftkv.kv.strings import Handler
 from raftkv.kv.transactions import commands_inside
 
-_EVAL: Final = int(Opcode.EVAL)
+_COMPACT: Final = int(Opcode.COMPACT)
 _EXEC: Final = int(Opcode.EXEC)
 _ONCE: Final = int(Opcode.ONCE)
 _SCRIPTS: Final = frozenset(map(int, (Opcode.EVAL, Opcode.EVAL_RO)))
@@ -55,7 +55,7 @@ _FIELDS: Final = (
 _PACK: Final = msgspec.msgpack.Encoder()
 
 
-class Rehearsed(NamedTuple):
+class Rehearsed(msgspec.Struct, frozen=True):
     """One command as it was rehearsed.
 
     Attributes:
@@ -165,7 +165,7 @@ class Rehearsal:
             if keeps_answer:
                 return _answered(done, result)
             return Rehearsed(_repeating(done.effects), True, result, done.size)
-        if opcode == Opcode.COMPACT:
+        if opcode == _COMPACT:
             # It forgets changes for good, and no script can see them.
             return Rehearsed(command)
         # What is in a command is kept with it in the log, and by sessions.
@@ -246,8 +246,8 @@ def _without_scripts(command: Command, done: Iterator[Done]) -> Command:
     """
     opcode = command[0]
     if opcode in _SCRIPTS:
-        result, effects, _ = next(done, NOTHING_DONE)
-        return (int(Opcode.SCRIPTED), _PACK.encode(pack_result(result)), *_counted(effects))
+        one = next(done, NOTHING_DONE)
+        return (int(Opcode.SCRIPTED), _PACK.encode(pack_result(one.result)), *_counted(one.effects))
     if opcode == _ONCE:
         return command[:ONCE_HEAD] + _without_scripts(command[ONCE_HEAD:], done)
     if opcode == _EXEC:

@@ -15,6 +15,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
 from raftkv.config import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.commands import Command, ErrorReply, Opcode
@@ -26,8 +28,10 @@ from raftkv.kv.sessions import size_of
 if TYPE_CHECKING:
     from raftkv.kv.lua.runner import Runner
 
+_EVAL: Final = int(Opcode.EVAL)
 
-class Done(NamedTuple):
+
+class Done(msgspec.Struct, frozen=True):
     """What one script did.
 
     Attributes:
@@ -106,7 +110,7 @@ class Scripting:
         stays = False
         result: object = None
         try:
-            result = runner.run(keyspace, command, may_write=command[0] == Opcode.EVAL)
+            result = runner.run(keyspace, command, may_write=command[0] == _EVAL)
             if self._result_bytes_max and size_of(result) > self._result_bytes_max:
                 result = ErrorReply(RESULT_TOO_LARGE.message)
             else:

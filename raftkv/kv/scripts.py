@@ -101,11 +101,12 @@ def _parse_call(opcode: Opcode) -> Parser:
 
 def _parse_run(opcode: Opcode, kind: ScriptKind) -> Parser:
     """Return the parser of a command that runs a script."""
+    code, where, is_digest = int(opcode), int(kind), kind == ScriptKind.DIGEST
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         """EVAL script numkeys [key ...] [argument ...]"""
         _, text, count, *words = arguments
-        if kind == ScriptKind.DIGEST:
+        if is_digest:
             if len(text) != _DIGEST_LENGTH:
                 raise CommandError(NO_SCRIPT)
             text = text.lower()
@@ -116,7 +117,7 @@ def _parse_run(opcode: Opcode, kind: ScriptKind) -> Parser:
             raise CommandError("ERR Number of keys can't be negative")
         for key in words[:key_count]:
             check_key(key, limits)
-        return (int(opcode), int(kind), text, key_count, *words)
+        return (code, where, text, key_count, *words)
 
     return parse
 

@@ -37,6 +37,7 @@ Encode = Callable[[Sequence[Command]], bytes]
 # followers hear from the leader again.
 SCRIPTS_MS: Final = 20
 
+_MARK: Final = int(Opcode.MARK)
 _opcode_of = itemgetter(0)
 Run = tuple[Slot, list[Command]]
 
@@ -322,7 +323,7 @@ class Batches:
     def take_rehearsed(
         self, now_ms: int, rehearsal: Rehearsal, encode: Encode, clock_ms: Callable[[], int]
     ) -> tuple[bytes, Batch]:
-        """Make one entry of what waits, up to the last script that it has room for.
+        """Make one entry of what waits, as far as it has room.
 
         Args:
             now_ms: Monotonic time.
@@ -349,7 +350,7 @@ class Batches:
             left -= 1
             first = len(entry)
             # The node of the client looks for the answers in the log if this one dies.
-            is_marked = commands[0][0] == Opcode.MARK
+            is_marked = commands[0][0] == _MARK
             rehearsal.answer_to(asker_of(slot))
             for position, command in enumerate(commands):
                 if entry and (
@@ -369,8 +370,17 @@ class Batches:
                 size += rehearsed.size or bytes_of(command)
             if len(entry) > first:
                 group.append((slot, entry[first:]))
+        self.has_scripts = _count_to_last_script(waiting) > 0
+        # No script sees what is behind the last one, so that needs no rehearsal.
+        while waiting and not self.has_scripts:
+            commands = waiting[0][1]
+            size += sum(map(bytes_of, commands))
+            count = len(entry) + len(commands)
+            if size > limits.batch_bytes_max or count > limits.batch_commands_max:
+                break
+            group.append(waiting.popleft())
+            entry += commands
         self._runs = [*waiting]
-        self.has_scripts = _count_to_last_script(self._runs) > 0
         payload = encode(entry)
         batch = self._begin(group, entry, len(payload), now_ms)
         batch.answers = answers
@@ -453,11 +463,11 @@ class Batches:
         return True
 
 
-def _count_to_last_script(runs: list[Run]) -> int:
+def _count_to_last_script(runs: Sequence[Run]) -> int:
     """Return how many runs there are up to the last one that holds a script."""
-    for count in range(len(runs), 0, -1):
-        if any(map(has_script, runs[count - 1][1])):
-            return count
+    for behind, (_, commands) in enumerate(reversed(runs)):
+        if any(map(has_script, commands)):
+            return len(runs) - behind
     return 0
 
 

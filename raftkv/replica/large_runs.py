@@ -24,7 +24,10 @@ Run = tuple[Slot, list[Command]]
 
 def bytes_of(command: Command) -> int:
     """Return about how many bytes of an entry a command takes."""
-    return sum(len(word) if type(word) is bytes else 1 for word in command)
+    size = 0
+    for word in command:
+        size += len(word) if type(word) is bytes else 1
+    return size
 
 
 def asker_of(slot: Slot) -> object:

@@ -1,8 +1,8 @@
 """When the scripts of clients run: at a stop, at which the store has applied the whole log.
 
 A stop costs the others the wait for what is on its way. So all scripts that have come by then
-run one after the other and make one entry together, and everybody else's writes follow in the
-same turn. `kv.rehearsal` says why the entry can hold what the scripts did.
+run one after the other and make one entry together with everybody else's writes.
+`kv.rehearsal` says why the entry can hold what the scripts did.
 
 Owner: replica.replica. Tests: tests/unit/replica/test_script_stops.py, tests/sim.
 """

@@ -122,6 +122,7 @@ class Calls:
             limit_ms: After which a script is ended.
         """
         self._limits = limits
+        self._size_max = min(_EFFECTS_BYTES_MAX, limits.request_bytes_max)
         self._now_ms = now_ms
         self._limit_ms = limit_ms
         self._ends_ms = 0
@@ -223,7 +224,7 @@ class Calls:
             if type(word) is bytes:
                 size += len(word)
         self.size = size
-        most = min(_EFFECTS_BYTES_MAX, self._limits.request_bytes_max)
+        most = self._size_max
         if size > most:
             raise OverError(f"ERR script changes more than {most} bytes: nothing of it was done")
 

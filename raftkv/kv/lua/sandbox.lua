@@ -368,6 +368,7 @@ end
 local function run_with(f, is_given, key_count, ...)
   if select('#', ...) == 0 then return run(f, is_given, {}, {}) end
   if key_count == 0 then return run(f, is_given, {}, {...}) end
+  if key_count == 1 then return run(f, is_given, {(...)}, {select(2, ...)}) end
   local keys, arguments = {...}, {}
   for position = key_count + 1, select('#', ...) do
     arguments[position - key_count] = keys[position]

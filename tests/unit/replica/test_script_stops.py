@@ -55,14 +55,22 @@ class Stop:
         return len(results)
 
 
-def test_one_entry_takes_everything_up_to_the_last_script() -> None:
-    stop = Stop()
+def test_one_entry_takes_what_is_around_a_script_as_far_as_it_has_room() -> None:
+    stop = Stop(batch_commands_max=4)
     slots = [stop.add(SET, GET), stop.add(script(INCR, b"k")), stop.add(SET), stop.add(GET)]
     assert stop.batches.has_scripts
-    assert stop.take() == 3
-    assert [slot.answers for slot in slots] == [[["OK", b"1"]], [[2]], [], []]
+    assert stop.take() == 4
+    assert [slot.answers for slot in slots] == [[["OK", b"1"]], [[2]], [["OK"]], []]
     assert not stop.batches.has_scripts
-    assert stop.batches.new_count == 2
+    assert stop.batches.new_count == 1
+
+
+def test_a_write_for_which_the_entry_has_no_room_is_not_overtaken() -> None:
+    stop = Stop(batch_bytes_max=4096)
+    large = (int(Opcode.SET), b"k", bytes(3000))
+    slots = [stop.add(one) for one in (script(INCR, b"k"), large, large, SET)]
+    stop.take()
+    assert [bool(slot.answers) for slot in slots] == [True, True, False, False]
 
 
 def test_what_the_audit_trail_tells_of_comes_with_whoever_asked() -> None:
@@ -121,9 +129,9 @@ def test_a_run_with_more_than_one_entry_takes_goes_on_in_the_next() -> None:
     counts = []
     while stop.batches.has_scripts:
         counts.append(stop.take())
-    assert counts == [4, 4, 2]
+    assert counts == [4, 4, 3]
     assert slot.answer == [*range(1, 11)]
-    assert not later.answers
+    assert later.answer == [b"10"]
 
 
 def test_what_scripts_write_counts_for_the_size_of_an_entry() -> None:
