@@ -599,15 +599,17 @@ def _commands_uncontained() -> Iterator[type[RaftCore]]:
 # ------------------------------------------------------------------------- time
 
 
-def _stamp_without_catching_up(clock: Any, store: KvStore) -> tuple[int, int]:
-    with patched(LogTime, catch_up=lambda *_: None):
-        time = clock._advance(store)
+def _stamp_without_going_back(clock: Any, store: KvStore) -> tuple[int, int]:
+    time = clock._advance(store)
     return max(time.log_time_ms, store.log_time_ms), max(time.lease_time_ms, store.lease_time_ms)
 
 
-_mutant("time", "time goes on from the latest in the log, applied or not")(
-    lambda: patched(BatchClock, stamp=_stamp_without_catching_up)
-)
+@_mutant("time", "time goes on from the latest in the log, applied or not")
+@contextlib.contextmanager
+def _never_catches_up() -> Iterator[type[RaftCore]]:
+    with patched(LogTime, catch_up=lambda *_: None):
+        with patched(BatchClock, stamp=_stamp_without_going_back) as core_class:
+            yield core_class
 
 
 # ------------------------------------------------------------------- read levels
