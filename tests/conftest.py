@@ -7,6 +7,7 @@ that hand out foreign programs. Fakes and helpers live next to the tests that us
 
 from __future__ import annotations
 
+import gc
 import math
 import os
 import signal
@@ -23,6 +24,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 LAST_START_S = pytest.StashKey[float]()
+# Fewer are frozen at the start, and after a test has thawed them.
+_OBJECTS_OF_PYTEST_MIN = 10_000
 
 # The machine may be busy with other work, so a slow example says nothing.
 _COMMON = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
@@ -41,8 +44,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> None:
-    """Run all tests in two processes, where pytest-xdist is installed, and chosen ones in one.
+    """Run all tests in three processes, where pytest-xdist is installed, and chosen ones in one.
 
+    Three keep two cores busy, because many tests wait for an election or a timeout.
     The tests of a file share what they set up, so one process runs them all. Files go in
     their order: clusters first, so that no long test is left for the end.
     """
@@ -51,7 +55,7 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
         return
     is_all = config.args_source is pytest.Config.ArgsSource.TESTPATHS
     if option.numprocesses is None and is_all and not option.usepdb:
-        option.numprocesses = 2
+        option.numprocesses = 3
     if option.numprocesses and option.dist == "no":
         option.dist = "loadfile"
         option.loadscopereorder = False
@@ -60,6 +64,14 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     minutes = config.getoption("--minutes")
     config.stash[LAST_START_S] = math.inf if minutes is None else time.monotonic() + minutes * 60
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _short_collections() -> None:
+    """Spare the garbage collector the tests themselves: walking them took a tenth of the time."""
+    if gc.get_freeze_count() < _OBJECTS_OF_PYTEST_MIN:
+        gc.collect()
+        gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -5,6 +5,7 @@ Pure. Most follow from a command's group and flags; the catalogue has the others
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Final
 
 from raftkv.kv.catalog import Row
@@ -37,6 +38,7 @@ _OF_FLAGS: Final = {
 }
 
 
+@cache
 def categories_of(row: Row) -> frozenset[str]:
     """Return the names of the categories that a command is in, without the `@`."""
     found = {"fast" if "fast" in row.flags else "slow"}

@@ -7,6 +7,7 @@ Pure. Used by the server's table, COMMAND DOCS and the random requests of the te
 from __future__ import annotations
 
 import re
+from functools import cache
 from typing import Final, NamedTuple
 
 from raftkv.kv.catalog import Row
@@ -40,6 +41,7 @@ def _is_key(word: str) -> bool:
     return word in ("key", "source", "destination", "shardchannel") or word.endswith("-key")
 
 
+@cache
 def shape_of(row: Row) -> Shape:
     """Derive what the words of a command are."""
     start = 2 if "|" in row.name else 1

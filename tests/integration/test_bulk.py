@@ -124,7 +124,7 @@ def whole(client: Client[bytes]) -> dict[bytes, Any]:
     }
 
 
-@pytest.mark.parametrize("ending", ["jsonl", "resp"])
+@pytest.mark.parametrize("ending", ["jsonl", pytest.param("resp", marks=pytest.mark.long)])
 def test_everything_comes_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
@@ -163,6 +163,7 @@ def test_fields_keep_their_times_to_live(
         assert [time > 50_000 for time in times] == [True, False, True]
 
 
+@pytest.mark.long
 def test_the_keys_of_all_databases_come_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path
 ) -> None:

@@ -428,7 +428,9 @@ def step(dice: random.Random, model: Model) -> str:
     return request
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize(
+    "seed", [0, 1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 8))]
+)
 def test_against_a_model(seed: int) -> None:
     dice, model, store = random.Random(seed), Model(), KvStore()
     for number in range(400):
