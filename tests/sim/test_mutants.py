@@ -22,6 +22,7 @@ QUICK = {
     "durable by index": 0,
     "own copy": 0,
     "N2": 0,
+    "time": 0,
     "K": 0,
     "wiped votes": 0,
     "V": 0,
