@@ -7,6 +7,7 @@ that hand out foreign programs. Fakes and helpers live next to the tests that us
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import math
 import os
@@ -22,6 +23,10 @@ from tests.tools import require_tool
 # process that they start would inherit that, also those whose answer to it is tested.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Or asyncio makes a loop when pytest-asyncio asks for the current one. Nobody closes it, and
+# the warning fails whichever test runs when it is collected.
+asyncio.set_event_loop(None)
 
 LAST_START_S = pytest.StashKey[float]()
 # Fewer are frozen at the start, and after a test has thawed them.
