@@ -221,6 +221,8 @@ class Status:
         leader_commit_index: The same of the leader, as it said about a second ago;
             0 if it has said nothing. A node that waits for a snapshot learns of
             commits in no other way.
+        durable_index: Last index that its own disk holds. It can be behind what is applied,
+            since the disks of a majority are enough for that.
         keys_expiring: How many of the keys have a deadline.
         history_oldest_revision: Oldest revision at which the store can be read.
         history_events: Changes held.
@@ -266,6 +268,7 @@ class Status:
     disk_full: bool
     admitted: bool
     leader_commit_index: Index = Index(0)
+    durable_index: Index = Index(0)
     waiting_for: tuple[NodeId, ...] = ()
     peers: tuple[PeerStatus, ...] = field(default=())
     log_memory_bytes: int = 0

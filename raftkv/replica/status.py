@@ -38,6 +38,7 @@ def build_status(
         applied_index=Index(store.applied_index),
         first_index=Index(log.base_index + 1),
         last_index=log.last_index,
+        durable_index=log.durable_index(),
         snapshot_index=snapshot_index,
         configuration=core.configuration,
         state_hash=store.state_hash.hex(),

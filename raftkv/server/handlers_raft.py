@@ -109,6 +109,7 @@ def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
         "raft_password_warning": status.password_warning,
         "raft_level": status.level,
         "raft_upgrade_waits_for": ",".join(status.upgrade_waits_for),
+        "raft_durable_index": status.durable_index,
     }
 
 

@@ -354,7 +354,7 @@ class Cluster:
         return self.others(self.wait_for_leader())
 
     def converged_status(self) -> dict[str, Any] | None:
-        """Return the common status if all running nodes have applied all that is in the log."""
+        """Return the common status if all running nodes have applied and synced the whole log."""
         statuses = [node.status() for node in self.running]
         if not statuses or any(status is None for status in statuses):
             return None
@@ -369,7 +369,7 @@ class Cluster:
             for status in statuses
             if status is not None
         }
-        if len(facts) != 1:
+        if len(facts) != 1 or not all(status and _is_synced(status) for status in statuses):
             return None
         ((applied, last, *_, admitted),) = facts
         return statuses[0] if applied == last and admitted == 1 else None
@@ -427,6 +427,11 @@ class Cluster:
         """Return the last lines of every log."""
         tails = [f"--- {node.id} ({node.log})\n{node.log_tail()}" for node in self.nodes]
         return "\n".join([self._positions(), *tails])
+
+
+def _is_synced(status: dict[str, Any]) -> bool:
+    """Whether a node's own disk has its whole log; released versions do not say."""
+    return bool(status.get("durable_index", status["last_index"]) == status["last_index"])
 
 
 def node_environment() -> dict[str, str]:

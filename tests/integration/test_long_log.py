@@ -56,7 +56,7 @@ def write(node: ClusterNode, size: int) -> int:
 
 
 def in_memory(node: ClusterNode) -> int:
-    status = node.status()
+    status = node.cluster.wait_until(node.status, f"{node.id} answers")
     assert status is not None
     return int(status["log_memory_bytes"])
 
@@ -91,12 +91,9 @@ def test_the_memory_is_bounded_and_a_late_follower_catches_up_from_the_disk(
 def test_a_restart_does_not_hold_the_whole_log(cluster: Cluster) -> None:
     cluster.wait_until_converged()
     node = cluster.followers()[0]
-    status = node.status()
-    assert status is not None
     node.kill()
     node.start()
-    cluster.wait_until_caught_up(node)
-    cluster.check_hashes()
+    cluster.wait_until_converged()
     assert node.memory_bytes() < cluster.wait_for_leader().memory_bytes() + GROWTH_BYTES
     assert in_memory(node) <= BUDGET_BYTES + 4 * MIB
 

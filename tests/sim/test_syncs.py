@@ -208,3 +208,15 @@ def test_a_node_that_cannot_save_a_segments_name_stops_and_comes_back(seed: int)
     assert node.disk.directory_failures == 1
     node.start()
     cluster.run_until(cluster.converged)
+
+
+def test_a_node_tells_how_far_its_own_disk_is() -> None:
+    cluster = healthy()
+    node = follower_of(cluster)
+    use_loop(node, 0.0)
+    node.slow_disk = 400.0
+    write(cluster)
+    written = leader_of(cluster).replica.status().commit_index
+    cluster.run_until(lambda: node.replica.status().applied_index >= written)
+    assert node.replica.status().durable_index < written
+    cluster.run_until(lambda: node.replica.status().durable_index >= written)
