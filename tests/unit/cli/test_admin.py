@@ -2,10 +2,13 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from raftkv.cli import admin
 from raftkv.client.status import NodeStatus, lag_entries, merge_statuses, status_from_reply
 from tests.unit.cli.conftest import Run
 from tests.unit.client.fake_cluster import Failing, FakeCluster
+from tests.unit.client.paused_time import PausedTime
 
 
 def test_status_is_a_table_of_every_node(run: Run, cluster: FakeCluster) -> None:
@@ -112,7 +115,10 @@ def test_a_change_of_the_members_goes_to_the_leader(run: Run, cluster: FakeClust
     assert said == {"member": "n4", "change": "remove", "done": True}
 
 
-def test_a_refused_change_fails_definitely(run: Run, cluster: FakeCluster) -> None:
+def test_a_refused_change_fails_definitely(
+    run: Run, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    PausedTime().install(monkeypatch)
     cluster.canned[b"RAFT"] = Failing("ERR n4 is not a member")
     result = run("member", "remove", "n4")
     assert result.exit_code == 1

@@ -8,12 +8,20 @@ import pytest
 
 from tests.unit.client import drives
 from tests.unit.client.fake_cluster import FakeCluster
+from tests.unit.client.paused_time import PausedTime
 
 
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
     with FakeCluster() as fake:
         yield fake
+
+
+@pytest.fixture
+def paused_time(monkeypatch: pytest.MonkeyPatch) -> PausedTime:
+    clock = PausedTime()
+    clock.install(monkeypatch)
+    return clock
 
 
 @pytest.fixture(params=["sync", "async"])

@@ -39,9 +39,11 @@ async def test_a_call_cancelled_while_it_waits_for_a_reply(cluster: FakeCluster)
     async with AsyncClient(address, connections_max=1, exactly_once=False) as client:
         await client.ping()
         cluster.nodes[0].acts.append("hang")
+        call = asyncio.create_task(client.incr("n"))
+        assert await asyncio.to_thread(cluster.hanging.wait, 10)
         with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.05):
-                await client.incr("n")
+            async with asyncio.timeout(0):
+                await call
         assert await client.incr("n") == 1
         assert cluster.nodes[0].connections == 2
 
@@ -51,7 +53,7 @@ async def test_cancelling_a_waiting_call_gives_its_place_to_the_next(cluster: Fa
         await client.ping()
         cluster.nodes[0].acts.append("hang")
         holder = asyncio.create_task(client.incr("n"))
-        await asyncio.sleep(0)
+        assert await asyncio.to_thread(cluster.hanging.wait, 10)
         waiting = asyncio.create_task(client.incr("n"))
         await asyncio.sleep(0)
         with pytest.raises(ConnectFailedError, match="free"):

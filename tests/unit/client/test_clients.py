@@ -25,6 +25,7 @@ from raftkv.errors import (
     ProtocolError,
 )
 from tests.unit.client.fake_cluster import Failing, FakeCluster
+from tests.unit.client.paused_time import PausedTime
 
 Connect = Callable[..., Any]
 
@@ -109,17 +110,18 @@ def test_waits_for_an_election(cluster: FakeCluster, connect: Connect) -> None:
 
 
 def test_without_a_leader_the_deadline_ends_it_definitely(
-    cluster: FakeCluster, connect: Connect
+    cluster: FakeCluster, connect: Connect, paused_time: PausedTime
 ) -> None:
     cluster.leader = None
     client = connect(cluster.addresses, deadline_s=0.15)
-    started_s = time.monotonic()
+    started_s = paused_time.monotonic()
     with pytest.raises(NoLeaderError):
         client.set("a", "1")
-    assert 0.1 < time.monotonic() - started_s < 2
+    assert paused_time.monotonic() - started_s == pytest.approx(0.15)
     assert cluster.executed == []
 
 
+@pytest.mark.usefixtures("paused_time")
 def test_a_leader_that_only_others_reach_is_named(cluster: FakeCluster, connect: Connect) -> None:
     cluster.leader = cluster.nodes[2]
     cluster.nodes[2].stop()
@@ -131,6 +133,7 @@ def test_a_leader_that_only_others_reach_is_named(cluster: FakeCluster, connect:
         assert f"may still be answered by {', '.join(cluster.addresses[:2])}" in str(caught.value)
 
 
+@pytest.mark.usefixtures("paused_time")
 def test_nobody_there(cluster: FakeCluster, connect: Connect) -> None:
     for node in cluster.nodes:
         node.stop()
@@ -197,6 +200,7 @@ def test_a_slow_reply_to_a_write_is_unknown(cluster: FakeCluster, connect: Conne
     cluster.nodes[0].acts.append("hang")
     with pytest.raises(DeadlineExceededError):
         client.within(0.1).incr("n")
+    assert cluster.hanging.wait(10)
     cluster.released.set()
     assert client.incr("n") == 1
 
@@ -367,6 +371,7 @@ def test_a_node_that_accepts_and_is_silent_is_not_the_end(connect: Connect) -> N
             client.incr("n")
 
 
+@pytest.mark.usefixtures("paused_time")
 def test_a_node_that_is_full_is_passed_over(cluster: FakeCluster, connect: Connect) -> None:
     cluster.canned[b"HELLO"] = Failing("ERR max number of clients reached")
     with pytest.raises(ConnectFailedError, match="max number of clients"):

@@ -241,6 +241,7 @@ def test_a_write_that_may_have_been_executed_is_never_sent_in_another_session(
 
 
 class TestDeadline:
+    @pytest.mark.usefixtures("paused_time")
     def test_short_of_it_the_outcome_is_asked_for(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
@@ -252,6 +253,7 @@ class TestDeadline:
         assert cluster.sessions.asked[-1][:2] == (b"KV", b"OUTCOME")
         assert cluster.keys[b"n"] == b"2"
 
+    @pytest.mark.usefixtures("paused_time")
     def test_what_never_arrived_is_fenced_and_definite(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
@@ -265,6 +267,7 @@ class TestDeadline:
         assert cluster.keys[b"n"] == b"1"
         assert client.incr("n") == 2
 
+    @pytest.mark.usefixtures("paused_time")
     def test_the_outcomes_of_a_pipeline_are_asked_for_from_its_end(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
@@ -277,6 +280,7 @@ class TestDeadline:
         assert [words[3] for words in cluster.sessions.asked[-2:]] == [b"3", b"2"]
 
     @pytest.mark.parametrize("act", ["drop after", "drop before"])
+    @pytest.mark.usefixtures("paused_time")
     def test_behind_it_the_error_can_be_asked_about(
         self, cluster: FakeCluster, connect: Connect, act: str
     ) -> None:
@@ -289,11 +293,12 @@ class TestDeadline:
         cluster.nodes[0].acts.clear()
         applied = act == "drop after"
         expected = Outcome(applied=True, result=2) if applied else Outcome(applied=False)
-        assert client.outcome(caught.value) == expected
-        assert client.outcome(caught.value) == expected
+        assert client.within(5).outcome(caught.value) == expected
+        assert client.within(5).outcome(caught.value) == expected
         assert cluster.keys[b"n"] == (b"2" if applied else b"1")
-        assert client.incr("n") == 2 + applied
+        assert client.within(5).incr("n") == 2 + applied
 
+    @pytest.mark.usefixtures("paused_time")
     def test_a_refusal_is_not_definite_behind_a_copy_of_which_nothing_is_known(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
@@ -431,6 +436,7 @@ class TestThreads:
 
 
 class TestKeeper:
+    @pytest.mark.usefixtures("paused_time")
     def test_what_was_given_up_is_asked_for_so_that_the_window_moves_on(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
@@ -443,9 +449,9 @@ class TestKeeper:
         end_s = time.monotonic() + 10
         while cluster.sessions.asked[-1][1] != b"OUTCOME":
             assert time.monotonic() < end_s
-            client.get("n")
+            client.within(5).get("n")
         assert client.within(5).incr("n") == 2
-        assert client.outcome(caught.value) == Outcome(applied=False)
+        assert client.within(5).outcome(caught.value) == Outcome(applied=False)
         until(lambda: client.within(5).incr("n") and list(cluster.sessions.open[1][0]) > [2])
 
     def test_a_session_is_kept_alive_and_replaced(

@@ -23,6 +23,10 @@ from raftkv.client.calls import Call
 from tests.unit.server.serving import serving
 
 WAIT_S = 20.0
+# Such a lease outlives a stall of a second, also one that begins when a renewal is due.
+TTL_S = 1.8
+# It is believed for so long only after two renewals.
+KEPT_S = 2.3
 
 
 def wait_until(condition: Callable[[], object]) -> None:
@@ -47,7 +51,7 @@ def client(address: str) -> Iterator[Client[bytes]]:
 
 
 def test_a_lease_is_kept_and_ends_with_its_keys(client: Client[bytes]) -> None:
-    with client.lease(1.0) as lease:
+    with client.lease(TTL_S) as lease:
         assert client.set("a", "1", lease=lease.id)
         client.set("b", "2")
         assert lease.attach("b", "missing") == 1
@@ -55,9 +59,9 @@ def test_a_lease_is_kept_and_ends_with_its_keys(client: Client[bytes]) -> None:
         assert facts is not None
         assert facts["keys"] == [b"a", b"b"]
         began_s = time.monotonic()
-        wait_until(lambda: time.monotonic() - began_s > 2.5)
+        wait_until(lambda: time.monotonic() - began_s > KEPT_S)
         assert client.exists("a", "b") == 2
-        assert 0 < lease.remaining() <= 0.9
+        assert 0 < lease.remaining() <= 0.9 * TTL_S
     assert client.exists("a", "b") == 0
     assert client.lease_list() == []
     assert not lease.lost.is_set()
@@ -67,10 +71,10 @@ def test_a_lease_is_kept_also_when_calls_take_all_connections(
     client: Client[bytes], address: str
 ) -> None:
     with Client(address, connections_max=1) as narrow:
-        lease = narrow.lease(0.6)
+        lease = narrow.lease(TTL_S)
         waiting = threading.Thread(target=narrow.blpop, args=("nothing",), kwargs={"timeout_s": 9})
         waiting.start()
-        end_s = time.monotonic() + 2
+        end_s = time.monotonic() + KEPT_S
         wait_until(lambda: lease.lost.is_set() or time.monotonic() > end_s)
         assert lease.remaining() > 0
         client.rpush("nothing", "something")
@@ -83,10 +87,10 @@ def test_an_asynchronous_lease_is_kept_also_when_calls_take_all_connections(
 ) -> None:
     async def work() -> None:
         async with AsyncClient(address, connections_max=1) as narrow:
-            lease = await narrow.lease(0.6)
+            lease = await narrow.lease(TTL_S)
             waiting = asyncio.create_task(narrow.blpop("nothing", timeout_s=9))
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(2):
+                async with asyncio.timeout(KEPT_S):
                     await lease.lost.wait()
             assert lease.remaining() > 0
             client.rpush("nothing", "something")
@@ -97,8 +101,8 @@ def test_an_asynchronous_lease_is_kept_also_when_calls_take_all_connections(
 
 
 def test_a_lease_without_its_owner_ends_in_time(client: Client[bytes]) -> None:
-    lease_id = client.lease_grant(1000)
     began_s = time.monotonic()
+    lease_id = client.lease_grant(1000)
     client.set("a", "1", lease=lease_id)
     # Without a leader that moves time by itself only what goes through the log does.
     wait_until(lambda: client.lease_ttl(lease_id) is None)
@@ -108,7 +112,7 @@ def test_a_lease_without_its_owner_ends_in_time(client: Client[bytes]) -> None:
 
 def test_a_lost_lease_is_noticed(client: Client[bytes]) -> None:
     told = threading.Event()
-    lock = client.lock("l", ttl_s=0.6, on_lost=lambda lease: told.set())
+    lock = client.lock("l", ttl_s=TTL_S, on_lost=lambda lease: told.set())
     assert lock.acquire()
     assert lock.lease is not None
     client.lease_revoke(lock.lease.id)
@@ -126,7 +130,7 @@ def test_a_block_in_which_a_lock_is_lost_raises_that_if_nothing_else(
     client: Client[bytes], other: type[Exception] | None
 ) -> None:
     def work() -> None:
-        with client.lock("l", ttl_s=0.6) as held:
+        with client.lock("l", ttl_s=TTL_S) as held:
             assert held.lease is not None
             client.lease_revoke(held.lease.id)
             assert held.lease.lost.wait(5)
@@ -305,10 +309,10 @@ def test_barrier_counter_and_queue(client: Client[bytes]) -> None:
 def test_the_same_with_asyncio(address: str, client: Client[bytes]) -> None:
     async def main() -> None:
         async with AsyncClient(address) as client:
-            async with await client.lease(1.0) as lease:
+            async with await client.lease(TTL_S) as lease:
                 assert await client.set("a", "1", lease=lease.id)
                 assert await lease.attach("a") == 1
-                await asyncio.sleep(1.5)
+                await asyncio.sleep(KEPT_S)
                 assert await client.exists("a") == 1
                 assert lease.remaining() > 0
             assert await client.exists("a") == 0
@@ -321,7 +325,7 @@ def test_the_same_with_asyncio(address: str, client: Client[bytes]) -> None:
 
             await asyncio.gather(*[work() for _ in range(5)])
             assert tokens == sorted(set(tokens))
-            lock = client.lock("l", ttl_s=0.6)
+            lock = client.lock("l", ttl_s=TTL_S)
             assert await lock.acquire()
             assert lock.lease is not None
             await client.lease_revoke(lock.lease.id)
@@ -369,16 +373,16 @@ def test_the_same_with_asyncio(address: str, client: Client[bytes]) -> None:
 def test_the_lock_of_redis_py(address: str, client: Client[bytes]) -> None:
     host, port = address.split(":")
     with redis.Redis(host=host, port=int(port)) as theirs:
-        lock = theirs.lock("r", timeout=5)
+        lock = theirs.lock("r", timeout=50)
         assert lock.acquire(blocking=False)
         assert not theirs.lock("r", timeout=5).acquire(blocking=False)
         assert lock.owned()
-        assert lock.extend(5)
-        assert 9000 < client.pttl("r") <= 10_000
-        assert lock.extend(3, replace_ttl=True)
-        assert 2000 < client.pttl("r") <= 3000
+        assert lock.extend(50)
+        assert 90_000 < client.pttl("r") <= 100_000
+        assert lock.extend(30, replace_ttl=True)
+        assert 20_000 < client.pttl("r") <= 30_000
         assert lock.reacquire()
-        assert 4000 < client.pttl("r") <= 5000
+        assert 40_000 < client.pttl("r") <= 50_000
         lock.release()
         assert client.exists("r") == 0
         assert lock.acquire(blocking=False)
@@ -452,7 +456,7 @@ def test_the_loss_of_a_shared_lease_is_told_to_whoever_holds_something(
     client: Client[bytes], address: str
 ) -> None:
     told: list[str] = []
-    lease = client.lease(0.6)
+    lease = client.lease(TTL_S)
     held = client.lock("a", lease=lease, on_lost=lambda _: told.append("held"))
     released = client.lock("b", lease=lease, on_lost=lambda _: told.append("released"))
     assert held.acquire()

@@ -66,6 +66,7 @@ def test_a_change_lets_the_function_compute_again(cluster: FakeCluster, connect:
     assert cluster.keys[b"n"] == b"301"
 
 
+@pytest.mark.usefixtures("paused_time")
 def test_it_gives_up_at_the_deadline(cluster: FakeCluster, connect: Connect) -> None:
     client = connect(cluster.addresses, deadline_s=0.3)
 

@@ -142,11 +142,11 @@ GREEDY = [
 
 @pytest.mark.parametrize("script", ENDLESS + GREEDY)
 def test_what_never_ends_or_eats_memory_is_undone_whole(script: str) -> None:
-    leader = Leader(Scripting(LIMITS, Clockwork(lambda: time.monotonic_ns() // 10**6, 50)))
+    leader = Leader(Scripting(LIMITS, Clockwork(lambda: time.thread_time_ns() // 10**6, 50)))
     leader.take(command("SET", "k", "1"))
-    begun = time.monotonic()
+    begun = time.thread_time()
     error = leader.run(f"redis.call('SET','k','2') redis.call('PUBLISH','c','m') {script}")
-    assert time.monotonic() - begun < 5
+    assert time.thread_time() - begun < 5
     assert isinstance(error, ErrorReply)
     assert error.message.endswith("nothing of it was done")
     assert leader.get("k") == b"1"
