@@ -28,6 +28,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+from tests.chaos.asking import fill
 from tests.chaos.judgement import Witnesses, add_report_option
 from tests.chaos.script import Script
 from tests.integration.cluster import SMALL_SEGMENTS, Cluster, ClusterNode
@@ -40,7 +41,7 @@ from tests.integration.damage import (
     snapshots,
     wait_for_snapshots,
 )
-from tests.integration.writers import Load, fill
+from tests.integration.writers import Load
 
 EXIT_DAMAGED = 3
 SAY_EVERY = 20
@@ -162,7 +163,7 @@ def run(script: Script) -> str:
     ]
     with script.cluster(*SETTINGS) as cluster:
         cluster.start()
-        fill(cluster.wait_for_leader().client, prefix="base", count=6000, value_bytes=500)
+        fill(cluster, prefix="base", count=6000, value_bytes=500)
         wait_for_snapshots(cluster)
         load = Load(cluster.addresses, writers=2, random_source=script.random, think_s=0.05)
         rot = BitRot(script, cluster, load)

@@ -15,13 +15,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
 
-import hiredis
-
 from tests.chaos import course
-from tests.chaos.load import Load, now_us, request
+from tests.chaos.asking import ask_leader
+from tests.chaos.load import Load, now_us
 from tests.chaos.script import Script
 from tests.integration.cluster import Cluster
-from tests.integration.wire import Wire
 from tests.linearizability import timeline
 from tests.linearizability.checker import CheckResult, check
 from tests.linearizability.history import History, Outcome, value_of
@@ -48,17 +46,10 @@ def report_directory(script: Script) -> Path:
 def read_everything(cluster: Cluster, load: Load) -> None:
     """Record one more read of every key, of a cluster that nobody hurts."""
     keys = list(load.keys.keys())
-    leader = cluster.wait_for_leader()
-    with Wire(leader.client) as wire:
-        for first in range(0, len(keys), _READ_AT_ONCE):
-            part = keys[first : first + _READ_AT_ONCE]
-            called_us = now_us()
-            wire.send(b"".join(request("get", key, ()) for key in part))
-            for key in part:
-                reply = wire.read()
-                if isinstance(reply, hiredis.ReplyError):
-                    raise AssertionError(f"a read of an idle cluster failed: {reply}")
-                load.recorder.add("final", "get", key, (), called_us, Outcome.OK, value_of(reply))
+    called_us = now_us()
+    replies = ask_leader(cluster, [("GET", key) for key in keys], at_once=_READ_AT_ONCE)
+    for key, reply in zip(keys, replies, strict=True):
+        load.recorder.add("final", "get", key, (), called_us, Outcome.OK, value_of(reply))
 
 
 def history_of(script: Script, load: Load) -> History:

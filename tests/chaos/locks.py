@@ -151,6 +151,11 @@ class Holders:
                 process.kill()
                 process.wait()
 
+    def have_handed_over(self) -> bool:
+        """Whether a period followed another so closely that too long a belief would show."""
+        periods = self.periods()
+        return any(after.from_s - before.until_s < TTL_S for before, after in pairwise(periods))
+
     def periods(self, *, believed_s: float | None = None) -> list[Period]:
         """Return what all of them believed, in order of time.
 
@@ -240,6 +245,7 @@ def run(script: Script) -> str:
             *[holders.suspend] * 5, *[holders.kill_leader] * 2, holders.kill, holders.pause_leader
         )  # fmt: skip
         try:
+            cluster.wait_until(holders.periods, "somebody holds the lock")
             bag = list(strikes)
             while not script.is_over or len(bag) == len(strikes):
                 script.random.shuffle(bag)
@@ -247,6 +253,7 @@ def run(script: Script) -> str:
                 bag = bag or list(strikes)
                 time.sleep(script.random.uniform(0.2, 1.5))
             cluster.heal()
+            cluster.wait_until(holders.have_handed_over, "the lock changes hands")
             holders.stop()
         finally:
             holders.close()

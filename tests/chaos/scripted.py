@@ -144,13 +144,13 @@ def run(script: Script) -> str:
         try:
             for _ in range(arguments.kills):
                 kill(script, cluster, shared)
+            cluster.wait_until(lambda: shared.limit > arguments.kills, "more limits than kills")
         finally:
             shared.ended.set()
             for thread in threads:
                 thread.join(30)
         cluster.wait_until_converged()
     check(shared)
-    assert shared.limit > arguments.kills
     return (
         f"{arguments.kills} times kill -9 of the leader under {arguments.threads} threads: "
         f"{shared.limit} limits of {_PERMITS} exact, {sum(shared.unknown.values())} calls of "

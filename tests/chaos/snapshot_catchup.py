@@ -25,10 +25,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+from tests.chaos.asking import fill
 from tests.chaos.judgement import Witnesses, add_report_option
 from tests.chaos.script import Script
 from tests.integration.cluster import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
-from tests.integration.writers import Load, fill
+from tests.integration.writers import Load
 
 DISTURBANCES = ("nothing", "follower killed", "leader killed", "directory deleted")
 # So that a transfer takes several pieces and is caught in its middle.
@@ -87,10 +88,9 @@ class CatchUp:
 
         def dropped() -> bool:
             self._load.check_alive()
-            leader = self._cluster.wait_for_leader()
             count, value_bytes = 300, 1000
             # The same keys each time: the cluster grows in log, not in data.
-            fill(leader.client, prefix="bulk", count=count, value_bytes=value_bytes)
+            fill(self._cluster, prefix="bulk", count=count, value_bytes=value_bytes)
             self.bulk_bytes += count * value_bytes
             statuses = [node.status() for node in self._cluster.running]
             return all(status is not None and status["first_index"] > index for status in statuses)

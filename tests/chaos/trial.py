@@ -26,6 +26,7 @@ from itertools import pairwise
 from typing import NoReturn
 
 from tests.chaos import course, world
+from tests.chaos.asking import ask_leader
 from tests.chaos.field import EXIT_REFUSED, Field
 from tests.chaos.hurt_cluster import HurtCluster
 from tests.chaos.judgement import (
@@ -213,11 +214,9 @@ class Trial:
     def _write_bulk(self, cluster: HurtCluster) -> None:
         """Write values that cannot be compressed and stay, for snapshots of some size."""
         count = self._script.arguments.bulk // _BULK_VALUE_BYTES
-        leader = cluster.wait_for_leader()
-        with Wire(leader.client) as wire:
-            for number in range(count):
-                value = self._script.random.randbytes(_BULK_VALUE_BYTES)
-                assert wire.call("SET", f"bulk:{number}", value) == b"OK"
+        draw = self._script.random.randbytes
+        writes = [("SET", f"bulk:{number}", draw(_BULK_VALUE_BYTES)) for number in range(count)]
+        assert ask_leader(cluster, writes, at_once=1) == [b"OK"] * count
 
     # --------------------------------------------------------------------- hurting
 

@@ -15,6 +15,7 @@ Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
 import sys
 from pathlib import Path
@@ -22,10 +23,11 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv.kv import levels
+from tests.chaos.asking import fill
 from tests.chaos.judgement import Witnesses, add_report_option
 from tests.chaos.script import Script
 from tests.integration.cluster import ROOT, SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
-from tests.integration.writers import Load, fill
+from tests.integration.writers import Load
 
 # 0.1.0, and the last commit whose log and images were of version 1.
 EARLIER = ("789b236", "18492b0")
@@ -106,16 +108,20 @@ class Upgrade:
     def _restart(self, node: ClusterNode, *, upgraded: bool, misses_log: bool = False) -> None:
         """End a node as an operator does and start it in one of the versions."""
         self._cluster.wait_until_settled()
-        status = self._cluster.wait_until(node.status, f"{node.id} answers")
         code = node.stop()
         assert code == 0, f"{node.id} ended with {code}: {node.log_tail()}"
         if misses_log:
+            # Its log grew until it ended: only the leader's is certainly not shorter.
+            leader = self._cluster.wait_for_leader()
+            status = self._cluster.wait_until(leader.status, f"{leader.id} answers")
             self._write_until_dropped(int(status["last_index"]) + 1)
         node.environment = {} if upgraded else dict(self._old)
         node.start()
         self._cluster.wait_until_caught_up(node)
         if misses_log:
-            assert "snapshot_installed" in node.log_since_start(), f"{node.id} got no snapshot"
+            self._cluster.wait_until(
+                lambda: "snapshot_installed" in node.log_since_start(), f"{node.id} got a snapshot"
+            )
             self.snapshots += 1
         self._done(f"{node.id} runs the {'new' if upgraded else 'old'} version")
 
@@ -136,7 +142,8 @@ class Upgrade:
         def leads() -> bool:
             leader = self._cluster.wait_for_leader()
             if leader is not node:
-                leader.call("RAFT", "TRANSFER", node.id)
+                with contextlib.suppress(OSError):
+                    leader.call("RAFT", "TRANSFER", node.id)
             return leader is node
 
         self._cluster.wait_until(leads, f"{node.id} leads")
@@ -172,8 +179,7 @@ class Upgrade:
         """Write until no running node has the log from `index` on."""
 
         def dropped() -> bool:
-            leader = self._cluster.wait_for_leader()
-            fill(leader.client, prefix="bulk", count=300, value_bytes=1000)
+            fill(self._cluster, prefix="bulk", count=300, value_bytes=1000)
             statuses = [node.status() for node in self._cluster.running]
             return all(status is not None and status["first_index"] > index for status in statuses)
 

@@ -137,14 +137,16 @@ class Marathon:
     def feed_by_snapshot(self) -> ClusterNode:
         """Keep a follower down until the others have dropped the log that it needs."""
         fed = self._cluster.followers()[0]
-        status = self._cluster.wait_until(fed.status, f"{fed.id} answers")
         fed.kill()
+        # Its log grew until it ended: only the leader's is certainly not shorter.
+        leader = self._cluster.wait_for_leader()
+        status = self._cluster.wait_until(leader.status, f"{leader.id} answers")
 
         def dropped() -> bool:
             statuses = [node.status() for node in self._cluster.running]
             return all(one is not None and one["first_index"] > index for one in statuses)
 
-        index = status["last_index"]
+        index = status["last_index"] + 1
         self._cluster.wait_until(dropped, f"the log behind index {index} is dropped", WAIT_S)
         before = fed.log_text().count("snapshot_installed")
         fed.start()

@@ -59,9 +59,14 @@ def change_leader(script: Script, cluster: Cluster, number: int) -> None:
         leader.start()
     else:
         target = cluster.nodes[(cluster.nodes.index(leader) + 1) % len(cluster.nodes)]
-        with contextlib.suppress(OSError):
-            leader.call("RAFT", "TRANSFER", target.id)
-        cluster.wait_for_leader(other_than=leader)
+
+        def handed_over() -> bool:
+            # A transfer is given up when its target stalls, or has only just started.
+            with contextlib.suppress(OSError):
+                leader.call("RAFT", "TRANSFER", target.id)
+            return cluster.wait_for_leader() is not leader
+
+        cluster.wait_until(handed_over, f"{leader.id} hands over")
     script.say(f"{cluster.wait_for_leader().id} leads")
 
 
