@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cluster import Cluster, ClusterNode, run_raftkv
+from tests.integration.steady import STEADY
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +43,7 @@ def command(cluster: Cluster, *words: str, directory: Path) -> tuple[int, str]:
 
 @pytest.mark.long
 def test_a_node_joins_votes_and_the_leader_leaves(tmp_path: Path) -> None:
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         assert cluster.wait_for_leader().call("SET", "k", "v") == b"OK"
         newcomer = spare_node(cluster, 4)
@@ -104,7 +105,7 @@ def test_a_node_that_was_removed_while_it_was_down_hears_of_it(
     tmp_path: Path, node_id: str
 ) -> None:
     """n3 dials the others; n1 is dialed by them, and has to ask why nobody comes."""
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         cluster.wait_until_converged()
         gone = cluster[node_id]
@@ -119,8 +120,9 @@ def test_a_node_that_was_removed_while_it_was_down_hears_of_it(
 
 
 def test_a_removed_follower_ends_with_its_own_exit_code(tmp_path: Path) -> None:
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
+        cluster.wait_until_converged()
         follower = cluster.followers()[0]
         assert command(cluster, "member", "remove", follower.id, directory=tmp_path)[0] == 0
         assert follower.wait_for_exit() == EXIT_REFUSED

@@ -9,6 +9,7 @@ import redis
 
 from raftkv.kv.commands import OUT_OF_MEMORY
 from tests.integration.cluster import Cluster, ClusterNode
+from tests.integration.steady import STEADY
 from tests.integration.wire import split_address
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -19,7 +20,7 @@ LIMIT = 20_000
 @pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("memory")
-    with Cluster(directory, overrides=(f"limits.maxmemory={LIMIT}",)) as cluster:
+    with Cluster(directory, overrides=(*STEADY, f"limits.maxmemory={LIMIT}")) as cluster:
         cluster.start()
         yield cluster
 

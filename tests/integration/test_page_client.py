@@ -12,6 +12,7 @@ import pytest
 
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.encrypted import certificate_settings, client_context, make_certificates
+from tests.integration.steady import STEADY
 from tests.unit.server.harness import encode
 
 if TYPE_CHECKING:
@@ -96,7 +97,7 @@ def test_a_page_is_a_client_like_any_other(tmp_path: Path) -> None:
                 except aiohttp.WSServerHandshakeError:
                     await asyncio.sleep(0.05)
 
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         asyncio.run(scenario(cluster))
@@ -125,7 +126,7 @@ def test_a_page_acts_over_tls(tmp_path: Path) -> None:
                 assert await page.ask("QUIT") == b"OK"
                 assert (await socket.receive(timeout=20)).data == 1000
 
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, overrides=STEADY) as cluster:
         for node in cluster.nodes:
             node.overrides = (*certificate_settings(node, certificates), "tls.admin=required")
         cluster.start()

@@ -300,6 +300,7 @@ def test_leadership_moves_and_clients_are_disconnected_by_hand(
 def test_members_go_and_come(tmp_path: Path, page: Page) -> None:
     with Cluster(tmp_path, overrides=PATIENT) as cluster:
         cluster.start()
+        cluster.wait_until_converged()
         leader = cluster.wait_for_leader()
         viewed, removed = cluster.others(leader)
         open_at(page, viewed, "operate")
@@ -349,6 +350,7 @@ def test_a_login_counts_for_news_and_commands_on_every_node(tmp_path: Path, page
         leader.call("ACL", "SETUSER", "guest", "on", ">pw", "~*", "+@read", "+@raft",
                     "-@dangerous", "+acl|whoami", "+acl|dryrun", "+client|id")  # fmt: skip
         leader.call("ACL", "SETUSER", "default", ">first")
+        cluster.wait_until(lambda: "NOAUTH" in str(opened.call("PING")), "a login is needed")
 
         open_at(page, opened, "data/key")
         log_in(page, "guest", "wrong")

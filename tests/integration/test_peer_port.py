@@ -40,6 +40,7 @@ from raftkv.transport.link import KIND_PING, KIND_PONG
 from raftkv.transport.secret import load_secret
 from raftkv.types import NodeId
 from tests.integration.cluster import Cluster, ClusterNode
+from tests.integration.steady import STEADY, is_linked, wait_until_linked
 from tests.integration.test_bad_input import GROWTH_BYTES_MAX, Probe, bomb_that_touches
 from tests.integration.wire import split_address
 
@@ -51,7 +52,7 @@ HANDSHAKE_LIMIT_S = 5.0
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("peers")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("peers"), overrides=STEADY) as cluster:
         yield cluster
 
 
@@ -85,7 +86,7 @@ def undisturbed(running: Cluster) -> Iterator[None]:
 def cluster(running: Cluster) -> Iterator[Cluster]:
     """A cluster that must not notice: neither a client nor a link between nodes is hurt."""
     running.heal()
-    running.wait_until_converged()
+    wait_until_linked(running)
     lost = {node: links_lost(node) for node in running.nodes}
     with undisturbed(running):
         yield running
@@ -269,6 +270,10 @@ def test_a_replayed_handshake_is_not_let_in(cluster_of_two: Cluster) -> None:
     def told(event: str) -> int:
         return node.log_since_start().count(event)
 
+    second, third = cluster_of_two.others(node)
+    cluster_of_two.wait_until(
+        lambda: is_linked(node, second) and not is_linked(node, third), "the stop of n3 is told"
+    )
     ups, downs = told("peer_link_up"), links_lost(node)
     genuine = Impostor(node, local_identity(cluster_of_two, "n3"))
     assert genuine.is_let_in

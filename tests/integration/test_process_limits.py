@@ -206,6 +206,7 @@ def test_clients_cannot_use_up_what_a_node_lives_on(name: str, cluster: Cluster)
                     assert other.call("SET", f"k{number}", b"x" * 300_000) == b"OK"
             assert other.call("GET", "before") == b"1"
             if case.said:
+                cluster.wait_until(lambda: case.said in leader.log_text(), "the refusal is told")
                 # Now and then, and not for each client.
                 assert 0 < leader.log_text().count(case.said) < 5
             if case.counted:

@@ -9,12 +9,13 @@ import pytest
 import redis
 
 from tests.integration.cluster import Cluster
+from tests.integration.steady import STEADY, wait_until_linked
 from tests.integration.wire import ReplyError, Wire, encode, split_address
 
 pytestmark = pytest.mark.slow
 
 COUNT = 500
-OVERRIDES = ("limits.push_buffer_bytes_max=262144",)
+OVERRIDES = (*STEADY, "limits.push_buffer_bytes_max=262144")
 
 
 @pytest.fixture(scope="module")
@@ -25,6 +26,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def test_what_is_published_anywhere_is_heard_everywhere_in_order(cluster: Cluster) -> None:
     cluster.wait_until_settled()
+    wait_until_linked(cluster)
     listeners = [Wire(node.client) for node in cluster.nodes for _ in (2, 3)]
     publishers = [Wire(node.client) for node in cluster.nodes]
     for position, listener in enumerate(listeners):

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.integration.cluster import Cluster, ClusterNode
+from tests.integration.steady import STEADY
 from tests.integration.wire import Wire, split_address
 
 RATE = 200
@@ -33,7 +34,7 @@ def take_all(wire: Wire, done: threading.Event, seen: Counter[str]) -> None:
 
 @pytest.mark.slow
 def test_one_greedy_user_is_refused_and_the_others_go_on(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
+    with Cluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()
@@ -74,6 +75,7 @@ def test_one_greedy_user_is_refused_and_the_others_go_on(tmp_path: Path) -> None
         stats = follower.info("stats")
         assert int(stats["requests_limited"]) == answers.total()
         assert (stats["connections_limited"], int(stats["reads_delayed"]) > 0) == ("1", True)
+        cluster.wait_until(lambda: follower.log_text().count("limit_reached") >= 2, "both are told")
         assert follower.log_text().count("limit_reached") == 2
         for wire, _ in greedy:
             wire.close()

@@ -127,7 +127,11 @@ def test_reads_of_the_client_are_never_weaker_than_asked_for(
                     node.resume()
 
             def is_told() -> bool:
-                staleness_ms, value = bounded.pipeline().staleness().get("k").execute()
+                try:
+                    staleness_ms, value = bounded.pipeline().staleness().get("k").execute()
+                except RequestError:
+                    # The election may take longer than this client waits.
+                    return False
                 return value == b"v" and staleness_ms is not None and staleness_ms <= 500
 
             cluster.wait_until(is_told, "a read within the bound")

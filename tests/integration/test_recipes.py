@@ -42,22 +42,23 @@ def test_a_change_of_the_leader_shortens_no_lease_and_lengthens_it_by_the_gap(
     client: Client[bytes], cluster: Cluster
 ) -> None:
     ttl_s = 3.0
+    asked_s = time.monotonic()
     lease_id = client.lease_grant(int(ttl_s * 1000))
     granted_s = time.monotonic()
     client.set("a", "1", lease=lease_id)
     leader = cluster.wait_for_leader()
-    # The last stamp of the old leader is at most so much older.
-    silent_s = time.monotonic() - 0.2
     leader.kill()
     cluster.wait_for_leader(other_than=leader)
     client.set("other", "1")
-    gap_s = time.monotonic() - silent_s
-    seen_s = time.monotonic()
+    # The last stamp of the old leader is no older than the grant.
+    gap_s = time.monotonic() - asked_s
+    # A reply may be late: the key was there at some time after the question.
+    seen_s = asking_s = time.monotonic()
     while client.exists("a"):
-        seen_s = time.monotonic()
+        seen_s, asking_s = asking_s, time.monotonic()
     gone_s = time.monotonic()
     # A tenth is what clocks may differ by; the rest is the time of a request.
-    assert gone_s - granted_s >= ttl_s * 0.9
+    assert gone_s - asked_s >= ttl_s * 0.9
     assert seen_s - granted_s <= (ttl_s + gap_s) * 1.1 + 0.5
 
 
@@ -81,13 +82,15 @@ def test_locks_exclude_each_other_while_leaders_die(
     threads = [threading.Thread(target=work) for _ in range(3)]
     for thread in threads:
         thread.start()
-    for _ in range(2):
-        before = len(tokens)
-        leader = cluster.wait_for_leader()
-        leader.kill()
-        cluster.wait_until(lambda: len(tokens) > before + 5, "the lock goes round")  # noqa: B023
-        leader.start()
-    ended.set()
+    try:
+        for _ in range(2):
+            before = len(tokens)
+            leader = cluster.wait_for_leader()
+            leader.kill()
+            cluster.wait_until(lambda: len(tokens) > before + 5, "the lock goes round")  # noqa: B023
+            leader.start()
+    finally:
+        ended.set()
     for thread in threads:
         thread.join(60)
     assert not any(overlaps)
@@ -108,9 +111,12 @@ def test_the_command_line_runs_a_command_under_a_lock(
             "lock", "cli", "--wait", "0", *nodes, "--", "true", directory=directory
         )
     assert refused.returncode == 1
+    # A request that failed with a leader may have left a lease of an earlier test.
+    left = {str(one) for one in client.execute("KV", "LEASE", "LIST")}
     granted = run_raftkv("lease", "grant", "60000", *nodes, directory=directory)
     lease_id = granted.stdout.strip()
-    assert run_raftkv("lease", "list", *nodes, directory=directory).stdout.split() == [lease_id]
+    listed = run_raftkv("lease", "list", *nodes, directory=directory).stdout.split()
+    assert [one for one in listed if one not in left] == [lease_id]
     for words, told in (
         (("keepalive", lease_id), "60000\n"), (("revoke", lease_id), "0\n")
     ):  # fmt: skip

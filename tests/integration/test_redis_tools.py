@@ -238,6 +238,7 @@ def test_redis_benchmark_runs_through_a_proxy(cluster: Cluster, redis_benchmark:
     follower = cluster.followers()[0]
     follower.stop()
     follower.start("writes.on_follower=proxy")
+    cluster.wait_until_caught_up(follower)
     output = run_tool(
         redis_benchmark, "-p", port(follower), "-t", "set,get", "-c", "20", "-n", "4000", "--csv"
     )

@@ -13,6 +13,7 @@ import redis
 from raftkv import Client
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.encrypted import address_of, encrypt, make_certificates
+from tests.integration.steady import STEADY
 from tests.integration.wire import split_address
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -94,13 +95,20 @@ class Home:
         path.chmod(0o600)
 
 
+def replace(path: Path, content: bytes) -> None:
+    """Change a file in one step, so that a client which connects never finds it empty."""
+    draft = path.with_suffix(".new")
+    draft.write_bytes(content)
+    draft.replace(path)
+
+
 def test_nobody_notices_that_every_secret_is_another_one(tmp_path: Path) -> None:
     old, new = make_certificates(tmp_path / "old"), make_certificates(tmp_path / "new")
     authorities = [(one / "ca.pem").read_bytes() for one in (old, new)]
     secrets = [b"a" * 64 + b"\n", b"b" * 64 + b"\n"]
     trusted = tmp_path / "trusted.pem"
-    trusted.write_bytes(authorities[0])
-    with Cluster(tmp_path) as cluster:
+    replace(trusted, authorities[0])
+    with Cluster(tmp_path, overrides=STEADY) as cluster:
         homes = [Home(node, tmp_path) for node in cluster.nodes]
         encrypt(cluster, old, "tls.peers=required")
         for home in homes:
@@ -139,7 +147,7 @@ def test_nobody_notices_that_every_secret_is_another_one(tmp_path: Path) -> None
         go_on()
         for number, change in enumerate(rounds):
             if number == 0:
-                trusted.write_bytes(b"".join(authorities))
+                replace(trusted, b"".join(authorities))
             for home in homes:
                 changes = home.node.log_text().count("credentials_changed")
                 change(home)
@@ -151,7 +159,7 @@ def test_nobody_notices_that_every_secret_is_another_one(tmp_path: Path) -> None
                     f"{home.node.id} takes its new files",
                 )
                 go_on()
-        trusted.write_bytes(authorities[1])
+        replace(trusted, authorities[1])
         go_on()
         for writer in writers:
             writer.is_over.set()

@@ -13,11 +13,23 @@ from tests.integration.cluster import SMALL_LOG, SMALL_SEGMENTS, Cluster, run_ra
 pytestmark = pytest.mark.slow
 
 
+def write(cluster: Cluster, key: str, value: str | int) -> None:
+    """Write until it is acknowledged: a disk that stalls costs a leader its office."""
+
+    def is_acknowledged() -> bool:
+        try:
+            return bool(cluster.wait_for_leader().call("SET", key, value) == b"OK")
+        except ConnectionError:
+            return False
+
+    cluster.wait_until(is_acknowledged, f"{key} is written")
+
+
 def put_back(cluster: Cluster) -> None:
     """Let n1 and n3 acknowledge writes, put an old copy in n3's place, and lose n1."""
     first, second, third = cluster.nodes
     cluster.start()
-    assert cluster.wait_for_leader().call("SET", "old", "1") == b"OK"
+    write(cluster, "old", "1")
     cluster.wait_until_converged()
     third.stop()
     copy = cluster.directory / "copy"
@@ -26,8 +38,7 @@ def put_back(cluster: Cluster) -> None:
     cluster.wait_until_caught_up(third)
     second.stop()
     for number in range(20):
-        leader = cluster.wait_for_leader()
-        assert leader.call("SET", f"new:{number}", number) == b"OK"
+        write(cluster, f"new:{number}", number)
     cluster.wait_until_caught_up(third)
     third.stop()
     first.kill()
@@ -42,12 +53,11 @@ def test_the_last_holder_of_writes_is_told_how_to_save_them(tmp_path: Path, comp
     small = (*SMALL_LOG, *SMALL_SEGMENTS) if compacts else ()
     with Cluster(tmp_path, overrides=small) as cluster:
         put_back(cluster)
-        leader = cluster.wait_for_leader()
         for number in range(10):
-            assert leader.call("SET", f"other:{number}", number) == b"OK"
+            write(cluster, f"other:{number}", number)
         if compacts:
             # The snapshot is older than what n1 has, so that the logs meet behind it.
-            assert int(leader.call("RAFT", "SNAPSHOT")) < 24
+            assert int(cluster.wait_for_leader().call("RAFT", "SNAPSHOT")) < 24
         first = cluster["n1"]
         before = contents(first.data_dir)
         code, text = first.run_to_exit()
@@ -74,7 +84,7 @@ def test_a_damaged_log_is_exported_up_to_its_damage(tmp_path: Path) -> None:
         cluster.start()
         node = cluster.wait_for_leader()
         for number in range(50):
-            node.call("SET", f"key:{number}", "v" * 100)
+            write(cluster, f"key:{number}", "v" * 100)
         node.stop()
         (segment,) = (node.data_dir / "wal").glob("*.segment")
         data = bytearray(segment.read_bytes())

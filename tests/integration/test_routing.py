@@ -13,6 +13,7 @@ import pytest
 from raftkv.kv.slots import key_slot
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.proxied import proxied
+from tests.integration.steady import STEADY, wait_until_linked
 from tests.integration.wire import ReplyError, Wire, encode, split_address
 
 pytestmark = pytest.mark.slow
@@ -30,21 +31,36 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_a_follower_redirects_writes_and_reads_to_the_leader(cluster: Cluster) -> None:
-    leader = cluster.wait_until_settled()
+@pytest.fixture(scope="module")
+def running_steadily(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("steady"), overrides=STEADY) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def steady(running_steadily: Cluster) -> Cluster:
+    """For the tests in which the leader stays."""
+    running_steadily.heal()
+    return running_steadily
+
+
+def test_a_follower_redirects_writes_and_reads_to_the_leader(steady: Cluster) -> None:
+    leader = steady.wait_until_settled()
     assert leader.call("SET", "greeting", "hello") == b"OK"
-    for follower in cluster.others(leader):
+    for follower in steady.others(leader):
         with Wire(follower.client) as wire:
             slot = key_slot(b"greeting")
-            for request in (("SET", "greeting", "x"), ("GET", "greeting"), ("del", "greeting")):
-                assert str(wire.call(*request)) == f"MOVED {slot} {leader.client}"
-            assert str(wire.call("DBSIZE")) == f"MOVED 0 {leader.client}"
-            assert wire.call("PING") == b"PONG"
+            # At once: while the leader is new, a redirected client is closed when it pauses.
+            keyed = [("SET", "greeting", "x"), ("GET", "greeting"), ("del", "greeting")]
+            *moved, size, pong = wire.pipeline([*keyed, ("DBSIZE",), ("PING",)])
+            assert [str(reply) for reply in moved] == [f"MOVED {slot} {leader.client}"] * 3
+            assert str(size) == f"MOVED 0 {leader.client}"
+            assert pong == b"PONG"
     assert leader.call("GET", "greeting") == b"hello"
 
 
-def test_a_proxied_connection_works_on_every_node_in_the_order_sent(cluster: Cluster) -> None:
-    for node in cluster.nodes:
+def test_a_proxied_connection_works_on_every_node_in_the_order_sent(steady: Cluster) -> None:
+    for node in steady.nodes:
         with proxied(node) as wire:
             key = f"proxy {node.id}"
             requests: list[tuple[str | int, ...]] = [("SET", key, 0)]
@@ -55,8 +71,8 @@ def test_a_proxied_connection_works_on_every_node_in_the_order_sent(cluster: Clu
             assert wire.pipeline(requests) == expected
 
 
-def test_every_node_sees_a_write_as_soon_as_it_is_acknowledged(cluster: Cluster) -> None:
-    wires = [proxied(node) for node in cluster.nodes]
+def test_every_node_sees_a_write_as_soon_as_it_is_acknowledged(steady: Cluster) -> None:
+    wires = [proxied(node) for node in steady.nodes]
     for number in range(150):
         writer, reader = wires[number % 3], wires[(number + 1) % 3]
         assert writer.call("SET", "newest", number) == b"OK"
@@ -65,30 +81,31 @@ def test_every_node_sees_a_write_as_soon_as_it_is_acknowledged(cluster: Cluster)
         wire.close()
 
 
-def test_a_node_can_be_told_to_proxy_by_its_config(cluster: Cluster) -> None:
-    follower = cluster.followers()[0]
+def test_a_node_can_be_told_to_proxy_by_its_config(steady: Cluster) -> None:
+    follower = steady.followers()[0]
     follower.stop()
     follower.start("writes.on_follower=proxy")
-    cluster.wait_until_converged()
+    steady.wait_until_converged()
     assert follower.call("SET", "configured", "1") == b"OK"
     assert follower.call("RAFT", "ROUTING") == b"proxy"
     follower.stop()
     follower.start()
 
 
-def test_readonly_and_stale_reads_are_served_by_the_follower_itself(cluster: Cluster) -> None:
-    leader = cluster.wait_until_settled()
+def test_readonly_and_stale_reads_are_served_by_the_follower_itself(steady: Cluster) -> None:
+    leader = steady.wait_until_settled()
     leader.call("SET", "near", "by")
-    cluster.wait_until_converged()
-    follower = cluster.others(leader)[0]
+    steady.wait_until_converged()
+    follower = steady.others(leader)[0]
     with Wire(follower.client) as wire:
         assert wire.call("READONLY") == b"OK"
         assert wire.call("GET", "near") == b"by"
         assert str(wire.call("SET", "near", "x")).startswith("MOVED")
         assert wire.call("READWRITE") == b"OK"
-        assert str(wire.call("GET", "near")).startswith("MOVED")
-        assert wire.call("RAFT", "READS", "stale") == b"OK"
-        assert wire.call("GET", "near") == b"by"
+        read = ("GET", "near")
+        moved, *stale = wire.pipeline([read, ("RAFT", "READS", "stale"), read])
+        assert str(moved).startswith("MOVED")
+        assert stale == [b"OK", b"by"]
 
 
 def test_requests_held_while_nobody_leads_are_answered_by_the_next_leader(
@@ -96,12 +113,12 @@ def test_requests_held_while_nobody_leads_are_answered_by_the_next_leader(
 ) -> None:
     leader = cluster.wait_until_settled()
     proxy, redirect = cluster.others(leader)
-    with proxied(proxy) as through, Wire(redirect.client) as redirected:
+    with proxied(proxy) as through:
         assert through.call("SET", "held", "0") == b"OK"
         leader.kill()
         # Sent again and again until the loss is noticed; from then on requests wait.
         deadline_s = time.monotonic() + 10
-        while (reply := redirected.call("SET", "held", "r")) is None or leader.client in str(reply):
+        while (reply := redirect.call("SET", "held", "r")) is None or leader.client in str(reply):
             assert time.monotonic() < deadline_s
         assert str(reply).startswith("MOVED") or reply == b"OK", reply
         new_leader = cluster.wait_for_leader(other_than=leader)
@@ -129,13 +146,18 @@ def test_without_a_majority_every_request_is_answered_in_time(cluster: Cluster) 
                 assert str(wire.call(*request)) == "CLUSTERDOWN no leader elected"
                 waited_s = time.monotonic() - started_s
                 assert LEADER_WAIT_S - 0.2 <= waited_s <= ANSWER_LIMIT_S
-            # What needs no leader is answered without one.
             assert wire.call("PING") == b"PONG"
-            assert wire.call("CLUSTER", "SLOTS"), "never empty"
+    with Wire(survivor.client) as held:
+        held.send(encode("SET", "dropped", "1"))
+        cluster.wait_until(lambda: _clients(survivor, "held") == 1, "the request is held")
+        # What needs no leader does not wait for one: it overtakes the request that does.
+        for routing in ("redirect", "proxy"):
+            with Wire(survivor.client) as wire:
+                assert wire.call("RAFT", "ROUTING", routing) == b"OK"
+                assert wire.call("PING") == b"PONG"
+                assert wire.call("CLUSTER", "SLOTS")[0][:2] == [0, 16383], "never empty"
+        assert _clients(survivor, "held") == 1
     # A held request whose client went away is dropped.
-    with Wire(survivor.client) as wire:
-        wire.send(encode("SET", "dropped", "1"))
-        time.sleep(0.1)
     other.start()
     cluster.wait_for_leader()
     leader.start()
@@ -147,9 +169,11 @@ def test_a_leader_without_followers_answers_in_time_and_never_wrongly(cluster: C
     leader = cluster.wait_for_leader()
     assert leader.call("SET", "alone", "before") == b"OK"
     followers = cluster.others(leader)
-    for follower in followers:
-        follower.pause()
     with Wire(leader.client) as reader, Wire(leader.client) as writer:
+        # Both are its clients before it can step down, however late they ask.
+        assert reader.call("PING") == writer.call("PING") == b"PONG"
+        for follower in followers:
+            follower.pause()
         started_s = time.monotonic()
         reader.send(encode("GET", "alone"))
         writer.send(encode("SET", "alone", "lost?"))
@@ -221,8 +245,12 @@ class Counting:
                 while not self._ended.is_set():
                     asked_s = time.monotonic()
                     reply = wire.call(*request)
+                    waited_s = time.monotonic() - asked_s
+                    if str(reply).startswith("CLUSTERDOWN") and waited_s >= LEADER_WAIT_S - 0.2:
+                        # It was held as long as promised, and must not have counted.
+                        continue
                     if reply != self.counted[place] + 1:
-                        if time.monotonic() - asked_s < PATIENCE_S:
+                        if waited_s < PATIENCE_S:
                             self.failures.append((place, self.counted[place], reply))
                         break
                     self.counted[place] = reply
@@ -240,17 +268,19 @@ def test_plain_clients_notice_a_lost_leader_by_a_pause_only(cluster: Cluster, di
     """Also those of the leader itself: each write counts once, and none ends with an error."""
     old = cluster.wait_until_settled()
     clients = Counting(cluster.others(old) if dies else cluster.nodes, f"dies={dies}")
-    cluster.wait_until(lambda: min(clients.counted) > 10, "everybody counts")
-    if dies:
-        old.kill()
-    else:
-        old.pause()
-    cluster.wait_for_leader(other_than=old)
-    if not dies:
-        old.resume()
-    reached = sum(clients.counted)
-    cluster.wait_until(lambda: sum(clients.counted) > reached + 200, "they go on counting")
-    clients.stop()
+    try:
+        cluster.wait_until(lambda: min(clients.counted) > 10, "everybody counts")
+        if dies:
+            old.kill()
+        else:
+            old.pause()
+        cluster.wait_for_leader(other_than=old)
+        if not dies:
+            old.resume()
+        reached = sum(clients.counted)
+        cluster.wait_until(lambda: sum(clients.counted) > reached + 200, "they go on counting")
+    finally:
+        clients.stop()
     assert clients.failures == []
 
 
@@ -291,9 +321,10 @@ def test_pipelines_through_a_change_of_leader_are_answered_or_closed(cluster: Cl
     assert set(outcomes) <= {"answered", "closed"}
 
 
-def test_info_and_role_tell_the_same_story_on_every_node(cluster: Cluster) -> None:
-    leader = cluster.wait_for_leader()
-    for node in cluster.nodes:
+def test_info_and_role_tell_the_same_story_on_every_node(steady: Cluster) -> None:
+    wait_until_linked(steady)
+    leader = steady.wait_for_leader()
+    for node in steady.nodes:
         text = node.call("INFO", "raft").decode()
         fields = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
         assert fields["raft_node_id"] == node.id
@@ -309,20 +340,17 @@ def test_info_and_role_tell_the_same_story_on_every_node(cluster: Cluster) -> No
         assert len(node.call("RAFT", "MEMBERS")) == 3
 
 
-def test_a_client_that_is_gone_leaves_nothing_behind(cluster: Cluster) -> None:
-    leader = cluster.wait_for_leader()
-    before = int(_clients(leader))
+def test_a_client_that_is_gone_leaves_nothing_behind(steady: Cluster) -> None:
+    leader = steady.wait_for_leader()
+    steady.wait_until(lambda: _clients(leader) == 1, "only the one who asks is there")
     with contextlib.ExitStack() as stack:
         for _ in range(50):
             opened = stack.enter_context(socket.create_connection(split_address(leader.client)))
             # Else they are closed if it steps down meanwhile.
             opened.sendall(b"READONLY\r\n")
-        cluster.wait_until(lambda: int(_clients(leader)) >= before + 50, "clients are counted")
-    cluster.wait_until(lambda: int(_clients(leader)) <= before, "clients are forgotten")
+        steady.wait_until(lambda: _clients(leader) == 51, "clients are counted")
+    steady.wait_until(lambda: _clients(leader) == 1, "clients are forgotten")
 
 
-def _clients(node: ClusterNode) -> str:
-    text: str = node.call("INFO", "clients").decode()
-    return next(
-        line.split(":")[1] for line in text.splitlines() if line.startswith("connected_clients")
-    )
+def _clients(node: ClusterNode, kind: str = "connected") -> int:
+    return int(node.info("clients")[f"{kind}_clients"])

@@ -24,6 +24,7 @@ from tests.integration.encrypted import (
     encrypt,
     make_certificates,
 )
+from tests.integration.steady import STEADY
 from tests.integration.wire import Wire, encode, split_address
 from tests.tools import require_tool
 
@@ -154,7 +155,6 @@ def test_each_client_is_told_the_ports_that_it_can_use(
     with Wire(follower.client) as plain, EncryptedWire(address_of(follower), context) as encrypted:
         for wire, address in ((plain, lambda node: node.client), (encrypted, address_of)):
             of_leader = address(leader)
-            assert str(wire.call("SET", "a", "1")).endswith(of_leader)
             (slots,) = wire.call("CLUSTER", "SLOTS")
             host, port = split_address(of_leader)
             assert slots[2][:2] == [host.encode(), port]
@@ -167,13 +167,15 @@ def test_each_client_is_told_the_ports_that_it_can_use(
             status = wire.call("RAFT", "STATUS")
             assert status[status.index(b"raft_leader_addr") + 1] == of_leader.encode()
             assert wire.call("ROLE")[1:3] == [host.encode(), port]
+            # Last: while the leader is new, a redirected client is closed soon.
+            assert str(wire.call("SET", "a", "1")).endswith(of_leader)
 
 
 def test_a_node_passes_on_what_the_leader_has_no_port_for(
     tmp_path: Path, certificates: Path
 ) -> None:
     """As while a cluster gets TLS node by node, and later loses its port without."""
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         leader = cluster.wait_for_leader()
         node = cluster.others(leader)[0]
@@ -309,4 +311,4 @@ def test_half_open_connections_take_nobodys_place(cluster: Cluster, certificates
     finally:
         for one in silent:
             one.close()
-    assert int(node.info("clients")["connected_clients"]) < 10
+    cluster.wait_until(lambda: int(node.info("clients")["connected_clients"]) < 10, "they are gone")

@@ -16,6 +16,7 @@ from raftkv import Client, DefiniteError, IndefiniteError, Transaction
 from raftkv.kv.slots import key_slot
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.proxied import proxied, proxied_redis
+from tests.integration.steady import STEADY
 from tests.integration.wire import ReplyError, Wire
 
 pytestmark = pytest.mark.slow
@@ -30,6 +31,19 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.fixture(scope="module")
+def running_steadily(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("steady"), overrides=STEADY) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def steady(running_steadily: Cluster) -> Cluster:
+    """For the tests in which the leader stays."""
+    running_steadily.heal()
+    return running_steadily
+
+
 @pytest.fixture
 def cluster(running: Cluster) -> Cluster:
     running.heal()
@@ -38,8 +52,8 @@ def cluster(running: Cluster) -> Cluster:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_pipelines_of_redis_py_on_every_node(cluster: Cluster, protocol: int) -> None:
-    for node in cluster.nodes:
+def test_pipelines_of_redis_py_on_every_node(steady: Cluster, protocol: int) -> None:
+    for node in steady.nodes:
         with proxied_redis(node, protocol=protocol) as client:
             client.delete("n", "h")
             with client.pipeline(transaction=True) as pipe:
@@ -57,9 +71,9 @@ def test_pipelines_of_redis_py_on_every_node(cluster: Cluster, protocol: int) ->
             assert client.get("n") == b"text"
 
 
-def test_watch_of_redis_py_on_a_follower(cluster: Cluster) -> None:
-    leader = cluster.wait_for_leader()
-    first, second = (proxied_redis(node) for node in cluster.others(leader))
+def test_watch_of_redis_py_on_a_follower(steady: Cluster) -> None:
+    leader = steady.wait_for_leader()
+    first, second = (proxied_redis(node) for node in steady.others(leader))
     with first, second, first.pipeline() as pipe:
         first.set("w", 1)
         pipe.watch("w")
@@ -79,9 +93,9 @@ def test_watch_of_redis_py_on_a_follower(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(cluster: Cluster) -> None:
+def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: Cluster) -> None:
     """Read, compute, write back, from several clients at once: no increment is lost."""
-    with proxied_redis(cluster.nodes[0]) as client:
+    with proxied_redis(steady.nodes[0]) as client:
         client.delete("counted")
     failures: list[BaseException] = []
 
@@ -98,20 +112,20 @@ def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(cluster: Clust
         except BaseException as error:
             failures.append(error)
 
-    threads = [threading.Thread(target=work, args=(node,)) for node in cluster.nodes * 2]
+    threads = [threading.Thread(target=work, args=(node,)) for node in steady.nodes * 2]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join(WORK_LIMIT_S)
     assert not failures
-    with proxied_redis(cluster.nodes[0]) as client:
+    with proxied_redis(steady.nodes[0]) as client:
         assert client.get("counted") == b"240"
-    cluster.wait_until_converged()
-    cluster.check_hashes()
+    steady.wait_until_converged()
+    steady.check_hashes()
 
 
-def test_asyncio_pipelines(cluster: Cluster) -> None:
-    leader = cluster.wait_for_leader()
+def test_asyncio_pipelines(steady: Cluster) -> None:
+    leader = steady.wait_for_leader()
 
     async def work() -> None:
         async with redis.asyncio.Redis.from_url(f"redis://{leader.client}/0") as client:
@@ -130,8 +144,8 @@ def test_asyncio_pipelines(cluster: Cluster) -> None:
     asyncio.run(work())
 
 
-def test_redis_cli(cluster: Cluster, redis_cli: str) -> None:
-    leader = cluster.wait_for_leader()
+def test_redis_cli(steady: Cluster, redis_cli: str) -> None:
+    leader = steady.wait_for_leader()
     script = "MULTI\nSET cli 1\nINCR cli\nEXEC\nWATCH cli\nMULTI\nFOO\nEXEC\nMULTI\nDISCARD\n"
     for protocol in ("-2", "-3"):
         shown = subprocess.run(
@@ -142,21 +156,24 @@ def test_redis_cli(cluster: Cluster, redis_cli: str) -> None:
         assert "EXECABORT Transaction discarded because of previous errors." in shown
 
 
-def test_redirect_refuses_inside_multi_and_nothing_is_done(cluster: Cluster) -> None:
-    leader = cluster.wait_for_leader()
+def test_redirect_refuses_inside_multi_and_nothing_is_done(steady: Cluster) -> None:
+    leader = steady.wait_for_leader()
     leader.call("DEL", "r")
-    for follower in cluster.others(leader):
+    for follower in steady.others(leader):
         with Wire(follower.client) as wire:
-            replies = wire.pipeline([("MULTI",), ("SET", "r", "1"), ("PING",), ("EXEC",)])
+            # At once: while the leader is new, a redirected client is closed when it pauses.
+            replies = wire.pipeline(
+                [("MULTI",), ("SET", "r", "1"), ("PING",), ("EXEC",), ("WATCH", "r")]
+            )
             assert str(replies[1]) == f"MOVED {key_slot(b'r')} {leader.client}"
             assert replies[2] == b"QUEUED"
             assert str(replies[3]).startswith("EXECABORT")
-            assert str(wire.call("WATCH", "r")).startswith("MOVED")
+            assert str(replies[4]).startswith("MOVED")
     assert leader.call("GET", "r") is None
 
 
-def test_kv_in_one_round_trip_from_any_node(cluster: Cluster) -> None:
-    leader = cluster.wait_for_leader()
+def test_kv_in_one_round_trip_from_any_node(steady: Cluster) -> None:
+    leader = steady.wait_for_leader()
     leader.call("DEL", "lock")
     taken = (
         "KV",
@@ -176,7 +193,7 @@ def test_kv_in_one_round_trip_from_any_node(cluster: Cluster) -> None:
         "GET",
         "lock",
     )
-    follower = cluster.others(leader)[0]
+    follower = steady.others(leader)[0]
     with proxied(follower) as wire:
         succeeded, replies, revision = wire.call(*taken)
         assert (succeeded, replies) == (1, [b"OK"])
@@ -212,13 +229,13 @@ def test_moves_between_accounts_through_kills_neither_make_nor_lose_money(
     for account in accounts:
         assert leader.call("SET", account, 100) == b"OK"
     stop = threading.Event()
-    done: list[int] = []
+    done = [0] * 4
     failures: list[BaseException] = []
 
     def move(number: int) -> None:
-        made = 0
         try:
             while not stop.is_set():
+                made = done[number]
                 node = cluster.nodes[(number + made) % 3]
                 source, target = accounts[number % 4], accounts[(number + made) % 3]
                 try:
@@ -229,23 +246,25 @@ def test_moves_between_accounts_through_kills_neither_make_nor_lose_money(
                                 *(("DECRBY", source, 7), ("INCRBY", target, 7), ("EXEC",)),
                             ]
                         )[-1]
-                        made += not isinstance(reply, ReplyError)
+                        done[number] += not isinstance(reply, ReplyError)
                 except OSError:
                     time.sleep(0.02)
         except BaseException as error:
             failures.append(error)
-        done.append(made)
 
     threads = [threading.Thread(target=move, args=(number,)) for number in range(4)]
     for thread in threads:
         thread.start()
-    for _ in range(3):
-        victim = cluster.wait_for_leader()
-        victim.kill()
-        cluster.wait_for_leader(other_than=victim)
-        victim.start()
-        cluster.wait_until_settled()
-    stop.set()
+    try:
+        for _ in range(3):
+            victim = cluster.wait_for_leader()
+            victim.kill()
+            cluster.wait_for_leader(other_than=victim)
+            victim.start()
+            cluster.wait_until_settled()
+        cluster.wait_until(lambda: failures or min(done) > 0, "everybody has moved money")
+    finally:
+        stop.set()
     for thread in threads:
         thread.join(WORK_LIMIT_S)
     assert not failures
@@ -286,13 +305,15 @@ def test_our_client_counts_through_kills_without_losing_or_doubling(cluster: Clu
     threads = [threading.Thread(target=work) for _ in range(3)]
     for thread in threads:
         thread.start()
-    for _ in range(3):
-        victim = cluster.wait_for_leader()
-        victim.kill()
-        cluster.wait_for_leader(other_than=victim)
-        victim.start()
-        cluster.wait_until_settled()
-    stop.set()
+    try:
+        for _ in range(3):
+            victim = cluster.wait_for_leader()
+            victim.kill()
+            cluster.wait_for_leader(other_than=victim)
+            victim.start()
+            cluster.wait_until_settled()
+    finally:
+        stop.set()
     for thread in threads:
         thread.join(WORK_LIMIT_S)
     assert not failures

@@ -10,6 +10,7 @@ import pytest
 from raftkv import Client
 from raftkv.errors import CommandError
 from tests.integration.cluster import Cluster, ClusterNode, run_raftkv
+from tests.integration.steady import STEADY
 from tests.integration.wire import ReplyError, Wire
 
 ROUNDS = 12
@@ -73,9 +74,10 @@ def test_nothing_passes_after_the_reply_to_a_change(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_our_tools_and_the_library_log_in(tmp_path: Path) -> None:
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
+        cluster.wait_until_converged()
         nodes = ",".join(node.client for node in cluster.nodes)
         leader = cluster.wait_for_leader()
         assert leader.call("ACL", "SETUSER", "default", ">p,w@") == b"OK"
@@ -171,6 +173,7 @@ def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Pat
         for node in cluster.nodes:
             with Wire(node.client) as wire:
                 assert wire.call("AUTH", "a new one") == b"OK"
+        cluster.wait_until(lambda: "(peer secret)" in follower.log_text(), "a line for the reset")
         (line,) = [line for line in follower.log_text().splitlines() if "(peer secret)" in line]
         assert 'action="ACL SETUSER default reset $(redacted) on ~* &* +@all" result=OK' in line
 

@@ -24,6 +24,7 @@ from tests.integration.cluster import (
     node_environment,
     run_raftkv,
 )
+from tests.integration.steady import STEADY
 from tests.integration.wire import Wire, encode, split_address
 from tests.integration.writers import fill
 
@@ -33,7 +34,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(
-        tmp_path_factory.mktemp("watches"), overrides=(*SMALL_LOG, *SMALL_SEGMENTS)
+        tmp_path_factory.mktemp("watches"), overrides=(*STEADY, *SMALL_LOG, *SMALL_SEGMENTS)
     ) as cluster:
         yield cluster
 
@@ -141,7 +142,9 @@ def test_a_node_fed_by_a_snapshot_goes_on_from_any_revision_of_its_history(
     cluster.wait_until(dropped, "the log that it needs is gone")
     fed.start()
     cluster.wait_until_caught_up(fed)
-    assert fed.log_text().count("snapshot_installed") > log_before
+    cluster.wait_until(
+        lambda: fed.log_text().count("snapshot_installed") > log_before, "the snapshot is told"
+    )
     with (
         Client(cluster.addresses) as client,
         client.node(fed.client).watch("before", from_revision=first) as watch,
@@ -160,6 +163,8 @@ def test_a_watch_from_a_revision_that_is_gone_names_the_oldest(cluster: Cluster)
     with Client(cluster.addresses) as client:
         client.flushall()
         oldest = revision_of(cluster)
+        # Each node answers from its own history.
+        cluster.wait_until_converged()
         for address in cluster.addresses:
             with pytest.raises(CompactedError) as caught:
                 client.node(address).watch(prefix="", from_revision=oldest - 1)
@@ -241,6 +246,7 @@ def test_the_command_line_prints_changes_as_they_happen(cluster: Cluster) -> Non
     }  # fmt: skip
     with Client(cluster.addresses) as client:
         client.flushall()
+    cluster.wait_until_converged()
     gone = run_raftkv("watch", "cli:", *options, directory=cluster.directory)
     assert gone.returncode == 1
     assert "compacted" in gone.stderr
