@@ -8,6 +8,7 @@ import pytest
 
 from tests.free_ports import free_port
 from tests.integration.cluster import Cluster, run_raftkv
+from tests.integration.stalls import wait_for_log
 
 pytestmark = pytest.mark.slow
 
@@ -25,11 +26,10 @@ def test_a_node_at_another_address_does_not_lead_until_the_cluster_knows_it(
         third.config.write_text(text.replace(third.client, moved))
         third.client = moved
         third.start()
-        cluster.wait_until(lambda: third.http("/readyz")[0] == 503, "n3 is not ready")
-        said = third.http("/readyz")[1]
         command = f"raftkv member move n3 {moved} {third.peer}"
-        assert command in said
-        assert command in third.log_since_start()
+        cluster.wait_until(lambda: command in third.http("/readyz")[1], "n3 says what to do")
+        assert third.http("/readyz")[0] == 503
+        wait_for_log(third, command)
         assert command in str(third.info("raft")["raft_address_warning"])
         for _ in range(2):
             leader = cluster.wait_for_leader()

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.integration.cluster import PATIENT, Cluster
+from tests.integration.cluster import PATIENT, WAIT_S, Cluster
 from tests.integration.writers import fill
 
 pytestmark = pytest.mark.slow
@@ -61,17 +61,21 @@ def test_metrics_count_what_happens(cluster: Cluster) -> None:
 
 
 def test_the_status_is_that_of_the_redis_port(cluster: Cluster) -> None:
+    def linked() -> bool:
+        documents = [json.loads(node.http("/api/status")[1]) for node in cluster.nodes]
+        return all(set(one.get("links", {}).values()) <= {"up"} for one in documents)
+
+    # Two followers can agree before the link between them is up.
+    cluster.wait_until(linked, "every link is up")
     cluster.wait_until_converged()
     for node in cluster.nodes:
         code, text = node.http("/api/status")
         document = json.loads(text)
-        status = node.status()
+        status = node.status(WAIT_S)
         assert code == 200
         assert status is not None
         for name in ("node_id", "role", "term", "applied_index", "state_hash", "leader_id"):
             assert document[name] == status[name]
-        links = document.get("links", {})
-        assert set(links.values()) <= {"up"}
 
 
 @pytest.mark.parametrize("path", ["/nosuch", "/../etc/passwd", "/api/status/x", "/%00"])

@@ -28,6 +28,8 @@ MIB = 1024 * 1024
 GROWTH_BYTES_MAX = 64 * MIB
 # Else it keeps the largest values that tests have deleted, as it should.
 SHORT_HISTORY = ("limits.history_bytes_max=65536",)
+# What the probe waits for shall be the doing of other clients, and not that of a slow disk.
+NO_WAIT_FOR_DISKS = ("durability.sync=interval",)
 # A probe that waits longer was disturbed. The machine may be busy: only a real stall counts.
 PROBE_LIMIT_S = 2.0
 
@@ -78,7 +80,8 @@ class Probe:
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("bad"), overrides=(*PATIENT, *SHORT_HISTORY)) as cluster:
+    overrides = (*PATIENT, *SHORT_HISTORY, *NO_WAIT_FOR_DISKS)
+    with Cluster(tmp_path_factory.mktemp("bad"), overrides=overrides) as cluster:
         yield cluster
 
 
@@ -251,8 +254,8 @@ def test_a_client_that_never_reads_is_bounded(cluster: Cluster) -> None:
     value = b"v" * MIB
     assert node.call("SET", "large", value) == b"OK"
     with Wire(node.client) as wire:
-        wire.socket.settimeout(1.0)
         number = wire.call("CLIENT", "ID")
+        wire.socket.settimeout(1.0)
         node.forget_memory_peak()
         with contextlib.suppress(OSError):
             # 2 GiB of replies are asked for, and none is taken.

@@ -11,13 +11,14 @@ from typing import Any
 import pytest
 
 from tests.integration.cluster import WAIT_S, Cluster, node_environment, run_raftkv
+from tests.integration.stalls import STEADY
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("bench")) as started:
+    with Cluster(tmp_path_factory.mktemp("bench"), overrides=STEADY) as started:
         started.start()
         yield started
 

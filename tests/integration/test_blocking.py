@@ -8,14 +8,17 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 import redis
 import redis.asyncio
 
 from raftkv import AsyncClient, Client, DefiniteError, IndefiniteError
+from tests.chaos.asking import ask_leader
 from tests.integration.cluster import Cluster
 from tests.integration.proxied import proxied, proxied_redis
+from tests.integration.stalls import STEADY
 from tests.integration.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -25,7 +28,7 @@ WORK_LIMIT_S = 60.0
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("blocking")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("blocking"), overrides=STEADY) as cluster:
         yield cluster
 
 
@@ -35,6 +38,14 @@ def cluster(running: Cluster) -> Cluster:
     running.wait_until_settled()
     running.wait_for_leader().call("FLUSHALL")
     return running
+
+
+@pytest.fixture
+def quick(tmp_path: Path) -> Iterator[Cluster]:
+    """A cluster with quick elections, for a test that does not mind one more."""
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        yield cluster
 
 
 def wait_until_blocked(cluster: Cluster, count: int) -> None:
@@ -82,7 +93,8 @@ def test_a_wait_is_longer_than_the_deadline_of_requests(cluster: Cluster) -> Non
         with proxied(node) as wire:
             started = time.monotonic()
             assert wire.call("BLPOP", "none", "5") is None
-            assert time.monotonic() - started >= 5
+            # A node counts in whole milliseconds.
+            assert time.monotonic() - started >= 4.999
 
 
 def test_the_asyncio_client_of_redis_py_waits_while_others_work(cluster: Cluster) -> None:
@@ -154,7 +166,7 @@ def test_a_killed_leader_ends_the_waits_of_its_clients(cluster: Cluster) -> None
 
 
 @pytest.mark.long
-def test_a_queue_through_kills_hands_out_nothing_twice(cluster: Cluster) -> None:
+def test_a_queue_through_kills_hands_out_nothing_twice(quick: Cluster) -> None:
     """What was pushed is popped once, or still there; an unknown pop may cost one element."""
     stop = threading.Event()
     pushed: list[bytes] = []
@@ -166,7 +178,7 @@ def test_a_queue_through_kills_hands_out_nothing_twice(cluster: Cluster) -> None
     def produce(name: str) -> None:
         number = 0
         try:
-            with Client(cluster.addresses, deadline_s=20) as client:
+            with Client(quick.addresses, deadline_s=20) as client:
                 while not stop.is_set():
                     number += 1
                     element = f"{name}:{number}".encode()
@@ -183,7 +195,7 @@ def test_a_queue_through_kills_hands_out_nothing_twice(cluster: Cluster) -> None
 
     def consume() -> None:
         try:
-            with Client(cluster.addresses, deadline_s=20) as client:
+            with Client(quick.addresses, deadline_s=20) as client:
                 while not stop.is_set():
                     try:
                         found = client.blpop("queue", timeout_s=0.5)
@@ -201,18 +213,18 @@ def test_a_queue_through_kills_hands_out_nothing_twice(cluster: Cluster) -> None
     for thread in threads:
         thread.start()
     for _ in range(3):
-        victim = cluster.wait_for_leader()
+        victim = quick.wait_for_leader()
         enough = len(popped) + 20
-        cluster.wait_until(lambda enough=enough: len(popped) > enough, "pops")
+        quick.wait_until(lambda enough=enough: len(popped) > enough, "pops")
         victim.kill()
-        cluster.wait_for_leader(other_than=victim)
+        quick.wait_for_leader(other_than=victim)
         victim.start()
-        cluster.wait_until_settled()
+        quick.wait_until_settled()
     stop.set()
     for thread in threads:
         thread.join(WORK_LIMIT_S)
     assert not failures
-    left = cluster.wait_for_leader().call("LRANGE", "queue", 0, -1)
+    left = ask_leader(quick, [("LRANGE", "queue", "0", "-1")])[0]
     seen = Counter(popped) + Counter(left)
     assert max(seen.values()) == 1
     assert set(seen) <= set(pushed) | set(maybe_pushed)

@@ -125,12 +125,16 @@ def test_up_serves_every_command_on_every_node_and_stops_cleanly(start: Start) -
         assert raftkv("incr", "visits", nodes=address)[0] == 0
     assert raftkv("get", "visits", nodes=up.nodes)[1] == "3\n"
 
-    code, output, _ = raftkv("status", "--json", nodes=addresses[1])
-    statuses = json.loads(output)
-    assert code == 0
-    assert [status["node"] for status in statuses] == ["n1", "n2", "n3"]
-    assert sorted(status["role"] for status in statuses) == ["follower", "follower", "leader"]
-    assert "leads at" in raftkv("status", nodes=up.nodes)[1]
+    def is_shown_whole() -> bool:
+        code, output, _ = raftkv("status", "--json", nodes=addresses[1])
+        statuses = json.loads(output) if code == 0 else []
+        names = [status.get("node") for status in statuses]
+        roles = sorted(str(status.get("role")) for status in statuses)
+        return (names, roles) == (["n1", "n2", "n3"], ["follower", "follower", "leader"])
+
+    # A busy machine may be in an election at any one moment.
+    wait_until(is_shown_whole)
+    wait_until(lambda: "leads at" in raftkv("status", nodes=up.nodes)[1])
     members = json.loads(raftkv("member", "list", "--json", nodes=up.nodes)[1])
     assert [member["client"] for member in members] == addresses
 
@@ -179,9 +183,12 @@ def test_a_node_that_dies_is_shown_and_its_cluster_goes_on(start: Start) -> None
     with Client(up.nodes, deadline_s=WAIT_S) as client:
         assert client.get("a") == b"1"
         client.set("a", "2")
-    code, output, _ = raftkv("status", nodes=up.nodes)
-    assert code == 0
-    assert "2 of 3 nodes answer" in output
+
+    def is_shown_without_it() -> bool:
+        code, output, _ = raftkv("status", nodes=up.nodes)
+        return code == 0 and "2 of 3 nodes answer" in output
+
+    wait_until(is_shown_without_it)
     assert up.stop() == 0
 
 

@@ -29,8 +29,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
 def test_without_a_majority(cluster: Cluster, connect: Callable[..., Any], survivor: str) -> None:
     cluster.heal()
-    leader = cluster.leader()
-    assert leader is not None
+    leader = cluster.wait_for_leader()
     kept = leader if survivor == "leader" else cluster.others(leader)[0]
     client = connect(cluster.addresses, deadline_s=DEADLINE_S, reach_s_max=2.0, exactly_once=True)
     client.set("k", "v")
@@ -62,8 +61,7 @@ def test_a_majority_that_comes_back_is_waited_for(
     cluster: Cluster, connect: Callable[..., Any], call: str
 ) -> None:
     cluster.heal()
-    leader = cluster.leader()
-    assert leader is not None
+    leader = cluster.wait_for_leader()
     client = connect(cluster.addresses, exactly_once=True)
     client.set("k", "v")
     cluster.wait_until_converged()

@@ -21,7 +21,8 @@ from tests.integration.damage import (
     snapshots,
     wait_for_snapshots,
 )
-from tests.integration.writers import fill, read_all
+from tests.integration.stalls import fill_cluster, wait_for_log
+from tests.integration.writers import read_all
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +35,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("damage")
     with Cluster(directory, overrides=SMALL_LOG + SMALL_SEGMENTS) as cluster:
         cluster.start()
-        fill(cluster.wait_for_leader().client, prefix="base", count=1500, value_bytes=500)
+        fill_cluster(cluster, prefix="base", count=1500, value_bytes=500)
         wait_for_snapshots(cluster)
         yield cluster
 
@@ -43,7 +44,7 @@ def drop_first_segments(cluster: Cluster) -> None:
     """Write until no node can rebuild its state from the log alone."""
 
     def dropped() -> bool:
-        fill(cluster.wait_for_leader().client, prefix="more", count=100, value_bytes=500)
+        fill_cluster(cluster, prefix="more", count=100, value_bytes=500)
         return all(int(segments(node.data_dir)[0].stem) > 1 for node in cluster.nodes)
 
     cluster.wait_until(dropped, "every node to drop the start of its log")
@@ -88,8 +89,7 @@ def test_a_flipped_bit_stops_the_node_and_the_advice_brings_it_back(
     assert report.position <= place.position
     # It refuses again, as long as nobody helps; the others serve.
     refuse_to_start(victim)
-    written = fill(cluster.wait_for_leader().client, prefix=choose.__name__, count=100,
-                   value_bytes=50)  # fmt: skip
+    written = fill_cluster(cluster, prefix=choose.__name__, count=100, value_bytes=50)
     # The advice: an empty directory, and start again.
     shutil.rmtree(victim.data_dir)
     victim.start()
@@ -158,5 +158,5 @@ def test_bytes_behind_the_last_mark_are_dropped_and_said(cluster: Cluster) -> No
         file.seek(end)
         file.write(b"torn" * 100)
     victim.start()
-    assert "wal_tail_dropped" in victim.log_since_start()
+    wait_for_log(victim, "wal_tail_dropped")
     cluster.wait_until_converged()

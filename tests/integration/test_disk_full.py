@@ -17,7 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cluster import SMALL_SEGMENTS, Cluster, ClusterNode, run_raftkv
+from tests.integration.cluster import SMALL_SEGMENTS, WAIT_S, Cluster, ClusterNode, run_raftkv
+from tests.integration.stalls import STEADY, wait_for_log
 from tests.integration.wire import ReplyError, Wire
 from tests.integration.writers import fill, read_all
 
@@ -52,7 +53,7 @@ def on_small_disks(
     directory: Path, overrides: tuple[str, ...], disk_bytes: int
 ) -> Iterator[Cluster]:
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(directory, overrides=overrides)
+        cluster = Cluster(directory, overrides=(*STEADY, *overrides))
         mounted: list[Path] = []
         stack.callback(lambda: [subprocess.run(["umount", str(path)]) for path in mounted])
         stack.enter_context(cluster)
@@ -103,7 +104,7 @@ def write_until_refused(node: ClusterNode) -> tuple[dict[str, bytes], list[str]]
 
 
 def is_full(node: ClusterNode) -> bool:
-    status = node.status()
+    status = node.status(WAIT_S)
     return status is not None and status["disk_full"] == 1
 
 
@@ -137,7 +138,7 @@ def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(cluster: 
     cluster.wait_until_converged()
     for node in cluster.nodes:
         assert read_all(node.client, list(written)) == written
-    assert leader.call("EXISTS", f"full:{leader.id}:{len(written)}") == 0
+    assert {key.decode() for key in leader.call("KEYS", "full:*")} == set(written)
     # It ends by itself.
     ballast(leader).unlink()
     cluster.wait_until(lambda: not is_full(leader), "space is noticed")
@@ -243,7 +244,7 @@ def test_a_snapshot_frees_log_although_something_else_has_filled_all_disks(
             fill_disk(node)
         # Three times what the log could take without a snapshot.
         write(leader, 1500)
-        assert "disk_nearly_full" in leader.log_text()
+        wait_for_log(leader, "disk_nearly_full")
         # A node starts on such a disk, too.
         leader.kill()
         leader.start()

@@ -10,9 +10,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.integration.cluster import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.integration.cluster import SMALL_LOG, SMALL_SEGMENTS, WAIT_S, Cluster, ClusterNode
+from tests.integration.damage import wait_for_snapshots
+from tests.integration.stalls import fill_cluster, wait_for_log
 from tests.integration.wire import ReplyError, Wire
-from tests.integration.writers import Load, fill, read_all
+from tests.integration.writers import Load, read_all
 
 pytestmark = pytest.mark.slow
 
@@ -36,12 +38,11 @@ def assert_everywhere(cluster: Cluster, written: dict[str, bytes]) -> None:
 def test_acknowledged_writes_survive_kill_9(cluster: Cluster, victims: str) -> None:
     leader = cluster.wait_for_leader()
     chosen = {"leader": [leader], "follower": cluster.others(leader)[:1], "all": cluster.nodes}
-    written = fill(leader.client, prefix=f"kill {victims}", count=200, value_bytes=100)
+    written = fill_cluster(cluster, prefix=f"kill {victims}", count=200, value_bytes=100)
     for node in chosen[victims]:
         node.kill()
     if victims != "all":
-        survivor = cluster.wait_for_leader()
-        written |= fill(survivor.client, prefix=f"after {victims}", count=50, value_bytes=10)
+        written |= fill_cluster(cluster, prefix=f"after {victims}", count=50, value_bytes=10)
     cluster.start()
     assert_everywhere(cluster, written)
 
@@ -75,7 +76,7 @@ def test_a_stop_takes_less_than_five_seconds_and_loses_nothing(cluster: Cluster)
     written = {}
     for _ in range(2):
         leader = cluster.wait_for_leader()
-        written |= fill(leader.client, prefix=f"stop {leader.id}", count=100, value_bytes=100)
+        written |= fill_cluster(cluster, prefix=f"stop {leader.id}", count=100, value_bytes=100)
         started_s = time.monotonic()
         assert leader.stop() == 0
         assert time.monotonic() - started_s < STOP_LIMIT_S
@@ -127,15 +128,14 @@ def snapshot_names(node: ClusterNode) -> list[str]:
 
 def fall_behind(cluster: Cluster, down: ClusterNode, prefix: str) -> dict[str, bytes]:
     """Write until the log that a stopped follower needs is gone everywhere."""
-    status = down.status()
+    status = down.status(WAIT_S)
     assert status is not None
     needed = status["last_index"] + 1
     down.kill()
-    leader = cluster.wait_for_leader()
     written: dict[str, bytes] = {}
 
     def compacted() -> bool:
-        part = fill(leader.client, prefix=f"{prefix}:{len(written)}", count=200, value_bytes=500)
+        part = fill_cluster(cluster, prefix=f"{prefix}:{len(written)}", count=200, value_bytes=500)
         written.update(part)
         statuses = [node.status() for node in cluster.running]
         return all(one is not None and one["first_index"] > needed for one in statuses)
@@ -159,11 +159,12 @@ def test_a_follower_that_was_down_too_long_gets_a_snapshot(compacting: Cluster) 
     written = fall_behind(compacting, follower, "snapshot")
     follower.start()
     compacting.wait_until_converged()
-    assert "snapshot_installed" in follower.log_since_start()
+    wait_for_log(follower, "snapshot_installed")
     assert_everywhere(compacting, written)
     # What it was sent is durable: alone, it starts from it.
     follower.kill()
     follower.start()
+    wait_for_log(follower, "recovered snapshot_index=")
     assert "recovered snapshot_index=0" not in follower.log_since_start()
     assert_everywhere(compacting, written)
 
@@ -175,14 +176,14 @@ def test_a_wiped_directory_is_refilled_and_counts_again(compacting: Cluster) -> 
     shutil.rmtree(follower.data_dir)
     follower.start()
     compacting.wait_until_converged()
-    compacting.wait_until(lambda: "admitted" in follower.log_since_start(), "it is let in again")
-    assert follower.http("/readyz")[0] == 200
+    wait_for_log(follower, "admitted")
+    compacting.wait_until(lambda: follower.http("/readyz")[0] == 200, "it is ready")
     assert_everywhere(compacting, written)
     # It counts: with one of the others gone, writes need it.
     leader = compacting.wait_for_leader()
-    (third,) = compacting.others(leader, follower)
+    third = compacting.others(leader, follower)[0]
     third.kill()
-    written |= fill(leader.client, prefix="needed", count=20, value_bytes=10)
+    written |= fill_cluster(compacting, prefix="needed", count=20, value_bytes=10)
     third.start()
     assert_everywhere(compacting, written)
 
@@ -190,8 +191,8 @@ def test_a_wiped_directory_is_refilled_and_counts_again(compacting: Cluster) -> 
 @pytest.mark.long
 def test_kill_9_of_all_after_snapshots_loses_nothing(compacting: Cluster) -> None:
     compacting.heal()
-    leader = compacting.wait_for_leader()
-    written = fill(leader.client, prefix="snapshots", count=1000, value_bytes=500)
+    written = fill_cluster(compacting, prefix="snapshots", count=1000, value_bytes=500)
+    wait_for_snapshots(compacting)
     for node in compacting.nodes:
         node.kill()
     assert all(snapshot_names(node) for node in compacting.nodes)
@@ -201,7 +202,7 @@ def test_kill_9_of_all_after_snapshots_loses_nothing(compacting: Cluster) -> Non
 
 def test_a_snapshot_by_hand_covers_what_is_applied(cluster: Cluster) -> None:
     follower = cluster.followers()[0]
-    before = follower.status()
+    before = follower.status(WAIT_S)
     assert before is not None
     index = follower.call("RAFT", "SNAPSHOT")
     assert index >= before["applied_index"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 from collections.abc import Callable, Iterator
@@ -20,7 +21,8 @@ from tests.integration.cluster import (
     run_raftkv,
 )
 from tests.integration.damage import digest_of, wait_for_snapshots
-from tests.integration.writers import fill, read_all
+from tests.integration.stalls import fill_cluster, set_all, wait_for_log
+from tests.integration.writers import read_all
 
 pytestmark = pytest.mark.slow
 
@@ -48,9 +50,13 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def files_with(node: ClusterNode, word: bytes) -> list[Path]:
-    return [
-        path for path in node.data_dir.rglob("*") if path.is_file() and word in path.read_bytes()
-    ]
+    found = []
+    for path in node.data_dir.rglob("*"):
+        # A running node renames and deletes files.
+        with contextlib.suppress(FileNotFoundError):
+            if path.is_file() and word in path.read_bytes():
+                found.append(path)
+    return found
 
 
 def in_use(node: ClusterNode) -> set[str]:
@@ -59,14 +65,12 @@ def in_use(node: ClusterNode) -> set[str]:
 
 def write_more(cluster: Cluster) -> None:
     """Write so much that a snapshot is due."""
-    leader = cluster.wait_for_leader()
-    for number in range(8):
-        assert leader.call("SET", f"more {number}", os.urandom(20_000)) == b"OK"
+    set_all(cluster, {f"more {number}": os.urandom(20_000) for number in range(8)})
 
 
 def test_only_the_disk_of_the_node_without_a_key_can_be_read(cluster: Cluster) -> None:
-    fill(cluster.wait_for_leader().client, prefix="first", count=300, value_bytes=100)
-    assert cluster.wait_for_leader().call("SET", "word", WORD) == b"OK"
+    fill_cluster(cluster, prefix="first", count=300, value_bytes=100)
+    set_all(cluster, {"word": WORD})
     cluster.wait_until_converged()
     first, second, third = cluster.nodes
     assert files_with(third, WORD)
@@ -106,8 +110,7 @@ def test_without_its_key_a_node_ends_and_harms_nothing(
     cluster: Cluster, spoil: Callable[[str], None], says: str
 ) -> None:
     """All at once: then no other node could give back what one has lost."""
-    leader = cluster.wait_for_leader()
-    expected = fill(leader.client, prefix=spoil.__name__, count=300, value_bytes=500)
+    expected = fill_cluster(cluster, prefix=spoil.__name__, count=300, value_bytes=500)
     wait_for_snapshots(cluster)
     cluster.wait_until_converged()
     for node in cluster.nodes:
@@ -140,13 +143,14 @@ def test_keys_are_changed_node_by_node_while_clients_write(cluster: Cluster) -> 
     """One gets a new key, one ends encryption, and one begins it."""
     first, second, third = cluster.nodes
     old = {load_data_keys(key_file(node)).newest_id for node in (first, second)}
-    assert cluster.wait_for_leader().call("SET", "word", WORD) == b"OK"
+    set_all(cluster, {"word": WORD})
     add_data_key(key_file(first))
     write_plain(key_file(second))
     encrypt(third)
     for node in cluster.nodes:
         node.stop()
         node.start()
+        wait_for_log(node, " in_use=")
         (line,) = [line for line in node.log_since_start().splitlines() if "data_keys" in line]
         newest, used = line.split("newest=")[1].split(" in_use=")
         assert newest == load_data_keys(key_file(node)).newest_id
@@ -176,7 +180,7 @@ def test_keys_are_changed_node_by_node_while_clients_write(cluster: Cluster) -> 
 
 def test_a_stopped_node_is_exported_with_its_keys(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
-    cluster.wait_for_leader().call("SET", "word", WORD)
+    set_all(cluster, {"word": WORD})
     cluster.wait_until_converged()
     node.stop()
     words = ("export", "-", "--data-dir", str(node.data_dir))

@@ -14,6 +14,7 @@ from redis.retry import Retry
 
 from raftkv import AsyncClient, Client
 from tests.integration.cluster import SMALL_LOG, Cluster, ClusterNode
+from tests.integration.stalls import STEADY
 from tests.integration.wire import ReplyError, Wire, split_address
 
 pytestmark = pytest.mark.slow
@@ -24,7 +25,7 @@ TTL_MS = 3_600_000
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    settings = (*SMALL_LOG, "writes.on_follower=proxy")
+    settings = (*STEADY, *SMALL_LOG, "writes.on_follower=proxy")
     with Cluster(tmp_path_factory.mktemp("once"), overrides=settings) as cluster:
         yield cluster
 

@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cluster import Cluster
+from tests.integration.stalls import fill_cluster
 from tests.integration.wire import ReplyError, Wire, split_address
 from tests.integration.writers import fill, read_all
 
@@ -89,7 +90,7 @@ def test_a_port_in_use_is_4(cluster: Cluster, which: str) -> None:
 
 
 def test_a_data_directory_in_use_is_4_and_its_holder_goes_on(cluster: Cluster) -> None:
-    holder, other = cluster.followers()[0], cluster.followers()[1]
+    holder, other = cluster.followers()
     other.stop()
     code, output = other.run_to_exit(f"node.data_dir=data/{holder.id}")
     assert code == IN_USE, output
@@ -100,20 +101,20 @@ def test_a_data_directory_in_use_is_4_and_its_holder_goes_on(cluster: Cluster) -
 def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: Cluster) -> None:
     if sys.platform != "linux":
         pytest.skip("the limit of another process can only be set on Linux")
+    written = fill_cluster(cluster, prefix="before", count=400, value_bytes=1000)
+    cluster.wait_until_converged()
     leader = cluster.wait_for_leader()
-    written = fill(leader.client, prefix="before", count=400, value_bytes=1000)
     # Files may not grow beyond here; the log of the WAL is, and the kernel refuses the write.
     resource.prlimit(leader.pid, resource.RLIMIT_FSIZE, (131072, resource.RLIM_INFINITY))
-    with Wire(leader.client) as wire:
-        try:
-            reply = wire.call("SET", "refused by the disk", "1")
-        except OSError:
-            reply = None
+    try:
+        reply = leader.call("SET", "refused by the disk", "1")
+    except OSError:
+        # Also where the mark of its last sync was refused, and it is gone already.
+        reply = None
     assert leader.wait_for_exit(10) == DISK_FAILED, leader.log_tail()
     # Perhaps: the others may have it. Never a success, and never a definite failure.
     assert reply is None or (isinstance(reply, ReplyError) and str(reply).startswith("UNKNOWN"))
-    survivor = cluster.wait_for_leader()
-    written |= fill(survivor.client, prefix="after", count=10, value_bytes=10)
+    written |= fill_cluster(cluster, prefix="after", count=10, value_bytes=10)
     leader.start()
     cluster.wait_until_converged()
     for node in cluster.nodes:
@@ -123,8 +124,8 @@ def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: Cluster) 
 def test_a_node_without_memory_is_6_and_loses_nothing(cluster: Cluster) -> None:
     if sys.platform != "linux":
         pytest.skip("the limit of another process can only be set on Linux")
+    written = fill_cluster(cluster, prefix="safe", count=100, value_bytes=1000)
     leader = cluster.wait_for_leader()
-    written = fill(leader.client, prefix="safe", count=100, value_bytes=1000)
     size = int(Path(f"/proc/{leader.pid}/statm").read_text().split()[0]) * resource.getpagesize()
     resource.prlimit(leader.pid, resource.RLIMIT_AS, (size + (48 << 20), resource.RLIM_INFINITY))
     for _ in range(5):
@@ -161,7 +162,7 @@ def test_the_directory_of_another_cluster_is_7(cluster: Cluster) -> None:
     for node in cluster.nodes:
         shutil.rmtree(node.data_dir)
     cluster.start()
-    fill(cluster.wait_for_leader().client, prefix="foreign", count=10, value_bytes=10)
+    fill_cluster(cluster, prefix="foreign", count=10, value_bytes=10)
     cluster.wait_until_converged()
     for node in cluster.nodes:
         node.stop()

@@ -7,11 +7,12 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cluster import Cluster
+from tests.integration.stalls import STEADY
 
 
 @pytest.mark.slow
 def test_fields_expire_while_nobody_writes(tmp_path: Path) -> None:
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         leader = cluster.wait_for_leader()
         assert leader.call("HSET", "h", "a", "1", "b", "2") == 2

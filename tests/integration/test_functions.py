@@ -8,6 +8,7 @@ import pytest
 import redis
 
 from tests.integration.cluster import Cluster
+from tests.integration.stalls import STEADY
 from tests.integration.wire import split_address
 
 LIBRARY = """#!lua name=limits
@@ -21,7 +22,7 @@ redis.register_function{function_name='taken', flags={'no-writes'},
 
 @pytest.mark.slow
 def test_functions_stay_through_the_loss_of_a_leader_and_of_all_nodes(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
+    with Cluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()

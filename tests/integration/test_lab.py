@@ -245,7 +245,8 @@ def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPa
             with faults.cut(cluster.links, cluster.links.of(leader.id)):
                 await until(lambda: cluster.leader not in (None, leader))
             await until(lambda: cluster.is_whole)
-            assert await client.set("key", "value")
             await client.close()
+            async with AsyncClient(cluster.clients, deadline_s=LIMIT_S) as patient:
+                assert await patient.set("key", "value")
 
     asyncio.run(body())

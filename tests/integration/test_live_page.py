@@ -10,6 +10,7 @@ import pytest
 
 from tests.integration.browser import check_every_view, headline
 from tests.integration.cluster import Cluster
+from tests.integration.stalls import STEADY
 from tests.integration.writers import fill
 
 if TYPE_CHECKING:
@@ -17,10 +18,12 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
+SILENT = r"had been silent for [\d,]+ ms"
+
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("page")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("page"), overrides=STEADY) as cluster:
         yield cluster
 
 
@@ -38,7 +41,7 @@ def test_the_death_of_a_leader_is_seen_without_a_reload(
     successor = cluster.wait_for_leader(other_than=leader)
     headline(page, "The cluster works, but not everything is well")
     verdict = page.get_by_role("region", name="The cluster works")
-    reason = rf"{successor.id} has led since \S+, because {leader.id} had been silent for \d+ ms"
+    reason = rf"{successor.id} has led since \S+, because {leader.id} {SILENT}"
     verdict.get_by_text(re.compile(reason)).wait_for()
     verdict.get_by_text(f"{leader.id} cannot be reached").wait_for()
     if opened is leader:
@@ -76,7 +79,7 @@ def test_the_timeline_tells_why_and_can_be_read_by_keyboard(cluster: Cluster, pa
     story = page.get_by_role("list").filter(has_text="became leader")
     leader.kill()
     successor = cluster.wait_for_leader(other_than=leader)
-    reason = rf"{successor.id} became leader of term \d+: {leader.id} had been silent for \d+ ms"
+    reason = rf"{successor.id} became leader of term \d+: {leader.id} {SILENT}"
     story.get_by_text(re.compile(reason)).first.wait_for()
 
 
