@@ -210,7 +210,8 @@ class Works:
             for _ in range(count):
                 wire.send(piece)
             wire.send(b"\r\n")
-            assert wire.read() == b"OK"
+            reply = wire.read()
+            assert reply == b"OK", reply
         time.sleep(AFTERWARDS_S)
 
     def _flush(self) -> None:

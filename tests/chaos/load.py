@@ -250,6 +250,7 @@ class Client:
 
     async def _connected(self) -> Connection | None:
         if self._connection is None:
+            connection = None
             try:
                 connection = await Connection.open(self._address)
                 for words in self._settings:
@@ -259,6 +260,8 @@ class Client:
                             connection.close()
                             return None
             except (OSError, TimeoutError):
+                if connection is not None:
+                    connection.close()
                 return None
             self._connection = connection
         return self._connection

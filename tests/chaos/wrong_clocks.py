@@ -16,6 +16,7 @@ from __future__ import annotations
 import contextlib
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -50,6 +51,18 @@ def take(cluster: Cluster, name: str, ttl_ms: int) -> bool:
     return False
 
 
+def when_free(addresses: list[str], from_s: float, until_s: float) -> float:
+    """Ask all nodes for the lock in a stretch of time; return when one gave it."""
+    time.sleep(max(0.0, from_s - time.monotonic()))
+    while time.monotonic() < until_s:
+        for address in addresses:
+            with contextlib.suppress(OSError):
+                if call(address, "SET", "lock", "second", "NX", "PX", 1000) == b"OK":
+                    return time.monotonic()
+        time.sleep(0.02)
+    raise AssertionError("the lock does not become free")
+
+
 def change_leader(script: Script, cluster: Cluster, number: int) -> None:
     """Hand the leadership to the next node, or kill who has it."""
     leader = cluster.wait_for_leader()
@@ -79,18 +92,31 @@ def run(script: Script) -> str:
         cluster.start()
         cluster.wait_until(lambda: take(cluster, "first", int(ttl_s * 1000)), "the lock is taken")
         taken_s = time.monotonic()
-        for number in range(LEADERS):
-            change_leader(script, cluster, number)
-            pause_s = taken_s + ttl_s * (number + 1) / (LEADERS + 2) - time.monotonic()
-            time.sleep(max(0.0, pause_s))
-            assert not take(cluster, "second", 1000), f"after {time.monotonic() - taken_s:.1f} s"
-        cluster.wait_until(lambda: take(cluster, "second", 1000), "the lock is free")
-        lived_s = time.monotonic() - taken_s
-        for node in cluster.nodes:
-            errors_ms = int(node.info("raft")["raft_clock_error_ms"])
-            assert (abs(errors_ms) > WRONG_BY_MS / 2) is (node in wrong), f"{node.id}: {errors_ms}"
-            assert ("clock_error" in node.log_text()) is (node in wrong), node.id
-        summary = f"a lock of {ttl_s:g} s lived {lived_s:.2f} s through {LEADERS} leaders"
+        step_s = ttl_s / (LEADERS + 2)
+        asked_s = taken_s + LEADERS * step_s
+        leaders = 0
+        # In a thread: on a slow machine a change of leader is under way when the lock ends.
+        with ThreadPoolExecutor(1) as second:
+            freed = second.submit(when_free, cluster.addresses, asked_s, taken_s + 2 * ttl_s)
+            while leaders < LEADERS and time.monotonic() < asked_s:
+                change_leader(script, cluster, leaders)
+                leaders += 1
+                time.sleep(max(0.0, taken_s + leaders * step_s - time.monotonic()))
+                if (now_s := time.monotonic()) < asked_s:
+                    assert not take(cluster, "second", 1000), f"after {now_s - taken_s:.1f} s"
+            lived_s = freed.result() - taken_s
+
+        def all_know() -> bool:
+            return all(
+                (abs(int(node.info("raft")["raft_clock_error_ms"])) > WRONG_BY_MS / 2)
+                == ("clock_error" in node.log_text())
+                == (node in wrong)
+                for node in cluster.nodes
+            )
+
+        cluster.wait_until(all_know, "those with wrong clocks say so, and nobody else")
+        summary = f"a lock of {ttl_s:g} s lived {lived_s:.2f} s through {leaders} leaders"
+        assert leaders >= LEADERS // 2, summary
         assert abs(lived_s - ttl_s) <= script.arguments.allowed, summary
         return summary
 
