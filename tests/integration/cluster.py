@@ -268,7 +268,7 @@ class Cluster:
         """Bring every node back, and wait until all of them agree."""
         for node in self.nodes:
             node.resume()
-            if node.is_running and node.status() is None:
+            if node.is_running and node.status(timeout_s=5.0) is None:
                 node.kill()
         self.start()
         self.wait_until_converged()
@@ -333,20 +333,14 @@ class Cluster:
         self.wait_until(upgraded, "the newest formats")
 
     def wait_until_settled(self) -> ClusterNode:
-        """Wait until the leader is so old that nodes keep the clients whom they redirect."""
+        """Wait until every node, and not only a majority, follows the leader."""
 
         def settled() -> ClusterNode | None:
             leader = self.wait_for_leader()
-            for node in self.others(leader):
-                try:
-                    with Wire(node.client) as wire:
-                        wire.call("GET", "no such key")
-                        wire.call("PING")
-                except OSError:
-                    return None
-            return leader
+            known = {(node.status() or {}).get("leader_id") for node in self.nodes}
+            return leader if known == {leader.id} else None
 
-        found = self.wait_until(settled, "an old leader")
+        found = self.wait_until(settled, "a leader of all")
         assert found is not None
         return found
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
+import re
+
 from tests.chaos.asking import ask_leader
 from tests.integration.cluster import Cluster, ClusterNode
 
@@ -28,3 +31,15 @@ def fill_cluster(
 def wait_for_log(node: ClusterNode, words: str) -> None:
     """Wait until the newest process has logged these words: a thread writes them later."""
     node.cluster.wait_until(lambda: words in node.log_since_start(), f"{node.id} logs {words!r}")
+
+
+def is_linked(node: ClusterNode, other: ClusterNode) -> bool:
+    """Whether the last word of a node's log about its link to another is that it is up."""
+    told = re.findall(rf"peer_link_(up|down) node={other.id}\b", node.log_since_start())
+    return told[-1:] == ["up"]
+
+
+def wait_until_linked(cluster: Cluster) -> None:
+    """Wait for every link: nodes can agree before the followers have found each other."""
+    pairs = list(itertools.permutations(cluster.nodes, 2))
+    cluster.wait_until(lambda: all(is_linked(*pair) for pair in pairs), "all nodes are linked")

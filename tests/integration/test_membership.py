@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cluster import Cluster, ClusterNode, run_raftkv
-from tests.integration.steady import STEADY
+from tests.integration.stalls import STEADY
 
 pytestmark = pytest.mark.slow
 

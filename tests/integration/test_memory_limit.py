@@ -9,7 +9,7 @@ import redis
 
 from raftkv.kv.commands import OUT_OF_MEMORY
 from tests.integration.cluster import Cluster, ClusterNode
-from tests.integration.steady import STEADY
+from tests.integration.stalls import STEADY
 from tests.integration.wire import split_address
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -12,7 +12,7 @@ import pytest
 
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.encrypted import certificate_settings, client_context, make_certificates
-from tests.integration.steady import STEADY
+from tests.integration.stalls import STEADY
 from tests.unit.server.harness import encode
 
 if TYPE_CHECKING:

@@ -40,7 +40,7 @@ from raftkv.transport.link import KIND_PING, KIND_PONG
 from raftkv.transport.secret import load_secret
 from raftkv.types import NodeId
 from tests.integration.cluster import Cluster, ClusterNode
-from tests.integration.steady import STEADY, is_linked, wait_until_linked
+from tests.integration.stalls import STEADY, is_linked, wait_until_linked
 from tests.integration.test_bad_input import GROWTH_BYTES_MAX, Probe, bomb_that_touches
 from tests.integration.wire import split_address
 

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from tests.integration.cluster import Cluster
-from tests.integration.steady import STEADY, wait_until_linked
+from tests.integration.stalls import STEADY, wait_until_linked
 from tests.integration.wire import ReplyError, Wire, encode, split_address
 
 pytestmark = pytest.mark.slow

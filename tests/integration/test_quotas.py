@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.integration.cluster import Cluster, ClusterNode
-from tests.integration.steady import STEADY
+from tests.integration.stalls import STEADY
 from tests.integration.wire import Wire, split_address
 
 RATE = 200

@@ -13,7 +13,7 @@ import redis
 from raftkv import Client
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.encrypted import address_of, encrypt, make_certificates
-from tests.integration.steady import STEADY
+from tests.integration.stalls import STEADY
 from tests.integration.wire import split_address
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

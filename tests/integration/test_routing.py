@@ -13,7 +13,7 @@ import pytest
 from raftkv.kv.slots import key_slot
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.proxied import proxied
-from tests.integration.steady import STEADY, wait_until_linked
+from tests.integration.stalls import STEADY, wait_until_linked
 from tests.integration.wire import ReplyError, Wire, encode, split_address
 
 pytestmark = pytest.mark.slow

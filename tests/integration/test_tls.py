@@ -24,7 +24,7 @@ from tests.integration.encrypted import (
     encrypt,
     make_certificates,
 )
-from tests.integration.steady import STEADY
+from tests.integration.stalls import STEADY
 from tests.integration.wire import Wire, encode, split_address
 from tests.tools import require_tool
 

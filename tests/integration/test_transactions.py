@@ -16,7 +16,7 @@ from raftkv import Client, DefiniteError, IndefiniteError, Transaction
 from raftkv.kv.slots import key_slot
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.proxied import proxied, proxied_redis
-from tests.integration.steady import STEADY
+from tests.integration.stalls import STEADY
 from tests.integration.wire import ReplyError, Wire
 
 pytestmark = pytest.mark.slow

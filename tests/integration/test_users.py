@@ -10,7 +10,7 @@ import pytest
 from raftkv import Client
 from raftkv.errors import CommandError
 from tests.integration.cluster import Cluster, ClusterNode, run_raftkv
-from tests.integration.steady import STEADY
+from tests.integration.stalls import STEADY
 from tests.integration.wire import ReplyError, Wire
 
 ROUNDS = 12

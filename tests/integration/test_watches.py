@@ -24,7 +24,7 @@ from tests.integration.cluster import (
     node_environment,
     run_raftkv,
 )
-from tests.integration.steady import STEADY
+from tests.integration.stalls import STEADY
 from tests.integration.wire import Wire, encode, split_address
 from tests.integration.writers import fill
 
