@@ -39,6 +39,8 @@ SEND_S_MAX: Final = 20.0
 _MESSAGE_BYTES_MAX: Final = 8 * 1024
 RIGHTS_CHANGED: Final = "Your user or password has changed. Log in again."
 _PING_S: Final = 10.0
+# Longest wait for a page to take the reason why it is closed.
+_PARTING_S: Final = 1.0
 _BUNDLE: Final = "bundle"
 _TYPES: Final = {
     ".html": "text/html",
@@ -150,7 +152,7 @@ class LivePages:
         self._visitors = visitors
         self._pages: set[_Page] = set()
         # Of pages, and of those who have still to log in.
-        self._sockets: set[web.WebSocketResponse] = set()
+        self._sockets: dict[web.WebSocketResponse, asyncio.Transport] = {}
         self._news = asyncio.Condition()
         self._beating: asyncio.Task[None] | None = None
         self._files: dict[str, _File] = {}
@@ -242,13 +244,19 @@ class LivePages:
             heartbeat=_PING_S, compress=False, max_msg_size=_MESSAGE_BYTES_MAX
         )
         await socket.prepare(request)
-        self._sockets.add(socket)
-        # A browser that leaves while something is sent is no event.
-        with contextlib.suppress(ConnectionError):
+        below = request.transport
+        if below is None:
+            return socket
+        self._sockets[socket] = below
+        try:
             visit = None
             if self._visitors is None or (visit := await let_in(request, socket, self._visitors)):
                 await self._serve(request, socket, visit)
-        self._sockets.discard(socket)
+        except ConnectionError:
+            pass  # A browser that leaves while something is sent is no event.
+        finally:
+            del self._sockets[socket]
+            _cut_off(below)
         return socket
 
     async def _serve(
@@ -266,7 +274,7 @@ class LivePages:
         try:
             async for message in socket:
                 if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
-                    await socket.close(code=WSCloseCode.POLICY_VIOLATION, message=b"say nothing")
+                    await self._part(socket, WSCloseCode.POLICY_VIOLATION, "say nothing")
         finally:
             self._pages.discard(page)
             writing.cancel()
@@ -283,17 +291,23 @@ class LivePages:
                 async with self._news:
                     await self._news.wait_for(lambda: feed.beat > max(page.beat, 0))
                 if page.visit is not None and not page.visit.may_see:
-                    await page.socket.close(
-                        code=WSCloseCode.POLICY_VIOLATION, message=RIGHTS_CHANGED.encode()
-                    )
+                    await self._part(page.socket, WSCloseCode.POLICY_VIOLATION, RIGHTS_CHANGED)
                     return
                 follows = page.beat == feed.beat - 1
                 message = feed.change if follows else feed.snapshot()
                 page.beat = feed.beat
                 async with asyncio.timeout(SEND_S_MAX):
                     await page.socket.send_str(message.decode())
+        await self._part(page.socket, WSCloseCode.TRY_AGAIN_LATER)
+
+    async def _part(self, socket: web.WebSocketResponse, code: int, reason: str = "") -> None:
+        """Close a page; cut off one that does not read."""
+        below = self._sockets.get(socket)
+        if below is None:
+            return
+        asyncio.get_running_loop().call_later(_PARTING_S, _cut_off, below)
         with contextlib.suppress(ConnectionError):
-            await page.socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
+            await socket.close(code=code, message=reason.encode())
 
     async def _beat(self) -> None:
         """Make the next picture for as long as somebody looks."""
@@ -317,9 +331,16 @@ class LivePages:
 
     async def _close_all(self, _application: web.Application) -> None:
         """Send the pages to another node: this one stops."""
-        for socket in list(self._sockets):
-            with contextlib.suppress(ConnectionError):
-                await socket.close(code=WSCloseCode.GOING_AWAY, message=b"this node stops")
+        await asyncio.gather(
+            *(self._part(one, WSCloseCode.GOING_AWAY, "this node stops") for one in self._sockets),
+            return_exceptions=True,
+        )
+
+
+def _cut_off(below: asyncio.Transport) -> None:
+    """End a connection with unsent bytes: merely closed, it would stay until they are read."""
+    if below.get_write_buffer_size():
+        below.abort()
 
 
 def _host(request: web.Request) -> str:

@@ -237,18 +237,24 @@ def test_a_sleeping_reader_costs_one_message_and_is_closed(monkeypatch: pytest.M
 
     async def scenario(served: Served) -> None:
         _, writer = await open_raw(served)
-        async with served.connect(max_msg_size=0) as awake:
+        async with contextlib.AsyncExitStack() as opened:
+            # Also after a failure: uvloop does not end while a closed socket has bytes to send.
+            opened.push_async_callback(hang_up, writer)
+            awake = await opened.enter_async_context(served.connect(max_msg_size=0))
             most = 0
-            for beat in range(150):
+            beat = 0
+            # Only while it reads does the one that is awake answer pings.
+            while beat < 150 or served.pages.count > 1:
+                beat += 1
                 served.network.nodes["n1"].changes["state_hash"] = f"{beat:{size}}"
                 await hear(awake)
                 server = served.server._runner.server
                 assert server is not None
-                waiting = [one.transport.get_write_buffer_size() for one in server.connections]
+                transports = [one.transport for one in server.connections if one.transport]
+                waiting = [one.get_write_buffer_size() for one in transports]
                 most = max(most, *waiting)
             assert size < most < 4 * size
-            await served.until(lambda: served.pages.count == 1)
-        await hang_up(writer)
+            assert served.pages.count == 1
 
     run(scenario)
 
@@ -292,5 +298,29 @@ def test_a_node_has_nothing_of_the_lab() -> None:
                 assert answer.status == 200
                 assert "api/lab" not in text
                 assert "lab.js" not in text
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("end", ["ping", "word", "stop"])
+def test_no_end_waits_for_a_sleeping_reader(end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pages, "_PING_S", 1.0 if end == "ping" else 100.0)
+    monkeypatch.setattr(pages, "SEND_S_MAX", 100.0)
+
+    async def scenario(served: Served) -> None:
+        served.network.nodes["n1"].changes["state_hash"] = "x" * (16 << 20)
+        server = served.server._runner.server
+        assert server is not None
+        _, writer = await open_raw(served)
+        try:
+            below = server.connections[0].transport
+            await served.until(lambda: below.get_write_buffer_size() > 0 or below.is_closing())
+            if end == "word":
+                writer.write(b"\x81\x81\0\0\0\0x")
+            elif end == "stop":
+                await asyncio.wait_for(served.server.stop(), 10)
+            await served.until(lambda: below.is_closing() and not below.get_write_buffer_size())
+        finally:
+            await hang_up(writer)
 
     run(scenario)
