@@ -154,6 +154,7 @@ def measure(ours: WatchedRaftKv, options: argparse.Namespace) -> list[Turn]:
         for name, work in works.by_name().items():
             if options.works and name not in options.works:
                 continue
+            works.wait_until_quiet()
             control = watch(ours, lambda: time.sleep(sizes.control_s))
             work.prepare()
             turn = Turn(work=work.title, round=number, control=control, busy=watch(ours, work.run))

@@ -102,6 +102,15 @@ class Works:
             # What the writing set off: snapshots, and segments that are deleted.
             take_snapshots(self._cluster)
 
+    def wait_until_quiet(self) -> None:
+        """Let the snapshots end that an earlier work has set off: they would spoil the control."""
+        nodes = self._cluster.nodes
+        self._cluster.wait_until(
+            lambda: all(one.info("persistence")["rdb_bgsave_in_progress"] == "0" for one in nodes),
+            "no snapshot is under way",
+            LIMIT_S,
+        )
+
     @property
     def _busy_rate(self) -> float:
         return min(BUSY_RATE, RATE_OF_ONE_MAX * self._sizes.clients)
