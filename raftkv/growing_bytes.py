@@ -1,7 +1,7 @@
 """A long byte string that comes bit by bit, and is put together on the way.
 
 To join the bits of some megabytes in the end takes tens of milliseconds, in which nobody else is
-served: most of that is the system finding fresh memory. So each bit that comes pays for two of
+served: most of that is the system finding fresh memory. So each byte that comes pays for two of
 those before it. Memory for all is taken when half has come: whoever only announces much takes
 nothing. Pure: the buffer is in memory.
 """
@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import io
 from collections import deque
+from typing import cast
 
 # What is smaller is put together when it comes, or it would take more memory than it is.
 _CRUMB_BYTES = 16 * 1024
+_CLEARED_BYTES_MAX = 1024 * 1024
 
 
 class GrowingBytes:
@@ -49,10 +51,9 @@ class GrowingBytes:
                 return
             # Fresh memory is given when it is written to. Nobody else holds these bytes, so
             # that the buffer writes into them, and hands them out in the end, without a copy.
-            self._buffer = io.BytesIO(bytes(self._size))
-        for _ in range(2):
-            if bits:
-                self._buffer.write(bits.popleft())
+            self._buffer = io.BytesIO(_untouched(self._size))
+        while bits and self._buffer.tell() < self._size - 2 * self.missing:
+            self._buffer.write(bits.popleft())
 
     def finish(self) -> bytes:
         """Return it, once nothing is missing; any number of times."""
@@ -60,4 +61,21 @@ class GrowingBytes:
             return b"".join(self._bits)
         while self._bits:
             self._buffer.write(self._bits.popleft())
+        # Never hand out memory that was not written to.
+        self._buffer.truncate()
         return self._buffer.getvalue()
+
+
+def _untouched(size: int) -> bytes:
+    """Return so many bytes, of any content.
+
+    `bytes(size)` clears memory that was used before, all at once: a millisecond a megabyte.
+    """
+    if size <= _CLEARED_BYTES_MAX:
+        return bytes(size)
+    try:
+        from ctypes import PYFUNCTYPE, c_char_p, c_ssize_t, py_object, pythonapi
+    except ImportError:  # Python can be built without it.
+        return bytes(size)
+    allocate = PYFUNCTYPE(py_object, c_char_p, c_ssize_t)(("PyBytes_FromStringAndSize", pythonapi))
+    return cast(bytes, allocate(None, size))
