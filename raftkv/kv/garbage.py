@@ -36,6 +36,7 @@ _LAST_ENTRY: Final = 160
 _BACKLOG_CHANGES: Final = 512
 _SLICE_FACTOR_MAX: Final = 32
 FREE_SLICE_DEADLINES: Final = 1024
+FREE_SLICE_PARTS: Final = 8
 # Limit: a value with more elements than this is freed by `free_slice`.
 _FREED_AT_ONCE: Final = 64
 # References to an object that a local variable alone holds, and to one that is in one
@@ -50,17 +51,28 @@ class Garbage:
     Attributes:
         flushed: What each flush replaced, which open views may still read.
         husks: Parts of large values that are gone.
+        parts: Those in which the last large command came.
         unread: Chunks of changes that an image held and did not come to read.
         small: Changes that have left the history, before which there was a collection of
             few elements.
         withheld: The same with collections of many, which wait until no view is open.
     """
 
-    __slots__ = ("_at_leisure", "_is_new", "flushed", "husks", "small", "unread", "withheld")
+    __slots__ = (
+        "_at_leisure",
+        "_is_new",
+        "flushed",
+        "husks",
+        "parts",
+        "small",
+        "unread",
+        "withheld",
+    )
 
     def __init__(self) -> None:
         self.flushed: list[tuple[list[Bucket], Deadlines, Bindings, LeaseKeys]] = []
         self.husks: list[Any] = []
+        self.parts: list[tuple[Any, ...]] = []
         self.unread: list[Chunk] = []
         self.small: deque[Change] = deque()
         self.withheld: deque[Change] = deque()
@@ -128,6 +140,9 @@ class Garbage:
         if not is_viewed:
             freed = self._free_withheld(self._free_husks(freed, limit), limit)
         self._free_flushed(min(freed, limit * 5 // 6), limit, is_viewed=is_viewed)
+        if self.parts:
+            del self.parts[-FREE_SLICE_PARTS:]
+            return True
         more = self.flushed or self.unread or self.small or dropped or dropped_plain
         return bool(more or (not is_viewed and (self.husks or self.withheld)))
 

@@ -66,8 +66,11 @@ def bucket_of(key: bytes) -> int:
 
 
 def _string_bytes(entry: Entry | None) -> int:
-    """Return what a value holds by itself; versions of a collection share most of it."""
-    return len(entry[0]) if entry is not None and entry[0].__class__ is bytes else 0
+    """Return what a value counts for in a view; versions of a collection share most of it."""
+    if entry is None or entry[0].__class__ is not bytes:
+        return 0
+    # One large value alone is no reason to hurry, at the cost of all other clients.
+    return min(len(entry[0]), NOTED_BYTES_MAX // 2)
 
 
 class View:

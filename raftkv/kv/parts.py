@@ -12,7 +12,7 @@ time. Pure. Layouts in the docstrings are part of the log format. The leader's s
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from raftkv.errors import CommandError, ProtocolError
@@ -82,16 +82,16 @@ class Joined:
         return tuple(self._words)
 
 
-def cut(command: Command, number: int, bytes_max: int) -> Iterator[Command]:
+def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator[Command]:
     """Yield the parts of a command, each with about so many bytes of words.
 
     Args:
         command: Whatever may be whole.
         number: Names it; nobody may use it again.
-        bytes_max: Most of these a part has; at least 1.
+        bytes_max: Says how many the next part may have; at least 1.
     """
     words: list[Any] = []
-    room = bytes_max
+    room = bytes_max()
     for word in command:
         position = 0
         if type(word) is bytes:
@@ -99,14 +99,14 @@ def cut(command: Command, number: int, bytes_max: int) -> Iterator[Command]:
                 words.append(word[position : position + room])
                 position += room
                 yield (int(Opcode.PART), number, len(word) - position, *words)
-                words, room = [], bytes_max
+                words, room = [], bytes_max()
             room -= len(word) - position
         else:
             room -= 1
         words.append(word[position:] if position else word)
         if room <= 0:
             yield (int(Opcode.PART), number, 0, *words)
-            words, room = [], bytes_max
+            words, room = [], bytes_max()
     if words:
         yield (int(Opcode.PART), number, 0, *words)
 
@@ -156,6 +156,7 @@ def whole_with(handlers: Mapping[int, Handler]) -> Handler:
         keyspace.parts = {
             number: one for number, one in keyspace.parts.items() if number != command[1]
         }
+        keyspace.garbage.parts = list(kept[1])
         whole = kept[2].finish()
         opcode = whole[0]
         handler = None if opcode in _NEVER_WHOLE else handlers.get(opcode)

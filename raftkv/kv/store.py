@@ -250,10 +250,14 @@ class KvStore:
     def next_deadline_ms(self) -> int | None:
         """Earliest deadline of a key that is still held, dead ones included.
 
-        At or below `log_time_ms` while dead keys wait for the next batch.
+        At or below `log_time_ms` while dead keys wait for the next batch. Without such keys,
+        the time at which the parts of an unfinished command are forgotten.
         """
-        deadlines = self._keyspace.deadlines
-        return deadlines[0][0] if deadlines else None
+        keyspace = self._keyspace
+        deadlines = keyspace.deadlines
+        if deadlines:
+            return deadlines[0][0]
+        return min(kept[0] for kept in keyspace.parts.values()) if keyspace.parts else None
 
     @property
     def next_lease_deadline_ms(self) -> int | None:
@@ -266,6 +270,11 @@ class KvStore:
         if not due:
             return session_ms
         return due[0][0] if session_ms is None else min(due[0][0], session_ms)
+
+    @property
+    def has_parts(self) -> bool:
+        """Whether a large command has begun to come and is not whole yet."""
+        return bool(self._keyspace.parts)
 
     @property
     def lease_count(self) -> int:

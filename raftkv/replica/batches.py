@@ -285,7 +285,7 @@ class Batches:
 
     def _take_large(self, now_ms: int, encode: Encode, proposals: list[Proposal]) -> None:
         """Propose the parts that may leave, and what they make whole."""
-        parts, whole = self._large.take()
+        parts, whole = self._large.take(now_ms)
         for run, part in parts:
             payload = encode([part])
             batch = self._begin([(run, [part])], [part], len(payload), now_ms)

@@ -51,8 +51,10 @@ T = TypeVar("T")
 # clients, and takes about a second and a half for each hundred thousand small keys.
 PIECE_INTERVAL_MS = 8
 # No pause, and so many pieces at once, while writes make the image hold too much memory,
-# or when the log is so long that the next snapshot is due.
+# or when the next snapshot is overdue.
 PRESSED_PIECES = 3
+# Overdue is so many snapshots' worth of log. One would be reached by a single large value.
+OVERDUE_SHARE = 2
 # After a failed attempt, log bytes to wait for before the next one.
 RETRY_BYTES = 1 << 20
 # Limit: log kept for a follower that is being sent a snapshot, in snapshots' worth.
@@ -231,7 +233,9 @@ class Compactor:
         if self._is_clearing:
             return
         is_short = self._space.missing_bytes > 0 and self._seeks_relief(store, now_ms)
-        is_due = self._requests or is_short or self._log_bytes >= self._limits.snapshot_log_bytes
+        # Amid the parts of a large command it would add to their load, and save half a value.
+        due_bytes = self._limits.snapshot_log_bytes * (OVERDUE_SHARE if store.has_parts else 1)
+        is_due = self._requests or is_short or self._log_bytes >= due_bytes
         if not is_due:
             self._due_ms = None
             self._keep_reserve(store, now_ms)
@@ -326,7 +330,8 @@ class Compactor:
                 self._write_pieces(attempt, now_ms)
 
     def _is_pressed(self, attempt: _Attempt) -> bool:
-        return attempt.image.is_pressed or self._log_bytes >= self._limits.snapshot_log_bytes
+        is_overdue = self._log_bytes >= OVERDUE_SHARE * self._limits.snapshot_log_bytes
+        return is_overdue or attempt.image.is_pressed
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
         """Hand pieces to the worker, or note that there are no more."""

@@ -1,6 +1,6 @@
 """Runs with commands that are too large for one entry, on their way in parts.
 
-One such run is under way at a time, with two parts of it, so that the entries of others go
+One such run is under way at a time, with a few parts of it, so that the entries of others go
 between them and nobody waits long. Then the run is proposed like any other, with `WHOLE` in the
 place of each command whose parts have left. What its asker wants after it waits behind it.
 
@@ -19,6 +19,12 @@ from raftkv.kv.parts import cut
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, READ_TIMEOUT, Failure, Slot
 
 _UNDER_WAY_MAX: Final = 2
+# Others wait for the parts in front of them, so these have a quarter of the size allowed, ...
+_SMALL_PART_DIVISOR: Final = 4
+# ... as long as that gets everything through in a third of the time that a request has.
+_SCHEDULE_DIVISOR: Final = 3
+# With less than half of that speed, as on slow disks, more of them share a round trip.
+_UNDER_WAY_LATE_MAX: Final = 16
 Run = tuple[Slot, list[Command]]
 
 
@@ -44,6 +50,7 @@ class LargeRun:
         since_ms: When it came.
         behind: What its asker wants after it.
         size: Bytes of all that.
+        sent: About how many of them have left.
     """
 
     def __init__(self, owner: LargeRuns, slot: Slot, since_ms: int) -> None:
@@ -54,9 +61,9 @@ class LargeRun:
         self.since_ms = since_ms
         self.commands: list[Command] = []
         self.behind: list[Run] = []
-        self.size = 0
+        self.size = self.sent = 0
 
-    def cut(self, command: Command, number: int, bytes_max: int) -> None:
+    def cut(self, command: Command, number: int, bytes_max: Callable[[], int]) -> None:
         """Add a command that is to go in parts."""
         self.commands.append((int(Opcode.WHOLE), number))
         self._parts.append(cut(command, number, bytes_max))
@@ -103,7 +110,7 @@ class LargeRuns:
             make_number: Returns a number that no command had before.
             wake: Asks for another turn, because a part may leave.
         """
-        self._bytes_max = bytes_max
+        self._bytes_max = self._part_bytes = bytes_max
         self._timeout_ms = timeout_ms
         self._make_number = make_number
         self._wake = wake
@@ -133,7 +140,7 @@ class LargeRuns:
         large = LargeRun(self, slot, now_ms)
         for command in commands:
             if is_large(command):
-                large.cut(command, self._make_number(), self._bytes_max)
+                large.cut(command, self._make_number(), lambda: self._part_bytes)
             else:
                 large.commands.append(command)
         self.waiting.append(large)
@@ -160,17 +167,31 @@ class LargeRuns:
                 return True
         return False
 
-    def take(self) -> tuple[list[tuple[LargeRun, Command]], LargeRun | None]:
+    def take(self, now_ms: int) -> tuple[list[tuple[LargeRun, Command]], LargeRun | None]:
         """Return the parts that may leave now, and the run that they make whole, if any."""
         parts: list[tuple[LargeRun, Command]] = []
-        while self.is_due:
+        while self.is_due or self._is_late(now_ms):
             first = self.waiting[0]
+            has_time = first.sent >= self._bytes_due(now_ms)
+            self._part_bytes = self._bytes_max // (_SMALL_PART_DIVISOR if has_time else 1)
             part = first.take_part()
             if part is None:
                 return parts, self._take_first()
             self._under_way += 1
+            first.sent += self._part_bytes
             parts.append((first, part))
         return parts, None
+
+    def _bytes_due(self, now_ms: int) -> int:
+        """Return how much of the first one should have left by now."""
+        waited_ms = now_ms - self.waiting[0].since_ms
+        return self._size * waited_ms * _SCHEDULE_DIVISOR // self._timeout_ms
+
+    def _is_late(self, now_ms: int) -> bool:
+        """Whether a part should leave although the usual number are on their way."""
+        if not self.waiting or self._under_way >= _UNDER_WAY_LATE_MAX:
+            return False
+        return 2 * self.waiting[0].sent < self._bytes_due(now_ms)
 
     def part_ended(self, run: LargeRun, failure: Failure | None) -> None:
         """Take note of the fate of a part."""

@@ -102,7 +102,12 @@ def cluster(running: Cluster) -> Iterator[Cluster]:
         assert node.pid == pid
         # The allocator gives back what was free for a moment.
         bound = memory_bytes + GROWTH_BYTES_MAX
-        running.wait_until(lambda: node.memory_bytes() < bound, f"{node.id} is as small as before")  # noqa: B023
+        running.wait_until(
+            lambda: node.memory_bytes() < bound,  # noqa: B023
+            f"{node.id} is as small as before",
+            # The parts of a write that ran out of time are kept for a minute.
+            limit_s=120,
+        )
         assert "unexpected_error" not in node.log_since_start()
     running.wait_until_converged()
 

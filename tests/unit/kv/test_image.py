@@ -339,7 +339,7 @@ def test_an_image_is_pressed_by_entries_by_bytes_and_by_collections_until_its_en
     keys = [b"key%d" % n for n in range(25)]
     store = KvStore()
     apply(store, [(SET, key, b"old") for key in keys] + [(HSET, b"hash", 0, b"f", b"v")])
-    apply(store, [(SET, b"large", bytes(100_000))])
+    apply(store, [(SET, key, bytes(100_000)) for key in (b"large", b"as large")])
 
     image = store.start_image()
     apply(store, [(SET, key, b"new") for key in keys[:19]])
@@ -356,8 +356,10 @@ def test_an_image_is_pressed_by_entries_by_bytes_and_by_collections_until_its_en
     # What a collection holds is in its next version, too.
     assert not image.is_pressed
     apply(store, [(SET, b"large", b"small")])
+    assert not image.is_pressed, "one value alone"
+    apply(store, [(SET, b"as large", b"small")])
     assert image.is_pressed
-    assert image._view.noted == 3
+    assert image._view.noted == 4
     image.close()
 
     image = store.start_image()

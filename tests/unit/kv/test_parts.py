@@ -42,7 +42,7 @@ def test_what_was_cut_is_carried_out_as_it_was(words: list[Any], bytes_max: int)
     seen = []
     node = Node()
     command = (int(Opcode.SET), *words)
-    parts = list(cut(command, 7, bytes_max))
+    parts = list(cut(command, 7, lambda: bytes_max))
     for part in parts:
         given = [word for word in part[3:] if type(word) is bytes]
         assert sum(map(len, given)) <= bytes_max
@@ -53,9 +53,16 @@ def test_what_was_cut_is_carried_out_as_it_was(words: list[Any], bytes_max: int)
     assert not node.store._keyspace.parts
 
 
+def test_the_parts_of_a_whole_command_are_freed_in_slices() -> None:
+    node = Node()
+    node.take(*cut(set_to(b"x" * 3000), 7, lambda: 30), whole(7))
+    assert len(list(iter(node.store.free_slice, False))) > 10
+    assert not node.store._keyspace.garbage.parts
+
+
 def test_others_write_between_the_parts() -> None:
     node = Node()
-    first, *rest = cut(set_to(b"x" * 100), 7, 30)
+    first, *rest = cut(set_to(b"x" * 100), 7, lambda: 30)
     node.take(first)
     assert node.take(set_to(b"other")) == ["OK"]
     for part in rest:
@@ -70,7 +77,7 @@ def test_others_write_between_the_parts() -> None:
 def test_a_node_that_gets_a_snapshot_between_them_goes_on() -> None:
     node = Node()
     for number in (7, 3):
-        parts = list(cut(set_to(b"x" * 100, b"%d" % number), number, 30))
+        parts = list(cut(set_to(b"x" * 100, b"%d" % number), number, lambda: 30))
         node.take(*parts[:-1])
     copy = Node()
     copy.store = reload(node.store)
@@ -88,7 +95,7 @@ def images(store: KvStore) -> bytes:
 
 def test_what_nobody_finishes_is_forgotten() -> None:
     node = Node()
-    node.take(*cut(set_to(b"x" * 100), 7, 30))
+    node.take(*cut(set_to(b"x" * 100), 7, lambda: 30))
     node.now_ms += KEPT_MS - 1
     node.take()
     assert node.store._keyspace.parts
@@ -101,7 +108,7 @@ def test_what_nobody_finishes_is_forgotten() -> None:
 def test_only_so_many_are_kept() -> None:
     node = Node()
     for number in range(KEPT_MAX + 1):
-        node.take(*cut(set_to(b"x"), number, 30))
+        node.take(*cut(set_to(b"x"), number, lambda: 30))
     assert len(node.store._keyspace.parts) == KEPT_MAX
     assert node.take(whole(0)) == [ErrorReply(TOO_LATE)]
     assert node.take(whole(KEPT_MAX)) == ["OK"]
@@ -113,7 +120,7 @@ def test_only_so_many_are_kept() -> None:
 def test_what_never_comes_in_parts_changes_nothing(opcode: Opcode) -> None:
     node = Node()
     node.take(set_to(b"before"))
-    node.take(*cut((int(opcode), 1, b"x"), 7, 30))
+    node.take(*cut((int(opcode), 1, b"x"), 7, lambda: 30))
     assert node.take(whole(7)) == [INTERNAL_ERROR]
     assert node.store.execute((int(Opcode.GET), b"k")) == b"before"
     assert node.store.alarms
@@ -122,7 +129,7 @@ def test_what_never_comes_in_parts_changes_nothing(opcode: Opcode) -> None:
 def test_a_full_dataset_takes_no_large_value() -> None:
     node = Node()
     node.take(set_to(b"x" * 100), (int(Opcode.LIMIT_DATASET), 1))
-    node.take(*cut(set_to(b"y" * 100), 7, 30))
+    node.take(*cut(set_to(b"y" * 100), 7, lambda: 30))
     (reply,) = node.take(whole(7))
     assert isinstance(reply, ErrorReply)
     assert reply.message.startswith("OOM")
@@ -130,7 +137,7 @@ def test_a_full_dataset_takes_no_large_value() -> None:
 
 def test_a_part_that_does_not_follow_ends_the_command() -> None:
     node = Node()
-    first, *_ = cut(set_to(b"x" * 100), 7, 30)
+    first, *_ = cut(set_to(b"x" * 100), 7, lambda: 30)
     node.take(first)
     assert node.take((int(Opcode.PART), 7, 0, b"too short")) == [INTERNAL_ERROR]
     assert node.take(whole(7)) == [ErrorReply(TOO_LATE)]

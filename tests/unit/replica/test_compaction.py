@@ -250,15 +250,23 @@ def test_a_snapshot_pauses_between_its_pieces_unless_writes_press_it(
     assert reading_ms >= pauses_ms
 
 
-def test_a_snapshot_does_not_pause_when_the_next_one_is_due() -> None:
+def test_a_snapshot_does_not_pause_when_the_next_one_is_overdue() -> None:
     limits = Limits(snapshot_log_bytes=1 << 30, snapshot_chunk_bytes=1 << 16)
     cluster, leader = led(limits)
     fill_pieces(cluster, leader, 20)
-    writing_ms, reading_ms = snapshot_ms(cluster, leader, log_bytes=1 << 30)
+    writing_ms, reading_ms = snapshot_ms(cluster, leader, log_bytes=2 << 30)
     pauses_ms = 19 * PIECE_INTERVAL_MS
     assert writing_ms < 0.5 * pauses_ms
     # Step by step, but each as soon as the one before is done.
     assert reading_ms < 0.9 * pauses_ms
+
+
+def test_the_largest_request_does_not_hurry_a_snapshot() -> None:
+    limits = Limits(snapshot_chunk_bytes=1 << 16)
+    cluster, leader = led(limits)
+    fill_pieces(cluster, leader, 20)
+    writing_ms, _ = snapshot_ms(cluster, leader, log_bytes=limits.request_bytes_max)
+    assert writing_ms >= 19 * PIECE_INTERVAL_MS
 
 
 def test_a_snapshot_that_one_of_the_leader_overtakes_is_given_up_at_once() -> None:

@@ -8,6 +8,8 @@ from typing import Any
 from raftkv.config import Limits
 from raftkv.kv import levels
 from raftkv.kv.commands import Opcode, ScriptKind
+from raftkv.kv.parts import KEPT_MS
+from raftkv.replica.large_runs import LargeRuns
 from raftkv.seams import NOT_LEADER, Failure
 from tests.sim.cluster import Cluster, SimSlot
 from tests.sim.healthy_cluster import healthy, leader_of
@@ -150,3 +152,46 @@ def test_a_leader_that_loses_its_office_keeps_no_large_run_for_the_next_term() -
     assert batches.has_new, "so that a turn without office fails it"
     batches.fail_new(NOT_LEADER)
     assert asker.answers == [NOT_LEADER]
+
+
+def sent_in_parts(round_trip_ms: int) -> tuple[int, int]:
+    """Return how long the largest value takes to leave, and its largest part."""
+    limits = Limits()
+    runs = LargeRuns(limits.append_bytes_max, 3000, lambda: 7, lambda: None)
+    slot = SimSlot(lambda _results, _failure: None)
+    runs.add((slot, [set_to(bytes(limits.value_bytes_max))]), 0, lambda _: True)
+    now_ms = largest = 0
+    while runs.waiting:
+        for run, part in runs.take(now_ms)[0]:
+            largest = max(largest, len(part[-1]))
+            run.resolve(["OK"])
+        now_ms += round_trip_ms
+    return now_ms, largest
+
+
+def test_parts_are_small_unless_the_request_would_run_out_of_time() -> None:
+    bytes_max = Limits().append_bytes_max
+    assert sent_in_parts(round_trip_ms=2)[1] == bytes_max // 4
+    took_ms, largest = sent_in_parts(round_trip_ms=250)
+    assert largest == bytes_max
+    assert took_ms < 3000
+
+
+def test_an_idle_cluster_forgets_the_parts_of_a_command_that_failed() -> None:
+    cluster = upgraded()
+    leader = leader_of(cluster).replica
+    Asker(cluster).ask(set_to(LARGE))
+    cluster.run_until(lambda: leader.store._keyspace.parts)
+    leader._batches.fail_new(NOT_LEADER)
+    stores = [node.replica.store for node in cluster.nodes.values()]
+    cluster.run_until(
+        lambda: not any(store._keyspace.parts for store in stores), limit_ms=KEPT_MS + 2000
+    )
+
+
+def test_a_snapshot_that_falls_due_waits_for_the_last_part() -> None:
+    cluster = upgraded(replace(LIMITS, snapshot_log_bytes=1_100_000, snapshot_keep_log_bytes=0))
+    leader = leader_of(cluster).replica
+    Asker(cluster).ask(set_to(LARGE * 10))
+    cluster.run_until(lambda: leader.status().saving.in_progress)
+    assert leader.store.key_count == 1
