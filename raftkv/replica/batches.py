@@ -37,6 +37,7 @@ Encode = Callable[[Sequence[Command]], bytes]
 # followers hear from the leader again.
 SCRIPTS_MS: Final = 20
 
+_HEADER_BYTES_MAX: Final = 9
 _MARK: Final = int(Opcode.MARK)
 _opcode_of = itemgetter(0)
 Run = tuple[Slot, list[Command]]
@@ -367,14 +368,14 @@ class Batches:
                 if rehearsed.answers:
                     answers[len(entry)] = rehearsed.result
                 entry.append(rehearsed.command)
-                size += rehearsed.size or bytes_of(command)
+                size += rehearsed.size or _encoded_bytes_max(command)
             if len(entry) > first:
                 group.append((slot, entry[first:]))
         self.has_scripts = _count_to_last_script(waiting) > 0
         # No script sees what is behind the last one, so that needs no rehearsal.
         while waiting and not self.has_scripts:
             commands = waiting[0][1]
-            size += sum(map(bytes_of, commands))
+            size += sum(map(_encoded_bytes_max, commands))
             count = len(entry) + len(commands)
             if size > limits.batch_bytes_max or count > limits.batch_commands_max:
                 break
@@ -461,6 +462,11 @@ class Batches:
         while self._pending and self._pending[0].answered:
             self._pending.popleft()
         return True
+
+
+def _encoded_bytes_max(command: Command) -> int:
+    """Return the most that a command takes of an entry: each word has a header."""
+    return bytes_of(command) + _HEADER_BYTES_MAX * len(command)
 
 
 def _count_to_last_script(runs: Sequence[Run]) -> int:

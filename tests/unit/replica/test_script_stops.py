@@ -73,6 +73,15 @@ def test_a_write_for_which_the_entry_has_no_room_is_not_overtaken() -> None:
     assert [bool(slot.answers) for slot in slots] == [True, True, False, False]
 
 
+def test_short_words_after_a_script_do_not_overfill_its_entry() -> None:
+    stop = Stop(batch_bytes_max=4096)
+    stop.add(script(INCR, b"k"))
+    for _ in range(100):
+        stop.add((int(Opcode.DEL), *[b""] * 100))
+    assert stop.take() > 1
+    assert len(stop.payload) <= 4096
+
+
 def test_what_the_audit_trail_tells_of_comes_with_whoever_asked() -> None:
     stop = Stop()
     flush = script(
