@@ -291,7 +291,7 @@ class Limits:
             256 * MIB,
             "bytes",
             "Entries in one message to a peer, of which there are 512 at most; a larger single "
-            "entry makes its own. Who gets it takes and writes it in one piece, which holds up "
+            "entry makes its own. The peer takes and writes it in one piece, which holds up "
             "its clients.",
         ),
     ] = 256 * KIB
@@ -333,7 +333,7 @@ class Limits:
             0,
             64 * GIB,
             "bytes",
-            "Log kept behind a snapshot for followers that are a little late. At most "
+            "Log kept after a snapshot for followers that are a little late. At most "
             "`snapshot_log_bytes`.",
         ),
     ] = 4 * MIB

@@ -53,7 +53,7 @@ Settings must fit each other, too:
 * `limits.request_bytes_max` holds the largest key, the largest value and 64 KiB;
   `limits.output_buffer_bytes_max` holds the largest value and 64 KiB.
 * `limits.uncommitted_bytes_max` holds a largest request and a batch;
-  `limits.wal_segment_bytes` holds both and 256 KiB.
+  `limits.wal_segment_bytes` holds a batch and 256 KiB.
 * `limits.peer_frame_bytes_max` holds a largest request, 64 KiB, and the largest of
   `limits.batch_bytes_max`, `limits.append_bytes_max`, `limits.snapshot_chunk_bytes` and 16 bytes
   for each of `limits.request_arguments_max`;

@@ -572,13 +572,13 @@ LPUSH key element [element ...]
     Add elements in front of a list
     list 1.0.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 RPUSH key element [element ...]
-    Add elements behind a list
+    Append elements to a list
     list 1.0.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 LPUSHX key element [element ...]
     Add elements in front of a list that exists
     list 2.2.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 RPUSHX key element [element ...]
-    Add elements behind a list that exists
+    Append elements to a list that exists
     list 2.2.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 LPOP key [count]
     Remove and return the first elements of a list

@@ -29,10 +29,10 @@ the command out:
 
 * `log`: the leader, through the replicated log. Elsewhere it is redirected or proxied.
 * `read`: the leader, linearizably, or a follower
-  in proxy routing by asking it; any node after `READONLY`, `RAFT READS stale` or `bounded`. Behind
+  in proxy routing by asking it; any node after `READONLY`, `RAFT READS stale` or `bounded`. After
   unanswered writes of the same connection it goes through the log with them.
 * `slices`: as `read`; looks at every key, in slices that leave room for other work. Requests
-  behind it on the same connection wait for it.
+  after it on the same connection wait for it.
 * `alone`: as `read`, one at a time on each connection, because it takes milliseconds.
 * `watch`: as `read`, always linearizable; what is found out stays with the connection.
 * `waits`: as `log`; where it finds nothing, its client waits [on the leader](#blocking-pops).
@@ -77,7 +77,7 @@ Each list begins with its length, and each command with the number of its words.
 `VALUE` (bytes), `EXISTS` (1 or 0), `CREATE` and `MODIFY` (revisions) and `VERSION`; ops are `=`,
 `!=`, `<` and `>`. A key that does not exist has revisions and version 0, and no compare of its
 value holds. The reply has three elements: 1 if all compares held or 0, the list of replies, and
-the revision of the store behind it. Any wrong word refuses the whole. A lock on a name, taken
+the revision of the store after it. Any wrong word refuses the whole. A lock on a name, taken
 once:
 
 ```text
@@ -93,7 +93,7 @@ Whatever changes the store has a revision, which grows by one: a command, a tran
 slice of keys that expired. `KV GET key [REV revision]` returns a map of a key's `value`, its
 `create_revision`, `modify_revision`, `version` (changes since it was created) and `type`. A hash,
 list, set or sorted set is shown in whole, as `HGETALL`, `LRANGE`, `SMEMBERS` and `ZRANGE
-WITHSCORES` do. With `REV` it is what the key was behind that revision, whatever has become of it
+WITHSCORES` do. With `REV` it is what the key was after that revision, whatever has become of it
 and its deadline since; null if it was not there.
 
 ```text
@@ -108,7 +108,7 @@ key, value, create revision, modify revision and version, or with `KEYSONLY` the
 is 1, repeat the command with `FROM` the next key and `REV` the revision: all pages are as of the
 first, whatever is written meanwhile. A page has `LIMIT` keys (1000 if not given, 10,000 at most),
 or fewer above 1 MiB. `COUNT` answers with the number of all keys in the range alone. A start that
-is spelled `PREFIX` goes behind `FROM`, with an empty start.
+is spelled `PREFIX` goes after `FROM`, with an empty start.
 
 Without `REV` a key whose deadline has passed is not there; at a revision it is there until the
 revision that removed it. A revision is read as long as the history reaches it
@@ -170,12 +170,12 @@ nothing, the client waits on the leader until another command puts
 something at one of its keys, whatever that command is, and is then served with a pop that goes
 through the log. Those who have waited longest are served first, each from the key that got ready. A
 timeout is in seconds, maybe with a fraction, and is judged every 50 ms; 0 is no end, and
-`timing.request_timeout_ms` does not count. Commands behind it on the same connection wait with it.
+`timing.request_timeout_ms` does not count. Commands after it on the same connection wait with it.
 
 * **At most once.** An element leaves the store only for a client that was there when its pop was
   proposed. A connection that ends while its pop is on its way takes the element with it, as in
-  Redis; so does a pop that ends with `UNKNOWN`, if it was executed. Who cannot bear that uses
-  `BLMOVE`, and removes the element from the second list when the work is done.
+  Redis; so does a pop that ends with `UNKNOWN`, if it was executed. To avoid that, use
+  `BLMOVE`, and remove the element from the second list when the work is done.
 * Inside `MULTI` and `KV TXN` nothing waits: an empty key is answered with null.
 * On a follower in `redirect` routing the answer is `MOVED` at once. In `proxy` routing the wait is
   held by the leader, which is told when the client is gone; until it hears of that, the client
@@ -317,7 +317,7 @@ that are open ([how a cluster is protected](../security.md)). It differs from Re
 
 * `KV` and `RAFT` have categories of their own. `KV EXEC`, `KV EVAL` and what else holds another
   request are judged by what is inside, and keys by their names in any database.
-* Nobody is shown a key that he may not read. `KEYS` and `SCAN` leave it out, and so do `MONITOR`
+* Users never see a key that they may not read. `KEYS` and `SCAN` leave it out, and so do `MONITOR`
   and keyspace events. `RANDOMKEY`, `KV RANGE`, a watch of a prefix and `CLIENT TRACKING ... BCAST`
   need a rule that covers all keys they could tell of: `~app:*` for `KV RANGE PREFIX app:1`.
 * As soon as the user `default` needs a password, connections that have not logged in need it, too.
@@ -336,9 +336,9 @@ that are open ([how a cluster is protected](../security.md)). It differs from Re
 or of all keys with a prefix (an empty one is that of every key), in the order of revisions, **each
 exactly once and none left out**. Any node serves it, leader or not, from the changes that it has
 applied. `FROM` names the first revision to be told, which may be of the past or to come; without it
-a watch begins behind the newest one of that node, so everything that is written behind the reply is
+a watch begins after the newest one of that node, so everything that is written after the reply is
 told. `PREV` adds the value before each change. The reply is a map with the number of the `watch` on
-its connection and the `revision` behind which it begins. A watch waits for nothing: `FROM` in the
+its connection and the `revision` after which it begins. A watch waits for nothing: `FROM` in the
 next call, on the same or another node, goes on where it was left.
 
 What one command, `EXEC` or `KV TXN` changes has one revision and is one message; a key that changed
@@ -364,7 +364,7 @@ of Unix time, 0 for none. What a key that is gone had is null or 0, as is the va
   revisions passed by that were not for the watch, and on demand: `KV PROGRESS [watch ...]` sends it
   for each, in front of its reply.
 * A client that reads slowly costs no memory: what it has not been told waits in the
-  [history](../adr/0024-a-bounded-history.md). When that has been cut behind what it needs, it gets
+  [history](../adr/0024-a-bounded-history.md). When that has been cut past what it needs, it gets
   `compacted` with the oldest revision from which it can be told, and the newest up to which it was
   told everything, and the watch ends. `FROM` a revision that is gone is answered
   `ERR revision 3 is compacted; the oldest available is 4`. `FLUSHALL` cuts the history.
@@ -397,7 +397,7 @@ belongs into a key. `PUBLISH` counts the subscribers on the node that was asked,
 Cluster; `PUBSUB` looks at that node, too.
 
 * `PUBLISH` and the commands that subscribe wait until everything sent before on their connection is
-  answered. So whoever hears of a write may read it, and behind an `UNKNOWN` nothing is published.
+  answered. So whoever hears of a write may read it, and after an `UNKNOWN` nothing is published.
 * In RESP2 a connection with subscriptions takes the commands that change them, `PING`, `QUIT` and
   `RESET`. In RESP3 it takes every command; messages come as pushes between two replies.
 * A subscriber that leaves more than `limits.push_buffer_bytes_max` of messages unread gets all to
@@ -452,13 +452,12 @@ process cannot know about its allocator is 0, and its ratios are 1.
 * `DEL` and `UNLINK` are the same; `TOUCH` counts keys.
 * `OBJECT IDLETIME` is always 0, as nobody keeps when a key was used. `OBJECT FREQ` is refused, as
   by a Redis without an LFU policy.
-* `CLIENT NO-EVICT`, `CLIENT NO-TOUCH`, `ASKING` and passwords for the user `default` are accepted
-  and change nothing.
+* `CLIENT NO-EVICT`, `CLIENT NO-TOUCH` and `ASKING` are accepted and change nothing.
 * `MONITOR` shows the requests of this node's clients as they arrive, those of a transaction between
   `MULTI` and `EXEC`. Words are cut after 4096 bytes. A monitor that leaves more than
   `limits.push_buffer_bytes_max` unread is closed.
 * `CLIENT PAUSE` holds back the requests of this node's clients, not those that other nodes forward.
-  Of a connection with a write that waits, everything behind it waits, too.
+  Of a connection with a write that waits, everything after it waits, too.
 * `CLIENT LIST` shows in `cmd` the subcommand of the caller only. Sizes of buffers that this server
   does not have are 0.
 * `CONFIG SET` changes `maxclients`, `maxmemory-clients`, `timeout`, `tcp-keepalive`,
