@@ -31,7 +31,7 @@ _REPLY_S_MAX = 10.0
 
 @click.group()
 def acl() -> None:
-    """Let an owner in again who has locked himself out.
+    """Restore access when nobody can log in.
 
     Users are changed with `raftkv exec ACL SETUSER`.
     """
@@ -46,9 +46,9 @@ def acl() -> None:
 def reset(user: str, path: str, password_file: str | None, overrides: tuple[str, ...]) -> None:
     """Give USER a new password and all rights, on all nodes.
 
-    Works without a login, by the secret of the nodes (security.peer_secret_file). The node has to
-    run, and the cluster needs a leader. USER is `default` if it is left out, and made if there is
-    none of that name. The log of the node tells of it.
+    Uses the peer secret (security.peer_secret_file) instead of a login. The node must be
+    running, and the cluster needs a leader. USER defaults to `default`, and is created if
+    necessary. The node logs the reset.
     """
     from raftkv.transport.secret import load_secrets
 

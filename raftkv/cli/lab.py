@@ -44,9 +44,9 @@ _EPILOG = "\b\nScenarios:\n" + "\n".join(
               help="Clients that write and read all the time.")  # fmt: skip
 @click.option("--hold", "hold_s", type=click.FloatRange(0.5, 60.0), default=3.0,
               show_default=True, metavar="SECONDS",
-              help="How long each thing hurts at least.")  # fmt: skip
+              help="Minimum duration of each fault.")  # fmt: skip
 @click.option("--duration", "duration_s", type=click.FloatRange(min=1.0), metavar="SECONDS",
-              help="Go on in random order for so long; else each scenario once.")  # fmt: skip
+              help="Repeat scenarios at random for this long.")  # fmt: skip
 @click.option("--seed", type=int, metavar="N", help="Repeat the random choices of a run.")
 @click.option("--base-port", type=click.IntRange(1024, 65000), metavar="PORT",
               help="First of 40 ports to use.  [default: free ones]")  # fmt: skip
@@ -59,7 +59,7 @@ _EPILOG = "\b\nScenarios:\n" + "\n".join(
     "saved",
     type=click.Path(dir_okay=False, writable=True, path_type=Path),
     metavar="FILE",
-    help="With --web: write the run in the end as a page that replays it.",
+    help="With --web: on exit, save a page that replays the run.",
 )
 @click.pass_context
 def lab(
@@ -69,13 +69,12 @@ def lab(
 ) -> None:  # fmt: skip
     """Break a throw-away cluster on this machine, and see how it answers.
 
-    Starts real nodes of its own, lets clients write and read all the time, does one
-    thing after the other to the cluster, and says in a line what happens and why. In
-    the end it checks the promises: every acknowledged write is on every node, no
-    refused one is, no read was stale, no increment was lost or counted twice.
+    Starts real nodes, injects one fault after another while clients write and read, and
+    explains what happens. At the end it checks the promises: every acknowledged write is
+    on every node, no refused one is, no read was stale, and every increment counted once.
 
-    Needs no privileges. The cluster lives in a temporary directory on ports of its own,
-    and is gone afterwards; yours cannot be reached from here.
+    Needs no privileges. The cluster uses a temporary directory and its own ports, so it
+    cannot affect your clusters.
 
     \b
     raftkv lab                            every scenario once, in about two minutes

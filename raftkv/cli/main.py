@@ -27,7 +27,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     "init": ("node_commands:init", "Nodes", "Write the config files of a new cluster."),
     "certs": ("certs:certs", "Nodes", "Make a CA and certificates for the nodes."),
     "data-key": ("data_keys:data_key", "Nodes", "Make and change the keys of encrypted data."),
-    "acl": ("acl:acl", "Nodes", "Let an owner in again who has locked himself out."),
+    "acl": ("acl:acl", "Nodes", "Restore access when nobody can log in."),
     "config": ("node_commands:config", "Nodes", "Check or show the settings of a node."),
     "status": ("admin:status", "Cluster", "Show the role, term, log and lag of each node."),
     "member": ("admin:member", "Cluster", "List and change the members."),
@@ -131,7 +131,7 @@ class LazyGroup(click.Group):
 @click.option("--cert", metavar="FILE", help="Certificate to show; or set RAFTKV_CERT.")
 @click.option("--key", metavar="FILE", help="Its key; or set RAFTKV_KEY.")
 @click.option("--user", metavar="NAME", help="Who logs in; or set RAFTKV_USER.")
-@click.option("--password-file", metavar="FILE", help="His password; or set RAFTKV_PASSWORD.")
+@click.option("--password-file", metavar="FILE", help="The password; or set RAFTKV_PASSWORD.")
 @click.version_option(__version__, prog_name="raftkv", message="%(prog)s %(version)s")
 @click.pass_context
 def command(context: click.Context, /, **shared: Any) -> None:
