@@ -4,17 +4,21 @@
 
 writes them; tests/house/test_docs.py fails while a page differs from what this
 would write. The words around the tables live here too, so that a page is made
-whole or not at all.
+whole or not at all. It also updates the marked tables of hand-written pages
+(`tests.reference_tables`).
 """
 
 from __future__ import annotations
 
 import inspect
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from raftkv.config import SettingKind
 from raftkv.setting_rules import MEMBERS
 from raftkv.settings import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
+from tests.reference_tables import MARKED, cell, with_tables
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -95,11 +99,6 @@ and says so.
 """
 
 
-def cell(text: str) -> str:
-    """Make a text fit into a cell of a table."""
-    return text.replace("|", "\\|")
-
-
 def shown(value: object) -> str:
     """Write a default as it would stand in the file."""
     if value is MISSING:
@@ -147,7 +146,20 @@ def decisions_page() -> str:
     return DECISIONS_HEAD + "".join(rows)
 
 
-PAGES = {"reference/config.md": config_page, "adr/README.md": decisions_page}
+def marked_page(path: Path) -> str:
+    """Return a hand-written page with its generated tables up to date."""
+    return with_tables(path.read_text(encoding="utf-8"))
+
+
+PAGES: dict[str, Callable[[], str]] = {
+    "reference/config.md": config_page,
+    "adr/README.md": decisions_page,
+    **{
+        str(path.relative_to(DOCS)): partial(marked_page, path)
+        for path in DOCS.rglob("*.md")
+        if MARKED.search(path.read_text(encoding="utf-8"))
+    },
+}
 
 
 def main() -> None:

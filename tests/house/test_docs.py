@@ -18,6 +18,7 @@ from raftkv.server.descriptors import RESERVED
 from raftkv.settings import SETTINGS
 from tests.house.tree import PACKAGE, ROOT, project
 from tests.reference_pages import PAGES
+from tests.reference_tables import MARKED, TABLES
 
 DOCS = ROOT / "docs"
 PAGES_OF_PROSE = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
@@ -70,6 +71,11 @@ def test_python_examples_compile(path: Path) -> None:
 def test_a_generated_page_is_up_to_date(name: str) -> None:
     stored = (DOCS / name).read_text(encoding="utf-8")
     assert stored == PAGES[name](), "run: python -m tests.reference_pages"
+
+
+def test_every_generated_table_is_on_exactly_one_page() -> None:
+    texts = [path.read_text(encoding="utf-8") for path in PAGES_OF_PROSE]
+    assert sorted(found[2] for text in texts for found in MARKED.finditer(text)) == sorted(TABLES)
 
 
 def test_every_setting_has_its_row() -> None:

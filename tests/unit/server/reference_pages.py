@@ -523,7 +523,8 @@ def _place(spec: CommandSpec) -> str:
 
 def _row(spec: CommandSpec) -> str:
     name = spec.name.upper().replace("|", " ")
-    return f"| `{name}` | {spec.arity} | {_place(spec)} | {spec.summary}. |\n"
+    usage = f"{name} {spec.syntax}".strip().replace("|", "\\|")
+    return f"| `{usage}` | {spec.arity} | {_place(spec)} | {spec.summary}. |\n"
 
 
 def commands_page() -> str:
