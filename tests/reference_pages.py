@@ -28,57 +28,39 @@ CONFIG_HEAD = """\
 
 <!-- Written by `python -m tests.reference_pages` from raftkv/config.py. -->
 
-A node is started with one TOML file: `raftkv start --config FILE`. `raftkv init` writes such
-files for a local cluster; `cluster-configs/` shows them, and a commented one for production.
+A node reads one TOML file; `cluster-configs/` has examples. Settings come from these sources, in
+order of precedence:
 
-Every setting can also be given outside the file. Where several sources name it, the first of
-these counts:
-
-1. the flag `--set section.key=value`, as often as needed;
+1. the flag `--set section.key=value`;
 2. the environment variable `RAFTKV_<SECTION>_<KEY>`, such as `RAFTKV_TIMING_HEARTBEAT_MS=100`;
 3. the file;
 4. the default.
 
-In flags and variables a number is written as in the file (`1000` or `1_000`), a pair as
-`300,600`, and the members as a TOML array: `RAFTKV_MEMBERS='[{id = "n1", client = "host:7001",
-peer = "host:7101"}]'`. A variable whose name starts with `RAFTKV_` and a section, and which is no
-setting, is an error. Those that Kubernetes makes for a Service called `raftkv-node`, `raftkv-log`
-and so on are ignored with a warning, any other `RAFTKV_` variable silently.
+In flags and variables, write a pair as `300,600`, and numbers and members as in TOML:
+`RAFTKV_MEMBERS='[{id = "n1", client = "host:7001", peer = "host:7101"}]'`. An unknown variable
+within a section is an error, except those that Kubernetes creates for a Service such as
+`raftkv-node`, which cause a warning. Other `RAFTKV_` variables are ignored.
 
-`raftkv config check FILE` judges a file without starting anything. `raftkv config show` prints
-the effective values and where each came from. A node with a bad config prints every problem on
-standard error, one a line, with the key, what is wrong and what is allowed, and exits with 2.
+`raftkv config check FILE` checks the rules in the tables, and these:
 
-Settings must fit each other, too:
-
-* `timing.election_timeout_ms` begins at three times `timing.heartbeat_ms` or later, and is at
-  least one `timing.heartbeat_ms` wide.
-* `timing.leader_wait_ms` is below `timing.request_timeout_ms`.
 * `limits.request_bytes_max` holds the largest key, the largest value and 64 KiB;
   `limits.output_buffer_bytes_max` holds the largest value and 64 KiB.
-* `limits.uncommitted_bytes_max` holds a largest request and a batch;
-  `limits.wal_segment_bytes` holds a batch and 256 KiB.
+* `limits.wal_segment_bytes` holds a batch and 256 KiB.
 * `limits.peer_frame_bytes_max` holds a largest request, 64 KiB, and the largest of
   `limits.batch_bytes_max`, `limits.append_bytes_max`, `limits.snapshot_chunk_bytes` and 16 bytes
-  for each of `limits.request_arguments_max`;
-  `limits.peer_queue_bytes_max` holds such a frame.
-* `limits.snapshot_keep_log_bytes` is at most `limits.snapshot_log_bytes`.
-* `node.id` is one of the members; names and addresses are unique.
-* `security.peer_secret_file` is given unless every peer address is a loopback address.
-* `listen.client` or `listen.client_tls` is given.
-* Whatever speaks TLS needs `tls.cert_file` and `tls.key_file`. Whoever has to show a certificate is
-  judged by `tls.ca_file`, so `tls.peers` and `tls.client_certificates` need that, too.
+  for each of `limits.request_arguments_max`.
+* Member names and addresses are unique.
+* TLS needs `tls.cert_file` and `tls.key_file`; `tls.peers` and `tls.client_certificates` also need
+  `tls.ca_file`.
 
-Addresses are `host:port`, IPv6 ones `[::1]:7001`. Relative paths start at the working directory.
-Sizes are bytes, times are what the name of the setting ends in.
+Write IPv6 addresses as `[::1]:7001`. Relative paths start at the working directory.
 """
 
 MEMBERS_HEAD = """
 ## [[members]]
 
-One table for each node of the first cluster, the same in the file of every node, in any order.
-Later changes of the membership are in the log, not here. 1 to 15 members; the addresses are
-those that are advertised, so they may differ from the ones a node binds.
+List the same 1 to 15 founding members on every node, in any order. Later membership changes live in
+the log.
 
 | key | allowed | meaning |
 |---|---|---|
