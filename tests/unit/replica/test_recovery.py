@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import assume, example, given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftkv.errors import DamagedDataError, IdentityRefusedError
@@ -57,20 +57,29 @@ def written(count: int = 60, *, seed: int = 21, size: int = 400) -> tuple[Cluste
     return cluster, node
 
 
+def is_allowed(heartbeat_ms: int, first_ms: int, last_ms: int) -> bool:
+    return not check_relations(
+        {"timing.heartbeat_ms": heartbeat_ms, "timing.election_timeout_ms": (first_ms, last_ms)}
+    )
+
+
 @given(
-    heartbeat_ms=st.integers(5, 10_000), first_ms=st.integers(20, 60_000),
-    width_ms=st.integers(1, 40_000),
+    heartbeat_ms=st.integers(5, 10_000), later_ms=st.integers(0, 30_000),
+    wider_ms=st.integers(0, 30_000),
 )  # fmt: skip
-@example(heartbeat_ms=50, first_ms=150, width_ms=70)
-@example(heartbeat_ms=10_000, first_ms=30_000, width_ms=10_000)
-@example(heartbeat_ms=5, first_ms=20, width_ms=5)
+@example(heartbeat_ms=50, later_ms=0, wider_ms=20)
+@example(heartbeat_ms=10_000, later_ms=0, wider_ms=0)
+@example(heartbeat_ms=5, later_ms=5, wider_ms=0)
 def test_timing_that_the_check_of_a_config_allows_starts(
-    heartbeat_ms: int, first_ms: int, width_ms: int
+    heartbeat_ms: int, later_ms: int, wider_ms: int
 ) -> None:
-    timing = {
-        "heartbeat_ms": heartbeat_ms, "election_timeout_ms": (first_ms, first_ms + width_ms)
-    }  # fmt: skip
-    assume(not check_relations({f"timing.{key}": value for key, value in timing.items()}))
+    first_ms = 3 * heartbeat_ms + later_ms
+    last_ms = first_ms + heartbeat_ms + wider_ms
+    # Only allowed timings are drawn: Hypothesis fails a test that rejects many by chance.
+    assert is_allowed(heartbeat_ms, first_ms, last_ms)
+    assert not is_allowed(heartbeat_ms, 3 * heartbeat_ms - 1, last_ms)
+    assert not is_allowed(heartbeat_ms, first_ms, first_ms + heartbeat_ms - 1)
+    timing = {"heartbeat_ms": heartbeat_ms, "election_timeout_ms": (first_ms, last_ms)}
     node = Cluster(1).nodes["n1"]
     node.config = replace(node.config, timing=replace(node.config.timing, **timing))
     assert start(node).core.configuration
