@@ -1,0 +1,36 @@
+"""A linearizable read waits for a quorum, whichever way it is executed."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.kv.commands import Opcode
+from raftkv.kv.families import SLICED_HANDLERS
+from raftkv.seams import Failure
+from tests.sim.cluster import Cluster
+from tests.unit.replica.fakes import TestSlot
+
+SLICED = {
+    Opcode.KEYS: (b"*",),
+    Opcode.COUNTKEYSINSLOT: (0,),
+    Opcode.KV_GET_AT: (b"k", 0),
+    Opcode.KV_RANGE: (b"", b"", 10, None, 0),
+}
+
+
+@pytest.mark.parametrize("opcode", SLICED_HANDLERS, ids=lambda opcode: opcode.name)
+def test_a_leader_that_is_cut_off_answers_no_read_of_the_whole_store(opcode):
+    cluster = Cluster(11)
+    cluster.start()
+    cluster.run_until(cluster.converged)
+    leader = cluster.leader()
+
+    def read():
+        slot = TestSlot()
+        leader.replica.read_sliced((int(opcode), *SLICED[opcode]), slot, linearizable=True)
+        cluster.run_until(lambda: bool(slot.answers))
+        return slot.answer
+
+    assert isinstance(read(), list)
+    cluster.network.stall((leader.name, name) for name in cluster.nodes if name != leader.name)
+    assert isinstance(read(), Failure)
