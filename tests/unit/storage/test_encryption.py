@@ -302,9 +302,11 @@ def test_a_snapshot_is_sent_plain_and_kept_as_its_receiver_keeps_things(
     assert SnapshotStore(plain).open_raw(meta).content_id == raw.content_id
     assert data == next(iter(contents(plain).values()))
     target = CrashingDisk(keys=theirs)
-    position = 0
+    position = attempts = 0
     while position < raw.size:
         # Interrupted by a power cut again and again.
+        attempts += 1
+        assert attempts <= 1000, "the receiver gets no further"
         receiver = SnapshotStore(target).receiver(raw.content_id, raw.size)
         assert position - 70_000 <= receiver.offset <= position
         position = receiver.offset
