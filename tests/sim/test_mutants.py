@@ -10,6 +10,7 @@ import pytest
 
 from tests.sim.mutants import PAGE, first_finding
 from tests.sim.planted import MUTANTS
+from tests.sim.short_hunt import finders, first_failure
 
 # Name and the seed that found it first.
 QUICK = {
@@ -63,8 +64,14 @@ def test_a_planted_bug_is_found(name: str) -> None:
     assert first_finding(name, range(first, first + MORE_SEEDS)).invariant
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_planted_bug_fails_a_short_test(name: str) -> None:
+    assert first_failure(name, [finders()[name]]), "run python -m tests.sim.short_hunt --write"
+
+
 def test_every_name_is_a_mutant() -> None:
-    assert set(QUICK) <= set(MUTANTS)
+    assert set(QUICK) <= set(MUTANTS) == set(finders())
 
 
 def test_the_page_names_every_mutant_and_how_it_was_found() -> None:
