@@ -351,13 +351,18 @@ BY_SYNTAX: Catalog = {
     for row in ROWS
     if row.name.encode() in PARSERS and row.name not in NOT_DRAWN and row.group != "stream"
 }
+# They are drawn seldom, so mostly with an option.
+FLUSHES: Catalog = dict.fromkeys(
+    ("flushall", "flushdb"), lambda d: d.one_of([b"SYNC"], [b"ASYNC"], share=0.85)
+)
 CATALOG: Catalog = {
-    **BY_SYNTAX, **STRINGS, **GENERIC, **HASHES, **SETS, **LISTS, **SORTED_SETS, **PLACES, **BITS
+    **BY_SYNTAX, **FLUSHES,
+    **STRINGS, **GENERIC, **HASHES, **SETS, **LISTS, **SORTED_SETS, **PLACES, **BITS
 }  # fmt: skip
 
 # How often a command is drawn, where not as often as the others.
 WEIGHTS = {
-    **dict.fromkeys(("flushall", "flushdb"), 0.25),
+    **dict.fromkeys(FLUSHES, 0.25),
     **dict.fromkeys(("del", "unlink", "ltrim", "zremrangebyrank", "spop", "getdel"), 0.4),
     **dict.fromkeys(("set", "hset", "sadd", "rpush", "lpush", "zadd"), 3),
     **dict.fromkeys(("getex",), 2),

@@ -55,6 +55,7 @@ class Outcome:
     pipelines: int = 0
     transactions: int = 0
     scripts: int = 0
+    scripted: int = 0
     hit_share: float = 0.0
     calls: Counter[str] = field(default_factory=Counter)
     options: Counter[tuple[str, str]] = field(default_factory=Counter)
@@ -110,6 +111,7 @@ def compare(
             elif len(requests) > 1 and stream.draw.chance(SCRIPT_SHARE):
                 outcome.scripts += 1
                 called = [one for one in requests if one[0].decode().lower() not in NOT_SCRIPTED]
+                outcome.scripted += len(called)
                 sides.check_script(called, stream.draw.random.choice((2, 3)))
             else:
                 sides.check(requests)
@@ -165,6 +167,7 @@ def main() -> int:
     print(f"{outcome.commands} commands in {time.monotonic() - started:.0f} s, all alike")
     print(f"{len(outcome.calls)} names, the rarest {outcome.calls.most_common()[-1]}")
     print(f"{outcome.pipelines} pipelines, {outcome.transactions} of them inside MULTI")
+    print(f"{outcome.scripts} scripts, which called {outcome.scripted} of the commands")
     print(f"{sides.compared} replies compared")
     print(f"{outcome.hit_share:.1%} of the keys held the right type")
     print(f"{len(outcome.options)} options, the rarest {rarest}")
