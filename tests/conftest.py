@@ -8,11 +8,11 @@ that hand out foreign programs. Fakes and helpers live next to the tests that us
 from __future__ import annotations
 
 import asyncio
-import gc
 import math
 import os
 import signal
 import time
+from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -29,8 +29,6 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 asyncio.set_event_loop(None)
 
 LAST_START_S = pytest.StashKey[float]()
-# Fewer are frozen at the start, and after a test has thawed them.
-_OBJECTS_OF_PYTEST_MIN = 10_000
 
 # The machine may be busy with other work, so a slow example says nothing.
 _COMMON = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
@@ -47,41 +45,22 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )  # fmt: skip
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_cmdline_main(config: pytest.Config) -> None:
-    """Run all tests in three processes, where pytest-xdist is installed, and chosen ones in one.
-
-    Three keep two cores busy, because many tests wait for an election or a timeout.
-    The tests of a file share what they set up, so one process runs them all. Files go in
-    their order: clusters first, so that no long test is left for the end.
-    """
-    option = config.option
-    if "PYTEST_XDIST_WORKER" in os.environ or not config.pluginmanager.hasplugin("xdist"):
-        return
-    is_all = config.args_source is pytest.Config.ArgsSource.TESTPATHS
-    if option.numprocesses is None and is_all and not option.usepdb:
-        option.numprocesses = 3
-    if option.numprocesses and option.dist == "no":
-        option.dist = "loadfile"
-        option.loadscopereorder = False
-
-
 def pytest_configure(config: pytest.Config) -> None:
     minutes = config.getoption("--minutes")
     config.stash[LAST_START_S] = math.inf if minutes is None else time.monotonic() + minutes * 60
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _short_collections() -> None:
-    """Spare the garbage collector the tests themselves: walking them took a tenth of the time."""
-    if gc.get_freeze_count() < _OBJECTS_OF_PYTEST_MIN:
-        gc.collect()
-        gc.freeze()
-
-
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if time.monotonic() > item.config.stash[LAST_START_S]:
         pytest.skip(f"not begun within the {item.config.getoption('--minutes'):g} minutes given")
+
+
+@pytest.fixture(scope="module")
+def cheap_passwords() -> Iterator[None]:
+    """Hash passwords in no time, for modules that log in hundreds of times in one process."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("raftkv.kv.access.passwords._COST", 2)
+        yield
 
 
 @pytest.fixture(scope="session")

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import gc
 import json
 import socket
 import threading
@@ -17,6 +18,12 @@ from tests.unit.cli.conftest import Run
 from tests.unit.client.fake_cluster import FakeCluster
 
 SHORT = ("--clients", "4", "--keys", "20", "--value-size", "10")
+
+
+@pytest.fixture(autouse=True)
+def _nothing_to_collect() -> None:
+    """A load begins with a collection and ends by thawing everything, pytest's objects too."""
+    gc.freeze()
 
 
 def said_by(result: Result) -> dict[str, object]:

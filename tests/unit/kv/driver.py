@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
+from itertools import compress
 from typing import Any
 
 from raftkv.config import Limits
@@ -142,11 +143,13 @@ def check_leases(keyspace: Keyspace) -> None:
     leases = keyspace.leases
     assert list(leases.ids) == sorted(leases.held)
     assert list(leases.due) == sorted((held.deadline_ms, one) for one, held in leases.held.items())
-    bound = {(key, lease_id) for bucket in leases.bindings for key, lease_id in bucket.items()}
+    bound = {binding for bucket in filter(None, leases.bindings) for binding in bucket.items()}
     assert bound == {(key, lease_id) for lease_id, keys in leases.keys.items() for key in keys}
     assert leases.bound == len(bound)
-    for number, bucket in enumerate(leases.bindings):
-        assert bucket.keys() <= keyspace.buckets[number].keys()
+    for bucket, keys in compress(
+        zip(leases.bindings, keyspace.buckets, strict=True), leases.bindings
+    ):
+        assert bucket.keys() <= keys.keys()
     assert leases.keys.keys() <= leases.held.keys()
     assert all(leases.keys.values())
     assert not leases.undo

@@ -13,6 +13,8 @@ from raftkv.server import logins
 from tests.unit.server.admin_port import AdminPort, hear, run
 from tests.unit.server.harness import Node
 
+pytestmark = pytest.mark.usefixtures("cheap_passwords")
+
 
 def closed_node() -> Node:
     """A node that wants a password, with a user who may only see the cluster."""

@@ -20,6 +20,8 @@ from raftkv.types import NodeId
 from tests.unit.server.fake_replica import FakeClock, SharedStore
 from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
 
+pytestmark = pytest.mark.usefixtures("cheap_passwords")
+
 KEY = "NOPERM this user has no permissions to access one of the keys used as arguments"
 NOAUTH = "NOAUTH Authentication required."
 RULES = "on >pw ~a* &a* +@all"

@@ -17,6 +17,8 @@ from tests.unit.server.admin_port import ELSEWHERE, AdminPort, run
 from tests.unit.server.harness import Cluster, Node, encode
 from tests.unit.server.test_command_table import TABLE, request_for
 
+pytestmark = pytest.mark.usefixtures("cheap_passwords")
+
 KEY: Final = "NOPERM this user has no permissions to access one of the keys used as arguments"
 CHANNEL: Final = KEY.replace("keys", "channels")
 BY_SCRIPT: Final = (

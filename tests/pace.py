@@ -1,0 +1,97 @@
+"""The pytest plugin that keeps `python -m pytest` short without leaving anything out.
+
+Owns how the run uses two processors: the number of workers, the order of the files, bytecode
+and the garbage collector. Does not own what is run: the marker `long` decides that.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+from collections.abc import Generator
+from pathlib import Path
+
+import pytest
+
+# Two keep the processors busy while the others wait for an election or a timeout.
+WORKERS = 4
+# The tests in these directories spend most of their time waiting.
+_WAITING = ("tests/integration/", "tests/unit/cli/", "tests/unit/client/")
+# The waiting files are spread over this share of the run, so that short ones end it.
+_WAITING_SHARE = 0.8
+# An empty store is two thousand objects: by default, building one starts three collections.
+_YOUNG_OBJECTS_MAX = 20_000
+
+# Container images often forbid bytecode. Every worker and every process that a test starts
+# would then compile the package again, which takes a quarter of the run.
+sys.dont_write_bytecode = False
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+
+gc.set_threshold(_YOUNG_OBJECTS_MAX)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_cmdline_main(config: pytest.Config) -> Generator[None, int, int]:
+    """Run all tests in several processes, where pytest-xdist is installed, and chosen ones in one.
+
+    The tests of a file share what they set up, so one process runs them all.
+    """
+    option = config.option
+    if _worker_number(config) is None and config.pluginmanager.hasplugin("xdist"):
+        if option.numprocesses is None and _is_whole_run(config) and not option.usepdb:
+            option.numprocesses = WORKERS
+        if option.numprocesses and option.dist == "no":
+            option.dist = "loadfile"
+            option.loadscopereorder = False
+    return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let each worker begin a directory at another file, and find the rest compiled."""
+    report = yield
+    config = collector.config
+    number = _worker_number(config)
+    if number and isinstance(collector, pytest.Dir) and _is_whole_run(config):
+        first = len(report.result) * number // WORKERS
+        report.result[:] = report.result[first:] + report.result[:first]
+    return report
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Mix the files that wait with those that compute, in the same order for every worker."""
+    if not _is_whole_run(config):
+        return
+    files = {item.path for item in items}
+    waiting = {path for path in files if _waits(path.relative_to(config.rootpath))}
+    places = _spread(waiting, _WAITING_SHARE) | _spread(files - waiting, 1.0)
+    items.sort(key=lambda item: (places[item.path], item.path))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _short_collections() -> None:
+    """Spare the garbage collector the tests themselves: walking them takes a tenth of the time."""
+    gc.collect()
+    gc.freeze()
+
+
+def _waits(path: Path) -> bool:
+    return path.as_posix().startswith(_WAITING)
+
+
+def _spread(files: set[Path], share: float) -> dict[Path, float]:
+    """Give each file a place between 0 and `share`, in the order of their names."""
+    return {path: share * number / len(files) for number, path in enumerate(sorted(files))}
+
+
+def _is_whole_run(config: pytest.Config) -> bool:
+    return config.args_source is pytest.Config.ArgsSource.TESTPATHS
+
+
+def _worker_number(config: pytest.Config) -> int | None:
+    worker = getattr(config, "workerinput", None)
+    return None if worker is None else int(worker["workerid"].removeprefix("gw"))
