@@ -11,8 +11,8 @@ from tests.sim.sweep import Goals, Totals, sweep
 from tests.sim.workload import command_names
 
 # In pieces, so that none takes so long that it looks like one that hangs.
-QUICK = range(4)
-LONG = [range(first, first + 16) for first in range(4, 68, 16)]
+QUICK = range(2)
+LONG = [range(2, 4), *(range(first, first + 16) for first in range(4, 68, 16))]
 LONG_SEEDS = sum(len(piece) for piece in LONG)
 
 
@@ -28,7 +28,7 @@ def totals() -> Totals:
 )
 def test_no_promise_is_broken(seeds: range, totals: Totals) -> None:
     broken = len(totals.broken)
-    sweep(seeds, min(2, os.cpu_count() or 1), totals=totals)
+    sweep(seeds, 1 if seeds is QUICK else min(2, os.cpu_count() or 1), totals=totals)
     assert not totals.broken[broken:], "\n".join(one.text for one in totals.broken[broken:])
 
 

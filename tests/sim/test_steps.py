@@ -71,7 +71,7 @@ def play(
 
 
 @pytest.mark.parametrize("family", dict.fromkeys(FAMILIES))
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2))])
 def test_a_store_alone_answers_as_the_models_say(family: str, seed: int) -> None:
     history, steps, replies = play(family, seed, 400)
     result = check(history)

@@ -11,17 +11,17 @@ import pytest
 from tests.unit.server.serving import serving
 
 ROOT = Path(__file__).resolve().parents[3]
-SECONDS = 3.0
 WAIT_S = 120.0
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("handler", ["calls", "raises"])
-def test_a_signal_handler_may_do_anything(handler: str) -> None:
+@pytest.mark.parametrize("seconds", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_a_signal_handler_may_do_anything(handler: str, seconds: int) -> None:
     with serving() as address:
         program = [sys.executable, "-m", "tests.unit.client.interrupted"]
         done = subprocess.run(
-            [*program, address, handler, str(SECONDS)],
+            [*program, address, handler, str(seconds)],
             cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S, check=False,
         )  # fmt: skip
     assert done.returncode == 0, done.stderr[-3000:]
