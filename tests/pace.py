@@ -20,15 +20,11 @@ WORKERS = 4
 _WAITING = ("tests/integration/", "tests/unit/cli/", "tests/unit/client/")
 # The waiting files are spread over this share of the run, so that short ones end it.
 _WAITING_SHARE = 0.8
-# An empty store is two thousand objects: by default, building one starts three collections.
-_YOUNG_OBJECTS_MAX = 20_000
 
 # Container images often forbid bytecode. Every worker and every process that a test starts
 # would then compile the package again, which takes a quarter of the run.
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-
-gc.set_threshold(_YOUNG_OBJECTS_MAX)
 
 
 @pytest.hookimpl(wrapper=True)
