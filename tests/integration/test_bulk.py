@@ -125,6 +125,7 @@ def whole(client: Client[bytes]) -> dict[bytes, Any]:
 
 
 @pytest.mark.parametrize("ending", ["jsonl", pytest.param("resp", marks=pytest.mark.long)])
+@pytest.mark.long
 def test_everything_comes_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:

@@ -66,9 +66,8 @@ def check_ended(cluster: Cluster, victim: ClusterNode) -> None:
     assert len(cluster.running) == 2
 
 
-@pytest.mark.parametrize(
-    "defect", ["local-clock", pytest.param("swallowed-exception", marks=pytest.mark.long)]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("defect", ["local-clock", "swallowed-exception"])
 def test_a_defect_of_one_process(tmp_path: Path, defect: str) -> None:
     with start(tmp_path, {"n2": defect}) as cluster:
         append(cluster)

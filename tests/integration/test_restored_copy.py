@@ -48,7 +48,7 @@ def put_back(cluster: Cluster) -> None:
     third.start()
 
 
-@pytest.mark.parametrize("compacts", [False, True])
+@pytest.mark.parametrize("compacts", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_the_last_holder_of_writes_is_told_how_to_save_them(tmp_path: Path, compacts: bool) -> None:
     small = (*SMALL_LOG, *SMALL_SEGMENTS) if compacts else ()
     with Cluster(tmp_path, overrides=small) as cluster:

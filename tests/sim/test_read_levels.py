@@ -49,9 +49,8 @@ def play(seed: int, scheme: Scheme, core_class: type[RaftCore] = RaftCore) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2))]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("scheme", sorted(set(AIMED_AT.values()), key=lambda one: one.__name__))
 def test_proofs_hold_under_the_schemes_that_aim_at_them(scheme: Scheme, seed: int) -> None:
     play(seed, scheme)

@@ -11,8 +11,8 @@ from tests.sim.sweep import Goals, Totals, sweep
 from tests.sim.workload import command_names
 
 # In pieces, so that none takes so long that it looks like one that hangs.
-QUICK = range(2)
-LONG = [range(2, 4), *(range(first, first + 16) for first in range(4, 68, 16))]
+QUICK = range(1)
+LONG = [range(1, 4), *(range(first, first + 16) for first in range(4, 68, 16))]
 LONG_SEEDS = sum(len(piece) for piece in LONG)
 
 
