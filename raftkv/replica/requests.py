@@ -68,8 +68,10 @@ class ReplicaRequests(ReplicaViews):
             self._refuse(commands, refusals, slot)
         else:
             self._batches.add(list(commands), slot)
-            if not self._batch_gathering.active and self._can_propose():
-                self._wake()
+            if not self._batch_gathering.active:
+                # While a script has to wait, a turn could do nothing for the writes.
+                if not self._batches.has_scripts or self._scripts.may_run(self.store):
+                    self._wake()
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Tell each step that the slots of an asker take, with a detail; None ends it."""
@@ -78,10 +80,6 @@ class ReplicaRequests(ReplicaViews):
     def expect_large(self) -> None:
         """Look at the size of each write for a while, because a large one is on its way."""
         self._batches.expect_large(self._clock.now_ms())
-
-    def _can_propose(self) -> bool:
-        """Whether a turn could do something for the writes that wait."""
-        return not self._batches.has_scripts or self._scripts.may_run(self.store)
 
     def _refuse(self, commands: Sequence[Command], refusals: list[ErrorReply], slot: Slot) -> None:
         """Answer commands that not all members know.
