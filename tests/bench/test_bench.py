@@ -90,6 +90,11 @@ def run_bench(name: str, directory: Path, *options: str) -> Any:
     return json.loads(facts.read_text())
 
 
+@pytest.mark.long
+def test_a_tree_is_compared_with_itself() -> None:
+    assert 0.2 < turns.ratio_of_pair(Path(turns.__file__).parents[2], 1) < 5
+
+
 def test_the_turns_of_a_batch_are_measured(tmp_path: Path) -> None:
     group = turns.Group(tmp_path)
     leader = group.leader()

@@ -15,6 +15,7 @@ that whatever else the machine does slows both, and prints the ratio.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import cProfile
 import os
 import pstats
@@ -24,7 +25,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
 
@@ -46,6 +47,8 @@ KEYS = 10_000
 VALUE = b"v" * 100
 DEADLINE_S = 20.0
 ATTEMPTS = 5
+# Each process is a few per cent faster or slower than its twin, so it takes many.
+PAIRS = 31
 
 
 class InstantWorker:
@@ -168,29 +171,54 @@ def load(
     return (time.process_time() - begin_s) / batches * 1e6
 
 
-def once_in(tree: Path, commands: int) -> float:
-    """Measure a tree in a process of its own; again if the machine held it up for too long."""
-    words = [sys.executable, "-m", "tests.bench.turns", "--commands", str(commands)]
-    environment = {**os.environ, "PYTHONPATH": str(tree)}
+@contextlib.contextmanager
+def measuring(tree: Path, commands: int) -> Iterator[Callable[[], float]]:
+    """Start a process for a tree; yield what lets it make one round, and returns its cost."""
+    script = Path(__file__).with_name("turns_of_tree.py")
+    with subprocess.Popen(
+        [sys.executable, "-P", str(script), str(commands)],
+        cwd=tree, env={**os.environ, "PYTHONPATH": str(tree)},
+        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+    ) as process:  # fmt: skip
+
+        def answer() -> str:
+            if not (line := process.stdout.readline()):
+                raise ChildProcessError(f"the replicas of {tree} have stopped")
+            return line
+
+        def one_round() -> float:
+            print(file=process.stdin, flush=True)
+            return float(answer())
+
+        answer()
+        yield one_round
+
+
+def ratio_of_pair(other: Path, commands: int) -> float:
+    """Let a process of each tree take turns; again if the machine held one up for too long."""
     for _ in range(ATTEMPTS):
-        done = subprocess.run(
-            [*words, "--rounds", "3"],
-            cwd=tree, env=environment, check=False, capture_output=True, text=True,
-        )  # fmt: skip
-        if done.returncode == 0:
-            return float(done.stdout.split(": ")[1].split(" ")[0])
-    sys.exit(done.stderr)
+        with (
+            contextlib.suppress(ChildProcessError),
+            measuring(Path(__file__).parents[2], commands) as here,
+            measuring(other, commands) as there,
+        ):
+            # In the order ABBA, a machine that gets faster or slower favours neither.
+            first, theirs, last = here(), there() + there(), here()
+            return (first + last) / theirs
+    sys.exit("no pair of processes got through its rounds")
 
 
 def compare(other: Path, pairs: int) -> None:
     """Print what a batch costs here, for 1 there."""
-    here = Path(__file__).parents[2]
+    if hasattr(os, "sched_setaffinity"):
+        # Shared processors differ in speed, so both trees get the same one.
+        os.sched_setaffinity(0, [max(os.sched_getaffinity(0))])
     for commands in (1, 25, 100):
-        ratios = [once_in(here, commands) / once_in(other, commands) for _ in range(pairs)]
-        low, *_, high = sorted(ratios)
+        ratios = [ratio_of_pair(other, commands) for _ in range(pairs)]
+        low, median, high = statistics.quantiles(ratios)
         print(
-            f"{commands} commands a batch: {statistics.median(ratios):.3f} of the other tree "
-            f"({low:.2f} to {high:.2f} in {pairs} pairs)",
+            f"{commands} commands a batch: {median:.3f} of the other tree "
+            f"(middle half {low:.2f} to {high:.2f} of {pairs} pairs)",
             flush=True,
         )
 
@@ -202,9 +230,10 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--profile", action="store_true", help="functions by their own time")
     parser.add_argument("--against", metavar="CHECKOUT", type=Path, help="another tree")
+    parser.add_argument("--pairs", type=int, default=PAIRS, help="of processes, with --against")
     options = parser.parse_args()
     if options.against is not None:
-        compare(options.against.resolve(), options.rounds)
+        compare(options.against.resolve(), options.pairs)
         return 0
     with tempfile.TemporaryDirectory() as name:
         group = Group(Path(name))
