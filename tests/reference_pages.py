@@ -1,4 +1,4 @@
-"""Makes the pages that are tables of something else: settings, decisions.
+"""Makes the pages that are tables of something else: commands, settings, decisions.
 
     python -m tests.reference_pages
 
@@ -19,6 +19,7 @@ from raftkv.config import SettingKind
 from raftkv.setting_rules import MEMBERS
 from raftkv.settings import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
 from tests.reference_tables import MARKED, cell, with_tables
+from tests.unit.server.reference_pages import commands_page
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -134,6 +135,7 @@ def marked_page(path: Path) -> str:
 
 
 PAGES: dict[str, Callable[[], str]] = {
+    "reference/commands.md": commands_page,
     "reference/config.md": config_page,
     "adr/README.md": decisions_page,
     **{

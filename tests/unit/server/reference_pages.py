@@ -1,24 +1,15 @@
-"""Makes docs/reference/commands.md from the command table.
-
-    python -m tests.unit.server.reference_pages
-
-writes it; test_reference_pages.py fails while the page differs.
-"""
+"""Makes docs/reference/commands.md from the command table, for `tests.reference_pages`."""
 
 from __future__ import annotations
-
-from pathlib import Path
 
 from raftkv.server.command_set import standard_commands
 from raftkv.server.command_table import CommandSpec, Kind
 from tests.unit.server.absent import absent_section
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "commands.md"
-
 HEAD = """\
 # Commands
 
-<!-- Written by `python -m tests.unit.server.reference_pages` from kv/catalog.py. -->
+<!-- Written by `python -m tests.reference_pages` from kv/catalog.py. -->
 
 Commands, replies and error texts follow Redis 7. This page explains the additions and differences,
 then lists every command. *Arity* includes the name; a negative number means "at least". *Where*
@@ -362,7 +353,3 @@ def commands_page() -> str:
         )
         parts += [_row(spec) for spec in specs if spec.group == group]
     return "".join(parts)
-
-
-if __name__ == "__main__":
-    PAGE.write_text(commands_page())

@@ -10,20 +10,17 @@ import pytest
 from raftkv import seams
 from raftkv.resp import parser
 from raftkv.server import allowance, dispatch, forwarding, replies, stream
-from tests.unit.server.reference_pages import PAGE, TITLES, commands_page
+from tests.reference_pages import DOCS
+from tests.unit.server.reference_pages import TITLES
 from tests.unit.server.test_command_table import TABLE
 
-ERRORS = (PAGE.parent / "errors.md").read_text()
+ERRORS = (DOCS / "reference" / "errors.md").read_text()
 FAILURES = [
     value
     for value in vars(seams).values()
     # For clients, the replica makes "not leader" of a discarded entry.
     if isinstance(value, seams.Failure) and value is not seams.DISCARDED
 ]
-
-
-def test_the_page_on_commands_is_the_table() -> None:
-    assert PAGE.read_text() == commands_page(), "python -m tests.unit.server.reference_pages"
 
 
 def test_every_group_has_a_title() -> None:
