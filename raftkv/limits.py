@@ -57,7 +57,10 @@ class Limits:
     clients_max: Annotated[
         int, Number(1, 1_000_000, "connections", "Client connections at a time.")
     ] = 10_000
-    key_bytes_max: Annotated[int, Number(1, 16 * MIB, "bytes", "Length of a key.")] = 64 * KIB
+    key_bytes_max: Annotated[
+        int,
+        Number(1, 16 * MIB, "bytes", "Length of a key. Delete longer keys before you lower it."),
+    ] = 64 * KIB
     value_bytes_max: Annotated[int, Number(1, 512 * MIB, "bytes", "Length of a value.")] = 32 * MIB
     request_bytes_max: Annotated[
         int,
