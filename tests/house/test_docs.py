@@ -152,7 +152,7 @@ def test_the_readme_is_short() -> None:
 def test_the_tour_names_files_that_exist() -> None:
     text = prose(DOCS / "tour.md")
     for name in re.findall(r"`([\w/]+\.py)`", text):
-        path = PACKAGE / name.removeprefix("raftkv/")
+        path = (ROOT if name.startswith(("raftkv/", "tests/")) else PACKAGE) / name
         somewhere = [one for one in PACKAGE.rglob(path.name) if str(one).endswith(name)]
         assert path.is_file() or somewhere, name
 

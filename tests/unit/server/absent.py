@@ -30,7 +30,7 @@ ABSENT: Final = {
     "WAITAOF": "a write is on the disks of a majority before it is answered",
 }
 
-# Of later versions of Redis.
+# Of later versions of Redis, or our own.
 _LATER: Final = frozenset(
     (
         *("delex", "hgetdel", "hgetex", "hsetex"),
