@@ -28,6 +28,7 @@ from sortedcontainers import SortedList
 from raftkv.kv import levels
 from raftkv.kv.access.judge import Refusal
 from raftkv.kv.access.users import Users
+from raftkv.kv.databases import MARK
 from raftkv.kv.dataset import UNLIMITED, bytes_of
 from raftkv.kv.entries import FIELDS, Deadlines, own_deadline
 from raftkv.kv.entries import Bucket as Bucket
@@ -203,7 +204,8 @@ class Keyspace:
         dataset_bytes: What all keys count for, as `dataset` says.
         dataset_bytes_max: The limit of it that the log has set; 0 for none.
         dataset_bound: The same limit; `UNLIMITED` for none.
-        has_databases: There may be keys of other databases than 0.
+        has_databases: There may be keys of other databases than 0. `put` notes it; so must
+            whoever else adds keys to the buckets.
         database_counts: Keys by database, and the revision up to which that is so; kept by
             `database_commands`.
         copied_bytes: Bytes of values copied into results since the batch, or the
@@ -452,6 +454,8 @@ class Keyspace:
         if old is None:
             bucket[key] = (value, deadline_ms, revision, revision, 1)
             self.dataset_bytes += size
+            if key.startswith(MARK):
+                self.has_databases = True
             if self.orders:
                 self.orders.pop(number, None)
             if deadline_ms:

@@ -389,6 +389,7 @@ class KvStore:
             keyspace.lease_time_ms = batch.lease_time_ms
         self._failed = True
         if not keyspace.has_databases:
+            # For `set_run`, which does not look at each key.
             keyspace.has_databases = MARK in bytes(payload)
         keyspace.copied_bytes = 0
         keyspace.random_state = batch.seed

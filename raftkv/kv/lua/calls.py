@@ -164,8 +164,6 @@ class Calls:
         """
         self._keyspace, self._table_from = keyspace, table_from
         self.database, self.may_write = database, may_write
-        if database:
-            keyspace.has_databases = True
         self.effects, self.size, self.has_changed = [], 0, False
         self._before = keyspace.revision
         self.was_full = keyspace.dataset_bytes > keyspace.dataset_bound
@@ -365,7 +363,6 @@ class Calls:
             return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
         if name == b"SELECT":
             self.database = parse_database(words[1])
-            keyspace.has_databases = keyspace.has_databases or self.database > 0
             return "OK"
         if name in (b"PING", b"ECHO"):
             return words[1] if len(words) > 1 else "PONG"

@@ -11,6 +11,7 @@ from raftkv.config import Limits
 from raftkv.kv import levels, sequences, tries
 from raftkv.kv.codec import encode_batch
 from raftkv.kv.commands import Command
+from raftkv.kv.databases import database_of
 from raftkv.kv.dataset import bytes_of
 from raftkv.kv.entries import FIELDS
 from raftkv.kv.history import ChangeKind, change_bytes
@@ -74,6 +75,7 @@ def check_invariants(store: KvStore) -> None:
     for number, bucket in enumerate(keyspace.buckets):
         for key, entry in bucket.items():
             assert bucket_of(key) == number
+            assert keyspace.has_databases or not database_of(key)
             _, deadline_ms, create_revision, modify_revision, version = entry
             assert 1 <= create_revision <= modify_revision <= store.revision
             assert version >= 1

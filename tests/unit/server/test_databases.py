@@ -70,6 +70,15 @@ def test_a_flush_takes_the_keys_of_one_database(node: Node) -> None:
     assert three.ask("GET a") is None
 
 
+@pytest.mark.parametrize("call", ["'MOVE','k',1", "'COPY','k','k','DB',1", "'SWAPDB',0,1"])
+def test_a_script_counts_the_first_key_of_another_database_there(node: Node, call: str) -> None:
+    client = node.client()
+    client.ask("SET k v")
+    script = f"redis.call({call}) redis.call('DEL','k') return redis.call('DBSIZE')"
+    assert client.ask(encode("EVAL", script, "0")) == 0
+    assert selected(node, 1).ask("GET k") == b"v"
+
+
 def test_what_is_read_behind_a_select_is_of_that_database(node: Node) -> None:
     client = node.client()
     lines = ["SET a 0", "SELECT 1", "SET a 1", "SELECT 2", "SET a 2", "SELECT 0", "GET a"]
