@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random
 
+from raftkv.kv.catalog import ROWS
+
 KEYS = [b"a", b"b", b"c", b"d", b"{t}x", b"{t}y", b"", b"\x00\xff\r\n"]
 ELEMENTS = [b"m%d" % number for number in range(12)] + [
     b"", b"0", b"-1", b"7", b"12", b"3.5", b"\x00\x01\xfe", b"x" * 70, b"9223372036854775807",
@@ -20,6 +22,7 @@ BAD_INTEGERS = [b"x", b"", b"1.5", b"9223372036854775808", b"9223372036854775807
 FLOATS = [b"0", b"1", b"-2.5", b"0.1", b"1e2", b"-1e-3", b"3.0e3", b"0.3333333333", b"7", b"-3"]
 BAD_FLOATS = [b"nan", b"x", b"", b"inf", b"-inf", b"1e400", b"0x1p3"]
 PATTERNS = [b"*", b"m*", b"?", b"[0-9]*", b"m1?", b"*x", b"[^m]*", b"\\m*", b""]
+BLOCKING = frozenset(row.name.encode() for row in ROWS if "blocking" in row.flags)
 
 HIT_SHARE = 0.9
 BAD_SHARE = 0.03
@@ -144,5 +147,7 @@ class Draw:
             return request
         position = self.random.randrange(1, len(request) + 1)
         if self.chance(0.5):
-            return [*request[:position], self.element(), *request[position:]]
+            # A number could become a timeout, and 0 would make Redis wait for ever.
+            extra = b"x" if request[0] in BLOCKING else self.element()
+            return [*request[:position], extra, *request[position:]]
         return request[: len(request) - 1]
