@@ -43,6 +43,7 @@ _WHOLE: Final = {b"DBSIZE": 1, b"RANDOMKEY": 2, b"FLUSHDB": 1}
 _OWN: Final = frozenset((b"PING", b"ECHO", b"TIME", b"SELECT", b"PUBLISH", b"SPUBLISH"))
 # They wait only if they are asked to, and say so where they cannot. Others try once.
 _BLOCKING_PERHAPS: Final = frozenset((b"XREAD", b"XREADGROUP"))
+_CONTAINERS: Final = frozenset(row.name.encode() for row in ROWS if row.is_container)
 # Limit: what one script may change. It is one entry, which cannot come in parts.
 _EFFECTS_BYTES_MAX: Final = 8 * 1024 * 1024
 # What a word counts for besides its bytes, in an entry of the log.
@@ -436,7 +437,8 @@ def _find(words: list[bytes]) -> Word:
         if word is None and len(words) > 1:
             word = _WORDS.get(b"%b|%b" % (name, words[1].upper()))
         if word is None:
-            raise CommandError(_UNKNOWN)
+            lacks_subcommand = len(words) == 1 and name in _CONTAINERS
+            raise CommandError(_WRONG_COUNT if lacks_subcommand else _UNKNOWN)
     if not word.low <= len(words) <= word.high:
         raise CommandError(_WRONG_COUNT)
     return word
