@@ -148,6 +148,7 @@ def test_json_is_read_and_written_alike(sides: Sides, source: random.Random) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_broken_json_is_refused_alike(sides: Sides, source: random.Random) -> None:
     broken = [broken_document(source) for _ in range(3000)]
     sides.check(b"local value = cjson.decode(a) return value", broken)

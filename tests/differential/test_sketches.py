@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from tests.differential.pair import Pair
 
 KEYS = [b"a", b"b", b"c"]
 
 
+@pytest.mark.long
 def test_counts_are_those_of_redis(pair: Pair) -> None:
     source = random.Random(1)
     for round_ in range(300):

@@ -13,6 +13,7 @@ from tests.integration.stalls import wait_for_log
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_a_node_at_another_address_does_not_lead_until_the_cluster_knows_it(
     tmp_path: Path,
 ) -> None:

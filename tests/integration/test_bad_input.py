@@ -254,6 +254,7 @@ def test_ten_thousand_tiny_pipelined_commands(cluster: Cluster) -> None:
             assert [wire.read() for _ in range(10_000)] == [b"PONG"] * 10_000
 
 
+@pytest.mark.long
 def test_a_client_that_never_reads_is_bounded(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
     value = b"v" * MIB

@@ -183,6 +183,7 @@ def test_the_keys_of_all_databases_come_back(
         assert (client.get("k5"), third.get("k5")) == (b"0", b"3")
 
 
+@pytest.mark.long
 def test_redis_cli_takes_an_export(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
     redis_cli = require_tool("redis-cli")
     fill(client)

@@ -178,6 +178,7 @@ def test_keys_are_changed_node_by_node_while_clients_write(cluster: Cluster) -> 
     assert cluster.wait_for_leader().call("GET", "word") == WORD
 
 
+@pytest.mark.long
 def test_a_stopped_node_is_exported_with_its_keys(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
     set_all(cluster, {"word": WORD})

@@ -52,6 +52,7 @@ def test_every_node_answers_copies(cluster: Cluster) -> None:
     assert cluster.wait_for_leader().call("GET", "n") == b"2"
 
 
+@pytest.mark.long
 def test_results_outlive_leaders_snapshots_and_restarts_of_all_nodes(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     session = leader.call("KV", "SESSION", "OPEN", "TTL", TTL_MS)

@@ -88,6 +88,7 @@ def served_by(node: ClusterNode, context: ssl.SSLContext) -> int:
         return int(certificate["serialNumber"], 16)
 
 
+@pytest.mark.long
 def test_a_changed_certificate_is_taken_and_a_broken_one_is_not(tmp_path: Path) -> None:
     certificates = make_certificates(tmp_path / "certificates", days=5)
     with Cluster(tmp_path, size=1) as cluster:

@@ -98,6 +98,7 @@ def test_a_damaged_log_is_exported_up_to_its_damage(tmp_path: Path) -> None:
         assert segment.read_bytes() == data
 
 
+@pytest.mark.long
 def test_a_stopped_node_is_exported_as_the_running_cluster_is(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=1) as cluster:
         cluster.start()

@@ -263,7 +263,7 @@ class Counting:
             thread.join()
 
 
-@pytest.mark.parametrize("dies", [False, True])
+@pytest.mark.parametrize("dies", [pytest.param(False, marks=pytest.mark.long), True])
 def test_plain_clients_notice_a_lost_leader_by_a_pause_only(cluster: Cluster, dies: bool) -> None:
     """Also those of the leader itself: each write counts once, and none ends with an error."""
     old = cluster.wait_until_settled()

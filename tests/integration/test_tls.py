@@ -226,6 +226,7 @@ def test_a_cluster_without_any_port_for_others(tmp_path: Path, certificates: Pat
                 stranger.get("a")
 
 
+@pytest.mark.long
 def test_a_client_that_reads_nothing_is_cut_off(cluster: Cluster, certificates: Path) -> None:
     leader = cluster.wait_for_leader()
     with EncryptedWire(address_of(leader), client_context(certificates)) as wire:
@@ -263,6 +264,7 @@ def test_a_client_may_show_a_certificate_but_no_other_one(
         wire.call("PING")
 
 
+@pytest.mark.long
 def test_who_is_no_longer_trusted_is_disconnected_and_the_others_stay(tmp_path: Path) -> None:
     ours, theirs = (make_certificates(tmp_path / name) for name in ("ours", "theirs"))
     authorities = ours / "ca.pem"

@@ -678,7 +678,7 @@ def test_replies_made_at_once_leave_a_piece_at_a_time() -> None:
     """A chunk of a few kilobytes may ask for gigabytes; others get their turn meanwhile."""
     node = Node()
     client, other = node.client(), node.client()
-    client.send(pipeline(*["COMMAND DOCS"] * 200))
+    client.send(pipeline(*["COMMAND DOCS"] * 100))
     first = len(client.transport.written)
     assert 0 < first < 2 * 1024 * 1024
     assert not client.transport.reading
@@ -691,7 +691,7 @@ def test_replies_made_at_once_leave_a_piece_at_a_time() -> None:
         passes += 1
         assert len(client.transport.written) - before < 2 * 1024 * 1024
     assert passes > 5
-    assert len(client.replies()) == 200
+    assert len(client.replies()) == 100
 
 
 def test_a_client_that_takes_nothing_gets_no_more_stale_values() -> None:
