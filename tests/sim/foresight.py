@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from raftkv.engine.messages import Message, VoteReply, VoteRequest
-from raftkv.engine.ready import KIND_CONFIGURATION
+from raftkv.engine.ready import KIND_CONFIGURATION, PeerMessage
 from raftkv.types import NodeId
 from tests.sim.disk import PLENTY_BYTES
 from tests.sim.invariants import DiskRecord, Violation
@@ -87,6 +87,7 @@ class Foresight:
         self._lives: dict[str, int] = {}
         self._slow_until: dict[str, float] = {}
         self._heard_since: dict[tuple[str, str], float] = {}
+        self._unread_ms: dict[tuple[str, str], float] = {}
         self._progress: dict[tuple[str, str], tuple[int, int, float]] = {}
         self._leads_since: dict[str, tuple[int, float]] = {}
         self._seat: _Seat | None = None
@@ -279,6 +280,7 @@ class Foresight:
         now_ms = self._cluster.world.now_ms
         self._look_at_nodes(now_ms)
         self._look_at_links(now_ms)
+        self._look_at_arrivals(now_ms)
         leader = self._cluster.leader()
         self.a_firm_leader_stays(leader, now_ms)
         for node in list(self._cluster.nodes.values()):
@@ -322,6 +324,18 @@ class Foresight:
                     self._heard_since.setdefault(way, now_ms)
                 else:
                     self._heard_since.pop(way, None)
+
+    def _look_at_arrivals(self, now_ms: float) -> None:
+        for name, node in self._cluster.nodes.items():
+            if node.alive:
+                for item in node.replica._arrivals._items:
+                    if type(item) is PeerMessage:
+                        self._unread_ms[item.node, name] = now_ms
+
+    def _heard_ms(self, source: str, target: str) -> float:
+        """When a node last heard another: a message that waits for a turn is yet to be heard."""
+        way = (source, target)
+        return max(self._cluster.network.delivered_ms.get(way, 0.0), self._unread_ms.get(way, 0.0))
 
     def _sleeps(self, name: str, now_ms: float) -> bool:
         return now_ms < self._frozen_until.get(name, 0.0)
@@ -420,12 +434,10 @@ class Foresight:
         if now_ms - known[1] < DEAF_MS:
             return
         self._checks["a_deaf_leader_leaves"] += 1
-        delivered_ms = self._cluster.network.delivered_ms
         heard = [
             voter.id
             for voter in core.configuration.voters
-            if voter.id == node.name
-            or now_ms - delivered_ms.get((voter.id, node.name), 0.0) < DEAF_MS
+            if voter.id == node.name or now_ms - self._heard_ms(voter.id, node.name) < DEAF_MS
         ]
         if len(heard) < core.configuration.quorum:
             raise self._broken(

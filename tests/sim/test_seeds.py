@@ -12,7 +12,9 @@ from tests.sim.workload import command_names
 
 # In pieces, so that none takes so long that it looks like one that hangs.
 QUICK = range(1)
-LONG = [range(1, 4), *(range(first, first + 16) for first in range(4, 68, 16))]
+# Its leader is cut off while hundreds of answers still wait for their turn.
+BACKLOG = range(243, 244)
+LONG = [range(1, 4), *(range(first, first + 16) for first in range(4, 68, 16)), BACKLOG]
 LONG_SEEDS = sum(len(piece) for piece in LONG)
 
 
