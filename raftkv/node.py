@@ -443,6 +443,9 @@ class Node:
                     self._live.exchange.received(node, bytes(body))
             else:
                 self.listener.received(node, kind, body)
+        # A follower gets all its entries from this one link: waiting gains no larger batch.
+        if self.replica.follows(node):
+            self._scheduler.hurry()
 
     def _refused(self, node: NodeId, refusal: Refusal) -> None:
         """Let the replica judge what a proven member says about this node's belonging."""

@@ -1,8 +1,9 @@
 """The asyncio side of a replica: when to take a turn, and threads that may block.
 
-`TurnScheduler` calls `Replica.turn` once per pass of the event loop in which
-something arrived, and when a deadline passes. `ThreadWorker` runs one blocking
-job after the other on a thread of its own and reports on the loop's thread.
+`TurnScheduler` calls `Replica.turn` after each pass of the event loop in which
+something arrived, when a deadline passes, and at once if there is nothing to wait
+for. `ThreadWorker` runs one blocking job after the other on a thread of its own
+and reports on the loop's thread.
 There is no lock: everything except the jobs runs on one thread.
 
 Who calls: node. Tests: tests/unit/replica/test_shell.py.
@@ -234,7 +235,9 @@ class TurnScheduler:
         self._loop = loop
         self._clock = clock
         self._replica: Replica | None = None
+        self._wanted = False
         self._scheduled = False
+        self._may_hurry = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = 0
 
@@ -252,12 +255,29 @@ class TurnScheduler:
 
     def wake(self) -> None:
         """Take a turn in this pass of the loop, after everything that has arrived."""
+        self._wanted = True
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._end_pass)
+
+    def hurry(self) -> None:
+        """Take the wanted turn now. Must not be called from a turn.
+
+        Other sockets must still be read, so this works once in a pass of the loop, and
+        not while the replica works through a backlog.
+        """
+        if self._wanted and self._may_hurry:
+            self._may_hurry = False
+            self._turn()
+
+    def _end_pass(self) -> None:
+        self._scheduled = False
+        if self._wanted:
+            self._turn()
+        self._may_hurry = not self._wanted
 
     def _turn(self) -> None:
-        self._scheduled = False
+        self._wanted = False
         replica = self._replica
         if replica is None:
             return
@@ -265,7 +285,7 @@ class TurnScheduler:
             self.wake()
             return
         replica.turn()
-        if replica.stopped is None and not self._scheduled:
+        if replica.stopped is None and not self._wanted:
             self._arm(replica.next_deadline_ms())
 
     def _arm(self, deadline_ms: int) -> None:
@@ -288,5 +308,5 @@ class TurnScheduler:
         deadline_ms = replica.next_deadline_ms()
         if deadline_ms <= self._clock.now_ms():
             self.wake()
-        elif not self._scheduled:
+        elif not self._wanted:
             self._arm(deadline_ms)

@@ -142,6 +142,10 @@ class ReplicaViews:
             return switch.may_all_know_the_newest
         return level < switch.newest and not switch.held_back_by(level, self.configuration)
 
+    def follows(self, node: NodeId) -> bool:
+        """Whether this node takes its entries from that other one."""
+        return self._core.leader_id == node
+
     def is_news(self, hello: PeerHello) -> bool:
         """Whether a node that is not known here may be a member that this node missed."""
         return self._core.is_news(hello)

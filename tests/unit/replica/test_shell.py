@@ -25,6 +25,7 @@ class FakeReplica:
         self.turns: list[int] = []
         self.turned = asyncio.Event()
         self.passes_to_wait = 0
+        self.after_turn = lambda: None
 
     def awaits_more(self) -> bool:
         self.passes_to_wait -= 1
@@ -34,6 +35,7 @@ class FakeReplica:
         self.turns.append(self._clock.now_ms())
         self.due_ms = self._clock.now_ms() + self.due_in_ms
         self.turned.set()
+        self.after_turn()
 
     def next_deadline_ms(self) -> int:
         return self.due_ms
@@ -59,6 +61,62 @@ async def test_many_wakes_of_a_pass_are_one_turn() -> None:
     await until_turn(replica)
     await asyncio.sleep(0)
     assert len(replica.turns) == 1
+    one.stop()
+
+
+@pytest.mark.asyncio
+async def test_a_hurried_turn_is_taken_at_once_and_not_again() -> None:
+    one, replica = scheduler()
+    one.start(replica)  # type: ignore[arg-type]
+    await until_turn(replica)
+    one.hurry()
+    assert len(replica.turns) == 1, "nobody wanted a turn"
+    for turns in (2, 3):
+        one.wake()
+        one.hurry()
+        assert len(replica.turns) == turns
+        await asyncio.sleep(0)
+        assert len(replica.turns) == turns
+    one.stop()
+
+
+@pytest.mark.asyncio
+async def test_only_one_turn_of_a_pass_is_hurried() -> None:
+    one, replica = scheduler()
+    one.start(replica)  # type: ignore[arg-type]
+    await until_turn(replica)
+    for _ in range(10):
+        one.wake()
+        one.hurry()
+    assert len(replica.turns) == 2
+    await until_turn(replica)
+    assert len(replica.turns) == 3
+    one.stop()
+
+
+@pytest.mark.asyncio
+async def test_a_backlog_is_not_hurried() -> None:
+    one, replica = scheduler()
+    replica.after_turn = one.wake
+    one.start(replica)  # type: ignore[arg-type]
+    await until_turn(replica)
+    turns = len(replica.turns)
+    one.hurry()
+    assert len(replica.turns) == turns
+    one.stop()
+
+
+@pytest.mark.asyncio
+async def test_a_hurried_turn_sets_the_timer_for_its_deadline(monkeypatch) -> None:
+    monkeypatch.setattr("raftkv.replica.shell._SLEEP_MS_MAX", 10_000)
+    one, replica = scheduler()
+    one.start(replica)  # type: ignore[arg-type]
+    await until_turn(replica)
+    replica.due_in_ms = 5
+    one.wake()
+    one.hurry()
+    await until_turn(replica)
+    assert len(replica.turns) >= 3
     one.stop()
 
 
