@@ -11,6 +11,7 @@ import pytest
 
 from raftkv.config import Limits
 from raftkv.kv.catalog import ROWS
+from tests.cases import first_short
 from tests.differential.pair import Pair, words
 from tests.differential.replies import Failed
 from tests.differential.store_under_test import StoreUnderTest
@@ -41,7 +42,7 @@ def test_a_wrong_number_of_words(pair: Pair, name: str) -> None:
         assert reply == Failed(f"ERR wrong number of arguments for '{name}' command")
 
 
-@pytest.mark.parametrize("kind", sorted(FILLED))
+@pytest.mark.parametrize("kind", first_short(FILLED, 2))
 @pytest.mark.parametrize("name", NAMES)
 def test_a_key_of_each_type_and_none(pair: Pair, name: str, kind: str) -> None:
     for request in request_for(ALL[name]):

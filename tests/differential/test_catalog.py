@@ -21,7 +21,16 @@ def test_every_command_of_the_store_is_drawn() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2))])
+def test_a_sample_of_random_requests_gets_the_replies_of_redis(redis_server: str) -> None:
+    with both_protocols(redis_server) as sides:
+        outcome = compare(sides, 1000, 3)
+    assert outcome.transactions > 0
+    assert outcome.scripts > 0
+
+
+@pytest.mark.long
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
 def test_random_requests_get_the_replies_of_redis(redis_server: str, seed: int) -> None:
     with both_protocols(redis_server) as sides:
         outcome = compare(sides, 7000, seed)
@@ -31,6 +40,7 @@ def test_random_requests_get_the_replies_of_redis(redis_server: str, seed: int) 
     assert set(outcome.calls) == EVERYWHERE
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_places_are_found_as_redis_finds_them(redis_server: str) -> None:
     with both_protocols(redis_server) as sides:

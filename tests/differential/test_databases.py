@@ -6,6 +6,7 @@ import socket
 import hiredis
 import pytest
 
+from tests.cases import first_short
 from tests.unit.server.harness import Node, encode
 
 # Each `k` becomes a key, and each `d` a database.
@@ -22,7 +23,7 @@ FORMS = (
 CHOICES = {"k": ("a", "b", "c", "e"), "d": ("0", "1", "15")}
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", first_short(range(3)))
 def test_random_requests(redis_connection, seed):
     redis_connection.call(b"FLUSHALL")
     chance, client, reader = random.Random(seed), Node().client(), hiredis.Reader(replyError=str)

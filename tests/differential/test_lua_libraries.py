@@ -254,6 +254,7 @@ def subject(source: random.Random) -> bytes:
     return bytes(source.choices(letters, k=source.randrange(14)))
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("has_native", [True, False])
 def test_patterns_match_alike(sides: Sides, source: random.Random, has_native: bool) -> None:
@@ -315,6 +316,7 @@ def test_structures_are_packed_and_unpacked_alike(sides: Sides, source: random.R
     sides.check(CALL, [call.encode() for call in calls])
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_bits_are_changed_alike(sides: Sides, source: random.Random) -> None:
     calls = []

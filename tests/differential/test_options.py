@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from tests.cases import first_short
 from tests.differential.pair import Pair, words
 from tests.differential.redis_process import Failed
 
@@ -186,7 +187,7 @@ SET_OPTIONS = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("before", ["", "set k old", "set k old EX 500"])
+@pytest.mark.parametrize("before", first_short(["set k old EX 500", "set k old", ""]))
 def test_all_combinations_of_up_to_three_options_of_set(pair: Pair, before: str) -> None:
     for count in (1, 2, 3):
         for options in itertools.product(SET_OPTIONS, repeat=count):

@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.cases import first_short
 from tests.differential.pair import Pair
 
 STREAM_REQUESTS = 2500
@@ -105,7 +106,7 @@ class Stream:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", first_short(SEEDS))
 def test_a_random_stream_gets_the_same_replies(pair: Pair, seed: int) -> None:
     stream = Stream(seed)
     for _ in range(STREAM_REQUESTS):

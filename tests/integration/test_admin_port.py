@@ -85,6 +85,7 @@ def test_what_is_not_there_is_404(cluster: Cluster, path: str) -> None:
     assert "error" in json.loads(text)
 
 
+@pytest.mark.long
 def test_every_stage_is_timed(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
 

@@ -115,6 +115,7 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
+@pytest.mark.long
 def test_up_serves_every_command_on_every_node_and_stops_cleanly(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")

@@ -191,6 +191,7 @@ def test_a_node_passes_on_what_the_leader_has_no_port_for(
             assert [place[1] for place in slots[2:]] == [split_address(address_of(node))[1]]
 
 
+@pytest.mark.long
 def test_a_cluster_without_any_port_for_others(tmp_path: Path, certificates: Path) -> None:
     with Cluster(tmp_path) as cluster:
         encrypt(cluster, certificates, "tls.client_certificates=required", "tls.peers=required")
@@ -236,6 +237,7 @@ def test_a_client_that_reads_nothing_is_cut_off(cluster: Cluster, certificates: 
     assert leader.memory_bytes() < 400 << 20
 
 
+@pytest.mark.long
 def test_an_import_from_a_server_with_tls(
     cluster: Cluster, certificates: Path, tmp_path: Path
 ) -> None:

@@ -32,6 +32,7 @@ def tried(wire: Wire, value: str) -> Any:
         return None
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_nothing_passes_after_the_reply_to_a_change(tmp_path: Path) -> None:
     with Cluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:

@@ -175,6 +175,7 @@ def test_a_watch_from_a_revision_that_is_gone_names_the_oldest(cluster: Cluster)
             assert change.revision == oldest
 
 
+@pytest.mark.long
 def test_a_client_that_stops_reading_costs_the_node_little_and_misses_nothing(
     cluster: Cluster,
 ) -> None:

@@ -86,6 +86,7 @@ def test_a_store_alone_answers_as_the_models_say(family: str, seed: int) -> None
     assert not texts - EXPECTED_ERRORS, errors
 
 
+@pytest.mark.long
 def test_every_command_of_the_store_is_asked() -> None:
     asked = {
         Opcode(step.command[0])

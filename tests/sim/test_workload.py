@@ -35,6 +35,7 @@ def run(seed: int = 3, duration_ms: float = 25_000) -> Workload:
     return workload
 
 
+@pytest.mark.long
 def test_everything_that_clients_can_ask_is_asked_and_judged() -> None:
     workload = run(duration_ms=60_000)
     kinds = workload.kinds()

@@ -252,6 +252,7 @@ def test_a_file_may_come_through_a_pipe(address: str, client: Client[bytes]) -> 
     assert b"go on with a file and --offset " in done.stderr
 
 
+@pytest.mark.long
 def test_another_cluster_is_copied_as_a_redis(address: str, client: Client[bytes]) -> None:
     with serving() as place, Client(place) as source, Client(f"redis://{place}/3") as third:
         source.hset("hash", {"f": "v", "g": "w"})

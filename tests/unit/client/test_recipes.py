@@ -12,6 +12,7 @@ from raftkv.client.recipes.claims import MARK_BYTES, Claim, marked, read_holding
 from raftkv.client.recipes.conditions import until_gone, until_held_anew
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.errors import CommandError
+from tests.cases import first_short
 from tests.unit.client.store_driver import World
 
 TTL_S = 2.0
@@ -234,7 +235,7 @@ class Worker:
         self.take()
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", first_short(range(4)))
 def test_every_item_is_done_once_whoever_dies(seed: int) -> None:
     world = World(seed)
     for number in range(150):

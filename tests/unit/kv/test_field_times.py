@@ -15,6 +15,7 @@ from raftkv.kv.history import EXPIRE, PUT
 from raftkv.kv.image_loader import ImageLoader
 from raftkv.kv.mortal_hashes import MortalHash
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
+from tests.cases import first_short
 from tests.unit.kv.driver import apply, check_invariants, reload, words
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "kv" / "image-3-fields.bin"
@@ -428,9 +429,7 @@ def step(dice: random.Random, model: Model) -> str:
     return request
 
 
-@pytest.mark.parametrize(
-    "seed", [0, 1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 8))]
-)
+@pytest.mark.parametrize("seed", first_short(range(8)))
 def test_against_a_model(seed: int) -> None:
     dice, model, store = random.Random(seed), Model(), KvStore()
     for number in range(400):

@@ -26,6 +26,7 @@ from raftkv.kv.image_loader import ImageLoader
 from raftkv.kv.keyspace import Keyspace, bucket_of
 from raftkv.kv.sessions import Sessions
 from raftkv.kv.store import KvStore
+from tests.cases import first_short
 from tests.unit.kv.driver import apply, check_invariants, reload
 
 SET = int(Opcode.SET)
@@ -289,7 +290,7 @@ def random_batch(chooser: random.Random) -> list[tuple[object, ...]]:
     return commands
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", first_short(range(8), 2))
 def test_an_image_shows_its_moment_while_writes_go_on(seed: int) -> None:
     chooser = random.Random(seed)
     store = big_store()

@@ -34,6 +34,7 @@ from raftkv.kv.sessions import RESULT_BYTES_MAX
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NoList
 from tests import costs
+from tests.cases import first_short
 from tests.unit.kv.driver import apply, check_invariants, reload
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "kv" / "image-2-leases.bin"
@@ -589,7 +590,7 @@ def random_commands(chooser: random.Random) -> list[Command]:
     return commands
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", first_short(range(4)))
 def test_an_image_shows_its_moment_while_leases_change(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

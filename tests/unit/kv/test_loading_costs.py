@@ -81,6 +81,7 @@ def loaded(value: Collection, parts: list[list[object]]) -> Collection:
     return again.with_deadline(0)[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", MADE)
 def test_values_of_an_image(kind: str) -> None:
     loads = []
@@ -94,6 +95,7 @@ def test_values_of_an_image(kind: str) -> None:
     assert_cheaper(loads[1], GROWTH_MAX, loads[0])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", MADE)
 def test_values_of_a_dump(kind: str) -> None:
     assert_cheaper(partial(MADE[kind], GROWTH * SIZE), GROWTH_MAX, partial(MADE[kind], SIZE))

@@ -10,6 +10,7 @@ import pytest
 from raftkv.kv import key_order, ranges
 from raftkv.kv.commands import Command, ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.store import KvStore
+from tests.cases import first_short
 from tests.unit.kv.driver import apply, check_invariants
 
 SET = int(Opcode.SET)
@@ -136,7 +137,7 @@ def state(store: KvStore) -> dict[bytes, Any]:
     return {key: entry for bucket in store._keyspace.buckets for key, entry in bucket.items()}
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", first_short(range(3)))
 def test_any_range_under_writes_is_that_of_its_revision(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.kv import tries
+from tests.cases import first_short
 
 
 def build(entries: dict[bytes, int]) -> tries.Node:
@@ -34,7 +35,7 @@ def _check_shape(node: tries.Node, shift: int) -> None:
         assert len(node) <= tries.LEAF_MAX or shift < 0
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", first_short(range(4)))
 def test_a_map_is_what_a_dict_is(seed: int) -> None:
     chooser = random.Random(seed)
     model: dict[bytes, int] = {}

@@ -13,6 +13,7 @@ from raftkv.kv.store import KvStore
 from raftkv.seams import DISCARDED, NOT_LEADER, TIMEOUT
 from raftkv.server.command_set import standard_commands
 from raftkv.server.command_table import Kind
+from tests.cases import first_short
 from tests.unit.kv.driver import reload
 from tests.unit.server.harness import Cluster, Node, encode, pipeline
 
@@ -179,7 +180,7 @@ def all_writes() -> list[list[str]]:
 
 
 @pytest.mark.parametrize("words", all_writes(), ids=lambda words: " ".join(words)[:60])
-@pytest.mark.parametrize("protocol", ["2", "3"])
+@pytest.mark.parametrize("protocol", first_short(["2", "3"]))
 def test_a_write_has_the_same_result_with_a_number(words: list[str], protocol: str) -> None:
     replies: list[object] = []
     for head in ([], ["KV", "ONCE", "1", "1", "1"]):

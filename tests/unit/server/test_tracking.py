@@ -12,6 +12,7 @@ from raftkv.config import Limits
 from raftkv.kv.commands import Opcode
 from raftkv.seams import NOT_LEADER
 from raftkv.server.tracking import _KEY_BYTES, _READER_BYTES, Tracking
+from tests.cases import first_short
 from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
 
 
@@ -317,7 +318,7 @@ def settle(cluster: Cluster) -> None:
         assert node.service.tracking._bytes == counted_bytes(node.service.tracking)
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", first_short(range(60), 10))
 def test_nothing_is_kept_that_has_changed(seed: int) -> None:
     dice = random.Random(seed)
     level = dice.choice(["linearizable", "linearizable", "stale"])
