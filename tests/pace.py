@@ -20,6 +20,8 @@ WORKERS = 4
 _WAITING = ("tests/integration/", "tests/unit/cli/", "tests/unit/client/")
 # The waiting files are spread over this share of the run, so that short ones end it.
 _WAITING_SHARE = 0.8
+# With Python's 700, the collector walks a test's store again and again while it is built.
+_OBJECTS_PER_COLLECTION = 50_000
 
 # Container images often forbid bytecode. Every worker and every process that a test starts
 # would then compile the package again, which takes a quarter of the run.
@@ -73,6 +75,7 @@ def _short_collections() -> None:
     """Spare the garbage collector the tests themselves: walking them takes a tenth of the time."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(_OBJECTS_PER_COLLECTION)
 
 
 def _waits(path: Path) -> bool:

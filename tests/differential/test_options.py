@@ -208,6 +208,7 @@ EXPIRE_TIMES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", list(EXPIRE_TIMES))
 @pytest.mark.parametrize("before", ["", "set k v", "set k v EX 500", "set k v EXAT 99999999999"])
 def test_all_conditions_of_the_expire_commands(pair: Pair, name: bytes, before: str) -> None:

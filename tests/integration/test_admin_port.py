@@ -32,6 +32,7 @@ def test_every_node_is_live_and_ready(cluster: Cluster) -> None:
         assert document["role"] == ("leader" if node is leader else "follower")
 
 
+@pytest.mark.long
 def test_without_a_leader_a_node_is_live_but_not_ready(cluster: Cluster) -> None:
     survivor, *others = cluster.followers()
     for node in cluster.others(survivor):

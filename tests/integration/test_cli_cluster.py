@@ -277,6 +277,7 @@ def test_status_watch_goes_on_until_it_is_interrupted(start: Start) -> None:
         assert watching.wait(WAIT_S) == 0
 
 
+@pytest.mark.long
 def test_a_start_that_fails_shows_exit_code_and_log(tmp_path: Path) -> None:
     directory = tmp_path / "cluster"
     base_port = free_base_port()

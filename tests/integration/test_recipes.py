@@ -97,6 +97,7 @@ def test_locks_exclude_each_other_while_leaders_die(
     assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.long
 def test_the_command_line_runs_a_command_under_a_lock(
     client: Client[bytes], cluster: Cluster
 ) -> None:

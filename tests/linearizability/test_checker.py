@@ -94,6 +94,7 @@ def operations(draw: st.DrawFn, kinds: tuple[str, ...], keys: tuple[str, ...]) -
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kinds", "keys"),
     [

@@ -167,6 +167,7 @@ def test_large_values_go_in_parts_and_are_the_same(
     assert dumps_of(client) == whole
 
 
+@pytest.mark.long
 def test_what_the_cluster_refuses_is_left_out(
     address: str, client: Client[bytes], tmp_path: Path
 ) -> None:

@@ -207,6 +207,7 @@ def test_every_cut_gives_what_is_whole() -> None:
                 read(dump.encode()[:size], maker)
 
 
+@pytest.mark.long
 def test_a_large_dump_is_not_held_in_memory(tmp_path: Path) -> None:
     file = tmp_path / "dump.json"
     line = json.dumps(of_consul({b"k": b"v" * 750_000})[0])
