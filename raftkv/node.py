@@ -80,6 +80,8 @@ EXIT_REFUSED = 7
 # worker wants it four or five times for each piece of a snapshot and once for each sync,
 # for some microseconds; at Python's 5 ms snapshots of a busy node took seconds longer.
 _SWITCH_INTERVAL_S = 0.001
+# A larger read and its turn would together hold up the loop for too long.
+_HURRY_BYTES_MAX = 1 << 14
 # The whole stop takes at most five seconds; these are its parts.
 _HAND_OVER_S = 1.0
 _DRAIN_S = 2.0
@@ -444,7 +446,7 @@ class Node:
             else:
                 self.listener.received(node, kind, body)
         # A follower gets all its entries from this one link: waiting gains no larger batch.
-        if self.replica.follows(node):
+        if self.replica.follows(node) and sum(len(body) for _, body in frames) < _HURRY_BYTES_MAX:
             self._scheduler.hurry()
 
     def _refused(self, node: NodeId, refusal: Refusal) -> None:
