@@ -39,7 +39,7 @@ SCRIPTS_MS: Final = 20
 
 _HEADER_BYTES_MAX: Final = 9
 _MARK: Final = int(Opcode.MARK)
-_opcode_of = itemgetter(0)
+_commands_of = itemgetter(1)
 Run = tuple[Slot, list[Command]]
 
 
@@ -199,8 +199,9 @@ class Batches:
         if self._large.waiting and self._large.keep_behind((slot, commands)):
             return
         self._runs.append((slot, commands))
-        if not SCRIPTING_OPCODES.isdisjoint(map(_opcode_of, commands)):
-            self.has_scripts = self.has_scripts or any(map(has_script, commands))
+        for command in commands:
+            if command[0] in SCRIPTING_OPCODES and not self.has_scripts:
+                self.has_scripts = has_script(command)
 
     def expect_large(self, now_ms: int) -> None:
         """Look for commands that have to be cut up before they are encoded, for some time."""
@@ -221,6 +222,22 @@ class Batches:
         if large.waiting:
             self._take_large(now_ms, encode, proposals)
         now_ms = self._waiting_since(now_ms)
+        if (
+            large.waiting
+            or sum(map(len, map(_commands_of, runs))) > self._limits.batch_commands_max
+        ):
+            self._encode_groups(runs, now_ms, encode, proposals)
+        elif runs:
+            self._encode_group(runs, now_ms, encode, proposals)
+        if large.is_due:
+            self._wake()
+        return proposals
+
+    def _encode_groups(
+        self, runs: list[Run], now_ms: int, encode: Encode, proposals: list[Proposal]
+    ) -> None:
+        """Propose runs that may fill several batches, or have to wait for a large one."""
+        large = self._large
         group: list[Run] = []
         count = 0
         for slot, commands in runs:
@@ -233,9 +250,6 @@ class Batches:
             count += len(commands)
         if group:
             self._encode_group(group, now_ms, encode, proposals)
-        if large.is_due:
-            self._wake()
-        return proposals
 
     def _encode_group(
         self,
@@ -247,7 +261,7 @@ class Batches:
         if len(group) == 1:
             commands = group[0][1]
         else:
-            commands = list(chain.from_iterable(run for _, run in group))
+            commands = list(chain.from_iterable(map(_commands_of, group)))
         payload = encode(commands)
         limits = self._limits
         if len(payload) > limits.batch_bytes_max and self.cuts_up:
