@@ -1,7 +1,7 @@
 """Settings that every test shares.
 
-Owns the hypothesis profiles (`HYPOTHESIS_PROFILE=dev|ci|nightly`, 20, 100 and
-20,000 examples), the option `--minutes`, which bounds a long run, and the fixtures
+Owns the hypothesis profiles (`HYPOTHESIS_PROFILE=dev|brief|ci|nightly`: 20, 100, 500
+and 20,000 examples), the option `--minutes`, which bounds a long run, and the fixtures
 that hand out foreign programs. Fakes and helpers live next to the tests that use them.
 """
 
@@ -33,7 +33,8 @@ LAST_START_S = pytest.StashKey[float]()
 # The machine may be busy with other work, so a slow example says nothing.
 _COMMON = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
 settings.register_profile("dev", max_examples=20, **_COMMON)
-settings.register_profile("ci", max_examples=100, print_blob=True, **_COMMON)
+settings.register_profile("brief", max_examples=100, print_blob=True, **_COMMON)
+settings.register_profile("ci", max_examples=500, print_blob=True, **_COMMON)
 settings.register_profile("nightly", max_examples=20_000, print_blob=True, **_COMMON)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "dev"))
 
