@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.cases import first_short
 from tests.differential.draw import Draw, Words
 from tests.differential.pair import Pair
 from tests.differential.replies import Failed
@@ -101,7 +102,7 @@ def without_times(request: Words, reply: Any) -> Any:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2))])
+@pytest.mark.parametrize("seed", first_short(range(3)))
 def test_replies_are_those_of_redis(pair: Pair, seed: int) -> None:
     draw = Draw(seed, lambda _: "stream")
     failures = 0

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cases import first_short
 from tests.integration.cluster import SMALL_LOG, SMALL_SEGMENTS, Cluster, run_raftkv
 
 pytestmark = pytest.mark.slow
@@ -48,7 +49,7 @@ def put_back(cluster: Cluster) -> None:
     third.start()
 
 
-@pytest.mark.parametrize("compacts", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("compacts", first_short([False, True]))
 def test_the_last_holder_of_writes_is_told_how_to_save_them(tmp_path: Path, compacts: bool) -> None:
     small = (*SMALL_LOG, *SMALL_SEGMENTS) if compacts else ()
     with Cluster(tmp_path, overrides=small) as cluster:

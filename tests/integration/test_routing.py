@@ -11,6 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.kv.slots import key_slot
+from tests.cases import first_short
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.proxied import proxied
 from tests.integration.stalls import STEADY, wait_until_linked
@@ -263,7 +264,7 @@ class Counting:
             thread.join()
 
 
-@pytest.mark.parametrize("dies", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.parametrize("dies", first_short([True, False]))
 def test_plain_clients_notice_a_lost_leader_by_a_pause_only(cluster: Cluster, dies: bool) -> None:
     """Also those of the leader itself: each write counts once, and none ends with an error."""
     old = cluster.wait_until_settled()

@@ -14,6 +14,7 @@ from raftkv.kv import levels
 from raftkv.kv.commands import ErrorReply
 from raftkv.kv.key_places import qualify
 from raftkv.server.command_set import standard_commands
+from tests.cases import first_short
 from tests.sim.cluster import Cluster, SimSlot
 from tests.sim.mix import draw
 from tests.sim.nemesis import Nemesis
@@ -57,9 +58,7 @@ def answer(cluster, words):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 10))]
-)
+@pytest.mark.parametrize("seed", first_short(range(10)))
 def test_a_wandering_counter_loses_nothing(seed):
     cluster = Cluster(seed, size=3, limits=draw(seed).limits)
     cluster.start()

@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.config import Limits
 from raftkv.kv.commands import Command, Opcode
+from tests.cases import first_short
 from tests.sim.cluster import Cluster, SimSlot
 from tests.sim.past_reads import PastReaders
 from tests.sim.past_record import PastRecord
@@ -72,7 +73,7 @@ def test_a_flush_ends_what_was_before_it_and_nothing_else() -> None:
     assert record.extent(index) == (5, 3)
 
 
-@pytest.mark.parametrize("revisions_kept", [0, pytest.param(10_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("revisions_kept", first_short([0, 10_000]))
 def test_the_past_is_read_in_all_ways(revisions_kept: int) -> None:
     cluster, readers = _started(Limits(history_revisions=revisions_kept))
     workload = Workload(cluster)

@@ -6,6 +6,7 @@ import os
 
 import pytest
 
+from tests.cases import first_short
 from tests.sim.run import fault_kinds
 from tests.sim.sweep import Goals, Totals, sweep
 from tests.sim.workload import command_names
@@ -25,9 +26,7 @@ def totals() -> Totals:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "seeds", [QUICK, *(pytest.param(piece, marks=pytest.mark.long) for piece in LONG)], ids=str
-)
+@pytest.mark.parametrize("seeds", first_short([QUICK, *LONG]), ids=str)
 def test_no_promise_is_broken(seeds: range, totals: Totals) -> None:
     broken = len(totals.broken)
     sweep(seeds, 1 if seeds is QUICK else min(2, os.cpu_count() or 1), totals=totals)

@@ -16,6 +16,7 @@ from raftkv.kv.commands import ErrorReply, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.kv.stream_commands import ID_IS_SMALL, SETID_IS_SMALL
 from raftkv.kv.stream_groups import NO_STREAM
+from tests.cases import first_short
 from tests.linearizability.checker import check
 from tests.linearizability.history import History, Operation
 from tests.linearizability.lease_rules import NO_LEASE
@@ -71,7 +72,7 @@ def play(
 
 
 @pytest.mark.parametrize("family", dict.fromkeys(FAMILIES))
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2))])
+@pytest.mark.parametrize("seed", first_short(range(3)))
 def test_a_store_alone_answers_as_the_models_say(family: str, seed: int) -> None:
     history, steps, replies = play(family, seed, 400)
     result = check(history)

@@ -73,9 +73,7 @@ class Contender:
         self.world.after(self.world.random.uniform(0, 0.5), self.go_on)
 
 
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4))]
-)
+@pytest.mark.parametrize("seed", first_short(range(4)))
 @pytest.mark.parametrize("keys", [["lock"], ["s/0", "s/1", "s/2"]], ids=["lock", "semaphore"])
 def test_two_never_believe_to_hold_the_same_and_tokens_grow(seed: int, keys: list[str]) -> None:
     world = World(seed)

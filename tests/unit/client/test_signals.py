@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cases import first_short
 from tests.unit.server.serving import serving
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -16,7 +17,7 @@ WAIT_S = 120.0
 
 @pytest.mark.slow
 @pytest.mark.parametrize("handler", ["calls", "raises"])
-@pytest.mark.parametrize("seconds", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seconds", first_short([1, 3]))
 def test_a_signal_handler_may_do_anything(handler: str, seconds: int) -> None:
     with serving() as address:
         program = [sys.executable, "-m", "tests.unit.client.interrupted"]

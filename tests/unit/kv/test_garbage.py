@@ -9,6 +9,7 @@ from raftkv.kv.commands import Opcode
 from raftkv.kv.history import CHUNK_CHANGES
 from raftkv.kv.keyspace import bucket_of
 from raftkv.kv.store import KvStore
+from tests.cases import first_short
 from tests.unit.kv.driver import apply, check_invariants
 
 SET = int(Opcode.SET)
@@ -162,9 +163,7 @@ def test_what_busy_collections_leave_behind_goes_as_fast_as_it_comes(elements: i
     assert most < 5000
 
 
-@pytest.mark.parametrize(
-    "size", [400, *(pytest.param(size, marks=pytest.mark.long) for size in (1500, 4000))]
-)
+@pytest.mark.parametrize("size", first_short([400, 1500, 4000]))
 def test_a_flushed_store_is_freed_under_writes_and_the_history_of_strings_as_it_comes(
     size: int,
 ) -> None:
