@@ -1,4 +1,4 @@
-"""How a node ends when something happens that nobody thought of."""
+"""What the composition root decides by itself: how a node starts, hurries and ends."""
 
 from __future__ import annotations
 
@@ -17,6 +17,9 @@ import pytest
 from raftkv import node
 from raftkv.cluster_files import write_cluster
 from raftkv.config import Config
+from raftkv.observe.journal import Journal
+from raftkv.observe.logs import LogObserver
+from raftkv.seams import PEER_RAFT
 from raftkv.settings import load_config
 from tests.free_ports import free_base_port
 from tests.tools import require_tool
@@ -99,6 +102,39 @@ def test_the_collector_knows_nothing_of_what_was_loaded_when_the_first_turn_come
         gc.unfreeze()
     assert known[0] < len(loaded) / 2
     assert gc.isenabled()
+
+
+class Follower:
+    """Stands in for a replica that follows n2, and for its scheduler."""
+
+    def __init__(self):
+        self.calls = []
+
+    def receive(self, peer, kind, body):
+        self.calls.append("receive")
+
+    def follows(self, peer):
+        return peer == "n2"
+
+    def hurry(self):
+        self.calls.append("hurry")
+
+
+@pytest.mark.parametrize(
+    ("peer", "sizes", "hurries"),
+    [
+        ("n2", [100], True),
+        ("n2", [8192, 8191], True),
+        ("n2", [8192, 8192], False),
+        ("n3", [100], False),
+    ],
+)
+def test_only_a_small_read_from_the_leader_hurries_the_turn(config, peer, sizes, hurries):
+    journal = Journal(lambda: 0)
+    subject = node.Node(config, LogObserver(logging.getLogger("test"), journal=journal), journal)
+    subject.replica = subject._scheduler = follower = Follower()
+    subject._frames(peer, [(PEER_RAFT, bytes(size)) for size in sizes])
+    assert follower.calls == ["receive"] * len(sizes) + ["hurry"] * hurries
 
 
 # Prints whether aiohttp's client is loaded with the packages of the admin server, and how many
