@@ -9,6 +9,8 @@ entry SET_LEVEL, which a leader proposes when the last member has been upgraded
 
 A new opcode is of the newest level by itself. Once that has been released, whoever adds an
 opcode, or changes a result or a format, adds a level, and lists here what the one before had.
+The last released level is 2.
+
 Pure data. Docs: docs/reference/store-formats.md, docs/howto/upgrade.md.
 """
 
