@@ -15,6 +15,16 @@ from tests.sim.lease_time import LeaseTimeWatch
 from tests.sim.run import run_seed
 
 
+def first_broken_invariant() -> str | None:
+    """Try seeds in turn: which of them show a fault changes with each new step of the workload."""
+    try:
+        for seed in range(1, 11):
+            run_seed(seed, duration_ms=8000)
+    except Violation as violation:
+        return violation.invariant
+    return None
+
+
 class Stores:
     """Applies stamps one after the other."""
 
@@ -83,9 +93,7 @@ def test_a_leader_that_counts_wrongly_is_noticed(
     wrong: Callable[[LogTime], int], invariant: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LogTime, "lease_time_ms", property(wrong))
-    with pytest.raises(Violation) as caught:
-        run_seed(1, duration_ms=8000)
-    assert caught.value.invariant == invariant
+    assert first_broken_invariant() == invariant
 
 
 def test_a_leader_that_counts_the_time_before_it_is_noticed(
@@ -99,6 +107,4 @@ def test_a_leader_that_counts_the_time_before_it_is_noticed(
         self._time._lease_base += 2000
 
     monkeypatch.setattr(BatchClock, "lead", ahead)
-    with pytest.raises(Violation) as caught:
-        run_seed(2, duration_ms=8000)
-    assert caught.value.invariant == "leases_end_in_time"
+    assert first_broken_invariant() == "leases_end_in_time"

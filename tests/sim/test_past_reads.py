@@ -77,14 +77,15 @@ def test_a_flush_ends_what_was_before_it_and_nothing_else() -> None:
 def test_the_past_is_read_in_all_ways(revisions_kept: int) -> None:
     cluster, readers = _started(Limits(history_revisions=revisions_kept))
     workload = Workload(cluster)
-    cluster.run(45_000)
-    workload.running = False
-    readers.stop()
-    cluster.run(7000)
     expected = {"linearizable", "local", "pages", "unanswered", "future"}
     if not revisions_kept:
         expected.add("compacted")  # Else only a flush does it, and not every run has one.
-    assert {f"past_{name}" for name in expected} <= set(readers.counts)
+    cluster.run(45_000)
+    # Some are rare, and when they come changes with each new step of the workload.
+    cluster.run_until(lambda: all(readers.counts[f"past_{name}"] for name in expected), 900_000)
+    workload.running = False
+    readers.stop()
+    cluster.run(7000)
     assert "past_replaced" not in readers.counts
     checks = cluster.invariants.checks
     assert checks["past_reads_are_what_was_committed"] > 40

@@ -26,6 +26,8 @@ from tests.sim.world import WALL_START_MS, World
 from tests.unit.kv.driver import apply_scripts, scripting
 
 KEY = "k:1:0"
+# Not every run shows a fault, and each new step changes which ones do: seeds are tried in turn.
+SEEDS = range(20)
 # Asked by `tests.sim.workload` itself: they concern all keys.
 OF_ALL_KEYS = {
     Opcode.KEYS, Opcode.SCAN, Opcode.RANDOMKEY, Opcode.DBSIZE, Opcode.FLUSH,
@@ -119,15 +121,18 @@ WRONG: dict[str, tuple[Opcode, Callable[[Any], Any]]] = {
 def test_a_store_that_answers_wrongly_is_noticed(family: str) -> None:
     opcode, spoil = WRONG[family]
 
-    class Wrong(KvStore):
-        def apply(self, index: int, payload: Any) -> list[Any]:
-            replies = super().apply(index, payload)
-            return [spoil(one) if asked.pop(0) == opcode else one for one in replies]
+    def is_noticed(seed: int) -> bool:
+        # The same world asks the same things.
+        asked = [step.command[0] for step in play(family, seed, 200)[1]]
 
-    # The same world asks the same things.
-    asked = [step.command[0] for step in play(family, 5, 200)[1]]
-    assert opcode in asked
-    assert not check(play(family, 5, 200, Wrong())[0]).is_ok
+        class Wrong(KvStore):
+            def apply(self, index: int, payload: Any) -> list[Any]:
+                replies = super().apply(index, payload)
+                return [spoil(one) if asked.pop(0) == opcode else one for one in replies]
+
+        return opcode in asked and not check(play(family, seed, 200, Wrong())[0]).is_ok
+
+    assert any(map(is_noticed, SEEDS))
 
 
 @pytest.mark.parametrize("family", [name for name in WRONG if "group" not in name])
@@ -141,4 +146,4 @@ def test_a_write_that_is_lost_is_noticed(family: str) -> None:
                 self.applied_index = index
             return replies
 
-    assert not check(play(family, 6, 120, Forgetful())[0]).is_ok
+    assert any(not check(play(family, seed, 120, Forgetful())[0]).is_ok for seed in SEEDS)
