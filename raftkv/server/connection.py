@@ -377,8 +377,8 @@ class ClientConnection(asyncio.Protocol):
         """Whether nothing waits for an answer, and no message may come."""
         return self.stream.is_idle and not self._is_told
 
-    def step_down(self) -> None:
-        """This node leads no longer: close a redirected client once it is answered.
+    def send_away(self) -> None:
+        """This node does not lead: close a redirected client once it is answered.
 
         Messages reach a subscriber through any node, and would be lost while it connects.
         """

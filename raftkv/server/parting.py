@@ -4,13 +4,14 @@ A client in Sentinel mode may have been sent here by a node that had not heard o
 leader. It never follows MOVED, but asks again where the master is when its connection ends.
 Not at once: closing a socket while more requests of a pipeline arrive would take the replies
 with it that are under way, and the client would not know what became of them.
+By then the client may be in the right place after all, so `service` looks before it closes.
 
 Called only on the thread that owns the state.
 """
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Hashable
 
 from raftkv.seams import Clock
 
@@ -18,14 +19,6 @@ from raftkv.seams import Clock
 # asking.
 _QUIET_MS = 100
 _PARTING_MS_MAX = 250
-
-
-class PartingStream(Protocol):
-    """The stream of such a client."""
-
-    def finish(self) -> None:
-        """Take no more, and end once everything is answered."""
-        ...
 
 
 class Parting:
@@ -37,22 +30,26 @@ class Parting:
 
     def __init__(self, clock: Clock) -> None:
         """Start with nobody."""
-        self.streams: dict[PartingStream, tuple[int, int]] = {}
+        self.streams: dict[Hashable, tuple[int, int]] = {}
         self._clock = clock
 
-    def redirected(self, stream: PartingStream) -> None:
+    def redirected(self, stream: Hashable) -> None:
         """A client was told to ask another node."""
         now_ms = self._clock.now_ms()
         first_ms, _ = self.streams.get(stream, (now_ms, now_ms))
         self.streams[stream] = first_ms, now_ms
 
-    def forget(self, stream: PartingStream) -> None:
+    def forget(self, stream: Hashable) -> None:
         """A client is gone already."""
         self.streams.pop(stream, None)
 
-    def tick(self, now_ms: int) -> None:
-        """Close those that have stopped asking, or go on for too long."""
-        for stream, (first_ms, last_ms) in list(self.streams.items()):
-            if now_ms - last_ms >= _QUIET_MS or now_ms - first_ms >= _PARTING_MS_MAX:
-                del self.streams[stream]
-                stream.finish()
+    def take_due(self, now_ms: int) -> set[Hashable]:
+        """Return those that have stopped asking, or go on for too long, and forget them."""
+        due = {
+            stream
+            for stream, (first_ms, last_ms) in self.streams.items()
+            if now_ms - last_ms >= _QUIET_MS or now_ms - first_ms >= _PARTING_MS_MAX
+        }
+        for stream in due:
+            del self.streams[stream]
+        return due

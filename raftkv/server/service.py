@@ -104,8 +104,8 @@ class Connected(OpenClient, Protocol):
         """Disconnect because more than a limit is held."""
         ...
 
-    def step_down(self) -> None:
-        """This node leads no longer: close it if it would be redirected."""
+    def send_away(self) -> None:
+        """This node does not lead: close it if it would be redirected."""
         ...
 
 
@@ -419,7 +419,7 @@ class Service(Generic[C]):
             self.forwarder.take_early()
             self.blocked.end_all(NOT_LEADER)
             for client in self.clients.all():
-                client.step_down()
+                client.send_away()
         self._sentinel_events.leader_changed()
         self.holding.retry()
 
@@ -501,7 +501,7 @@ class Service(Generic[C]):
     def tick(self) -> None:
         """Look after everything that waits for time to pass; called every 50 ms."""
         now_ms = self.clock.now_ms()
-        self.parting.tick(now_ms)
+        self._send_redirected_away(now_ms)
         self.pauses.tick(now_ms)
         self.holding.retry()
         self.holding.refuse_late(now_ms)
@@ -522,3 +522,11 @@ class Service(Generic[C]):
             self.rates.note(now_ms, commands, self.statistics)
             self.clients.second_passed(now_ms)
             self.quotas.second_passed(now_ms)
+
+    def _send_redirected_away(self, now_ms: int) -> None:
+        """Close clients that were redirected a moment ago, unless this node leads by now."""
+        due = self.parting.take_due(now_ms)
+        if due and not self.replica.is_leader:
+            for client in self.clients.all():
+                if client.stream in due:
+                    client.send_away()

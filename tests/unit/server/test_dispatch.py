@@ -104,6 +104,28 @@ class TestAfterALeaderChange:
         assert not reader.transport.closed
         assert not asker.transport.closed
 
+    def test_one_whose_node_leads_by_then_stays(self) -> None:
+        node = Node("n2")
+        node.replica.lead("n3")
+        client = node.client()
+        client.send("SET a 1")
+        assert client.replies() == [f"MOVED {key_slot(b'a')} 127.0.0.1:7003"]
+        node.replica.lead("n2")
+        assert client.ask("SET a 1") == b"OK"
+        node.wait(1000)
+        assert not client.transport.closed
+        assert node.service.parting.streams == {}
+
+    @pytest.mark.parametrize("choice", ["RAFT ROUTING PROXY", "READONLY", "SUBSCRIBE c", "MONITOR"])
+    def test_one_that_needs_no_leader_by_then_stays(self, choice: str) -> None:
+        node = Node("n2")
+        node.replica.lead("n3")
+        client = node.client()
+        client.send(pipeline("SET a 1", choice))
+        assert client.replies()[0] == f"MOVED {key_slot(b'a')} 127.0.0.1:7003"
+        node.wait(1000)
+        assert not client.transport.closed
+
     def test_not_for_ever(self) -> None:
         node = Node("n2")
         node.replica.lead("n3")
