@@ -71,6 +71,7 @@ BEHIND_UNKNOWN = "earlier command unknown"
 _FINAL_REASONS = ("disk full", BEHIND_UNKNOWN, FENCED, RESULT_TOO_LARGE, TOO_MANY_SESSIONS)
 # Errors whose cause may be nodes that are down.
 _UNANSWERED = (ConnectFailedError, ConnectionLostError, DeadlineExceededError, NoLeaderError)
+_BEFORE_CLOSING = (OutcomeUnknownError, NotLeaderError)
 _TRANSIENT_CODES = frozenset({"TRYAGAIN", "LOADING"})
 
 
@@ -193,13 +194,15 @@ def _members_of(slots: object, *, told_by: str) -> list[str]:
 def may_reuse(exchange: Exchange, exchanged: Exchanged, *, keep_state: bool) -> bool:
     """Whether the connection of an exchange may serve another call.
 
-    A server closes its connection after saying that an outcome is unknown. It may
-    not have done so yet, and the next write would be lost with it.
+    A server closes its connection after saying that an outcome is unknown, and may do so a
+    moment after a redirect. If it has not yet, the next write would be lost with it. Whoever
+    keeps state takes that risk after a redirect: a new connection would have none.
     """
+    before_closing = OutcomeUnknownError if keep_state else _BEFORE_CLOSING
     return (
         exchanged.fate is Fate.COMPLETE
         and (exchange.reusable or keep_state)
-        and not any(isinstance(reply, OutcomeUnknownError) for reply in exchanged.replies)
+        and not any(isinstance(reply, before_closing) for reply in exchanged.replies)
     )
 
 

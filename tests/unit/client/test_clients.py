@@ -347,6 +347,18 @@ def test_a_connection_with_an_unknown_outcome_is_not_handed_on(
     assert cluster.nodes[0].connections == 2
 
 
+@pytest.mark.parametrize(("keep_state", "connections"), [(False, 2), (True, 1)])
+def test_a_connection_that_was_redirected_is_kept_only_for_its_state(
+    cluster: FakeCluster, connect: Connect, keep_state: bool, connections: int
+) -> None:
+    client = connect(cluster.addresses[1], keep_state=keep_state)
+    client.incr("n")
+    cluster.leader = cluster.nodes[1]
+    client.incr("n")
+    assert [node for node, _ in cluster.executed] == ["n1", "n2"]
+    assert cluster.nodes[1].connections == connections
+
+
 def test_a_closed_client_sends_nothing(cluster: FakeCluster, connect: Connect) -> None:
     client = connect(cluster.addresses)
     client.incr("n")
