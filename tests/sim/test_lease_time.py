@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from raftkv.kv.store import KvStore
@@ -14,12 +12,13 @@ from tests.sim.cluster import Violation
 from tests.sim.lease_time import LeaseTimeWatch
 from tests.sim.run import run_seed
 
+# Which of them show a fault changes with each new step of the workload.
+SEEDS = range(1, 11)
 
-def first_broken_invariant() -> str | None:
-    """Try seeds in turn: which of them show a fault changes with each new step of the workload."""
+
+def broken_invariant(seed: int) -> str | None:
     try:
-        for seed in range(1, 11):
-            run_seed(seed, duration_ms=8000)
+        run_seed(seed, duration_ms=8000)
     except Violation as violation:
         return violation.invariant
     return None
@@ -85,26 +84,40 @@ def _too_slow(time: LogTime) -> int:
     return time._lease_base + (time._read_ms - time._started_ms) // 2
 
 
-@pytest.mark.parametrize(
-    ("wrong", "invariant"),
-    [(_too_fast, "leases_end_in_time"), (_too_slow, "time_goes_on_under_a_leader")],
-)
-def test_a_leader_that_counts_wrongly_is_noticed(
-    wrong: Callable[[LogTime], int], invariant: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(LogTime, "lease_time_ms", property(wrong))
-    assert first_broken_invariant() == invariant
+_lead = BatchClock.lead
 
 
-def test_a_leader_that_counts_the_time_before_it_is_noticed(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    lead = BatchClock.lead
+def _ahead(clock: BatchClock, term: Term, present_ms: int, store: KvStore) -> None:
+    """Count the time before the leadership began."""
+    _lead(clock, term, present_ms, store)
+    assert clock._time is not None
+    clock._time._lease_base += 2000
 
-    def ahead(self: BatchClock, term: Term, present_ms: int, store: KvStore) -> None:
-        lead(self, term, present_ms, store)
-        assert self._time is not None
-        self._time._lease_base += 2000
 
-    monkeypatch.setattr(BatchClock, "lead", ahead)
-    assert first_broken_invariant() == "leases_end_in_time"
+FAULTS = {
+    "too fast": (LogTime, "lease_time_ms", property(_too_fast), "leases_end_in_time"),
+    "too slow": (LogTime, "lease_time_ms", property(_too_slow), "time_goes_on_under_a_leader"),
+    "ahead": (BatchClock, "lead", _ahead, "leases_end_in_time"),
+}
+
+
+@pytest.fixture(params=FAULTS)
+def invariant(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Let leaders count wrongly, and name the invariant that this breaks."""
+    owner, name, wrong, broken = FAULTS[request.param]
+    monkeypatch.setattr(owner, name, wrong)
+    return broken
+
+
+def test_a_leader_that_counts_wrongly_is_noticed(invariant: str) -> None:
+    assert next(filter(None, map(broken_invariant, SEEDS)), None) == invariant
+
+
+@pytest.mark.long
+def test_most_runs_notice_it(invariant: str) -> None:
+    assert [broken_invariant(seed) for seed in SEEDS].count(invariant) > len(SEEDS) / 2
+
+
+@pytest.mark.long
+def test_none_of_these_runs_fails_without_a_fault() -> None:
+    assert not any(map(broken_invariant, SEEDS))

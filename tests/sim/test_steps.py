@@ -117,26 +117,20 @@ WRONG: dict[str, tuple[Opcode, Callable[[Any], Any]]] = {
 }
 
 
-@pytest.mark.parametrize("family", WRONG)
-def test_a_store_that_answers_wrongly_is_noticed(family: str) -> None:
+def notices_wrong_answers(family: str, seed: int) -> bool:
     opcode, spoil = WRONG[family]
+    # The same world asks the same things.
+    asked = [step.command[0] for step in play(family, seed, 200)[1]]
 
-    def is_noticed(seed: int) -> bool:
-        # The same world asks the same things.
-        asked = [step.command[0] for step in play(family, seed, 200)[1]]
+    class Wrong(KvStore):
+        def apply(self, index: int, payload: Any) -> list[Any]:
+            replies = super().apply(index, payload)
+            return [spoil(one) if asked.pop(0) == opcode else one for one in replies]
 
-        class Wrong(KvStore):
-            def apply(self, index: int, payload: Any) -> list[Any]:
-                replies = super().apply(index, payload)
-                return [spoil(one) if asked.pop(0) == opcode else one for one in replies]
-
-        return opcode in asked and not check(play(family, seed, 200, Wrong())[0]).is_ok
-
-    assert any(map(is_noticed, SEEDS))
+    return opcode in asked and not check(play(family, seed, 200, Wrong())[0]).is_ok
 
 
-@pytest.mark.parametrize("family", [name for name in WRONG if "group" not in name])
-def test_a_write_that_is_lost_is_noticed(family: str) -> None:
+def notices_a_lost_write(family: str, seed: int) -> bool:
     class Forgetful(KvStore):
         def apply(self, index: int, payload: Any) -> list[Any]:
             replies = super().apply(index, payload)
@@ -146,4 +140,29 @@ def test_a_write_that_is_lost_is_noticed(family: str) -> None:
                 self.applied_index = index
             return replies
 
-    assert any(not check(play(family, seed, 120, Forgetful())[0]).is_ok for seed in SEEDS)
+    return not check(play(family, seed, 120, Forgetful())[0]).is_ok
+
+
+FAULTS = [
+    *((notices_wrong_answers, family) for family in WRONG),
+    *((notices_a_lost_write, family) for family in WRONG if "group" not in family),
+]
+
+
+@pytest.mark.parametrize(("notices", "family"), FAULTS)
+def test_a_fault_of_the_store_is_noticed(notices: Callable[[str, int], bool], family: str) -> None:
+    assert any(notices(family, seed) for seed in SEEDS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("notices", "family"), FAULTS)
+def test_most_runs_notice_it(notices: Callable[[str, int], bool], family: str) -> None:
+    assert sum(notices(family, seed) for seed in SEEDS) > len(SEEDS) / 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("family", WRONG)
+def test_none_of_these_runs_fails_without_a_fault(family: str) -> None:
+    for seed in SEEDS:
+        for count in (120, 200):
+            assert check(play(family, seed, count)[0]).is_ok, (seed, count)
