@@ -13,7 +13,6 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.bulk_format import PART_ELEMENTS, encode_command
-from tests.cases import first_short
 from tests.integration.cluster import PATIENT, Cluster
 from tests.integration.test_cli_cluster import raftkv
 from tests.tools import require_tool
@@ -125,7 +124,7 @@ def whole(client: Client[bytes]) -> dict[bytes, Any]:
     }
 
 
-@pytest.mark.parametrize("ending", first_short(["jsonl", "resp"]))
+@pytest.mark.parametrize("ending", ["jsonl", "resp"])
 @pytest.mark.long
 def test_everything_comes_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
