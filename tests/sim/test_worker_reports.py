@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.kv.image import Image
 from raftkv.kv.image_loader import ImageLoader
+from raftkv.kv.store import KvStore
 from raftkv.replica.ports import EXIT_INTERNAL
 from raftkv.storage.wal import Wal
 from tests.sim.cluster import Cluster, SimNode, SimSlot
@@ -36,14 +37,23 @@ def test_while_a_snapshot_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = healthy()
     write(cluster)
     node = leader_of(cluster)
-    slices = Image.slices
+    store, start_image, slices = node.replica.store, KvStore.start_image, Image.slices
+    # Other nodes make images, too, for their checkpoints.
+    own: list[Image] = []
+
+    def noted(of: KvStore) -> Image:
+        image = start_image(of)
+        if of is store:
+            own.append(image)
+        return image
 
     def cut_off(image: Image) -> Any:
         # The first piece is taken in the turn, the next in the report on it.
         yield next(slices(image))
         no_memory()
 
-    monkeypatch.setattr(Image, "slices", cut_off)
+    monkeypatch.setattr(KvStore, "start_image", noted)
+    monkeypatch.setattr(Image, "slices", lambda image: (cut_off if image in own else slices)(image))
     node.guarded(lambda: node.replica.take_snapshot(SimSlot(lambda *_: None)))
     comes_back_after_a_stop(cluster, node, monkeypatch)
 
