@@ -225,7 +225,8 @@ class Run:
         try:
             self._wait_for_answers(time.monotonic())
             if self._certificates is not None:
-                assert b"user=app" in asked.call("CLIENT", "LIST")
+                # A cluster client may be connected to the leader alone by now.
+                assert any(b"user=app" in node.call("CLIENT", "LIST") for node in nodes)
             # Looked for only now: a busy machine may have changed its leader meanwhile.
             leader = self._leader_other_than(asked)
             self._fault("leader killed", leader.kill)
