@@ -195,8 +195,8 @@ def may_reuse(exchange: Exchange, exchanged: Exchanged, *, keep_state: bool) -> 
     """Whether the connection of an exchange may serve another call.
 
     A server closes its connection after saying that an outcome is unknown, and may do so a
-    moment after a redirect. If it has not yet, the next write would be lost with it. Whoever
-    keeps state takes that risk after a redirect: a new connection would have none.
+    moment after a redirect. If it has not yet, the next write would be lost with it. With
+    `keep_state` a redirected connection is kept anyway, or its state would be lost.
     """
     before_closing = OutcomeUnknownError if keep_state else _BEFORE_CLOSING
     return (
