@@ -226,7 +226,9 @@ class Run:
             self._wait_for_answers(time.monotonic())
             if self._certificates is not None:
                 # A cluster client may be connected to the leader alone by now.
-                assert any(b"user=app" in node.call("CLIENT", "LIST") for node in nodes)
+                is_asked = any(map(knows_one_node, self.diaries))
+                serving = asked if is_asked else self.cluster.wait_for_leader()
+                assert b"user=app" in serving.call("CLIENT", "LIST")
             # Looked for only now: a busy machine may have changed its leader meanwhile.
             leader = self._leader_other_than(asked)
             self._fault("leader killed", leader.kill)
