@@ -233,7 +233,8 @@ def test_a_sleeping_reader_costs_one_message_and_is_closed(monkeypatch: pytest.M
     monkeypatch.setattr(pages, "BEAT_S", 0.005)
     monkeypatch.setattr(pages, "SEND_S_MAX", 1.0)
     monkeypatch.setattr(pages, "_PING_S", 1.0)
-    size = 100_000
+    # aiohttp looks at the buffer after 256 KiB at the latest: here, after two messages.
+    size = 140_000
 
     async def scenario(served: Served) -> None:
         _, writer = await open_raw(served)
@@ -241,6 +242,11 @@ def test_a_sleeping_reader_costs_one_message_and_is_closed(monkeypatch: pytest.M
             # Also after a failure: uvloop does not end while a closed socket has bytes to send.
             opened.push_async_callback(hang_up, writer)
             awake = await opened.enter_async_context(served.connect(max_msg_size=0))
+            server = served.server._runner.server
+            assert server is not None
+            for one in server.connections:
+                # With the usual 64 KiB, sending may stop at the rest of a single message.
+                one.transport.set_write_buffer_limits(high=size)
             most = 0
             beat = 0
             # Only while it reads does the one that is awake answer pings.
@@ -248,8 +254,6 @@ def test_a_sleeping_reader_costs_one_message_and_is_closed(monkeypatch: pytest.M
                 beat += 1
                 served.network.nodes["n1"].changes["state_hash"] = f"{beat:{size}}"
                 await hear(awake)
-                server = served.server._runner.server
-                assert server is not None
                 transports = [one.transport for one in server.connections if one.transport]
                 waiting = [one.get_write_buffer_size() for one in transports]
                 most = max(most, *waiting)
