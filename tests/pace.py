@@ -20,13 +20,15 @@ WORKERS = 4
 _WAITING = ("tests/integration/", "tests/unit/cli/", "tests/unit/client/")
 # The waiting files are spread over this share of the run, so that short ones end it.
 _WAITING_SHARE = 0.8
-# With Python's 700, the collector walks a test's store again and again while it is built.
+# With Python's 700, the collector walks the list of tests, or a test's store, again and again
+# while it is built.
 _OBJECTS_PER_COLLECTION = 50_000
 
 # Container images often forbid bytecode. Every worker and every process that a test starts
 # would then compile the package again, which takes a quarter of the run.
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+gc.set_threshold(_OBJECTS_PER_COLLECTION)
 
 
 @pytest.hookimpl(wrapper=True)
