@@ -17,7 +17,7 @@ from tests.integration.cluster import PATIENT, Cluster
 from tests.integration.test_cli_cluster import raftkv
 from tests.tools import require_tool
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 MANY = PART_ELEMENTS * 3 + 7
 
@@ -85,7 +85,6 @@ def whole_streams(client: Client[bytes]) -> list[Any]:
 
 
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
-@pytest.mark.long
 def test_streams_come_back_with_their_groups(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
@@ -125,7 +124,6 @@ def whole(client: Client[bytes]) -> dict[bytes, Any]:
 
 
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
-@pytest.mark.long
 def test_everything_comes_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
@@ -146,7 +144,6 @@ def test_everything_comes_back(
         assert whole(client) == before
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_fields_keep_their_times_to_live(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
@@ -164,7 +161,6 @@ def test_fields_keep_their_times_to_live(
         assert [time > 50_000 for time in times] == [True, False, True]
 
 
-@pytest.mark.long
 def test_the_keys_of_all_databases_come_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path
 ) -> None:
@@ -183,7 +179,6 @@ def test_the_keys_of_all_databases_come_back(
         assert (client.get("k5"), third.get("k5")) == (b"0", b"3")
 
 
-@pytest.mark.long
 def test_redis_cli_takes_an_export(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
     redis_cli = require_tool("redis-cli")
     fill(client)
@@ -245,7 +240,6 @@ def test_a_pipe_of_commands(cluster: Cluster, client: Client[bytes], tmp_path: P
     assert client.get("n") == b"2000"
 
 
-@pytest.mark.long
 def test_commands_take_effect_once_when_the_leader_is_killed(
     cluster: Cluster, client: Client[bytes], tmp_path: Path
 ) -> None:

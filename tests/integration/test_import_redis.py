@@ -24,7 +24,7 @@ from tests.unit.cli.rdb import LIBRARY
 from tests.unit.cli.runner import run_command
 from tests.unit.server.serving import serving
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 PASSWORD = "p@ss:word/1"
 KINDS = ("string", "list", "set", "hash", "zset")

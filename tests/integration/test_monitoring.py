@@ -14,7 +14,7 @@ from redis.connection import CacheProxyConnection, DefaultParser
 from tests.integration.cluster import PATIENT, Cluster, ClusterNode
 from tests.integration.wire import Wire
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 PROXY = (*PATIENT, "writes.on_follower=proxy")
 

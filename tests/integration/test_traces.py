@@ -6,7 +6,7 @@ from raftkv.server.traces import STEPS_MAX
 from tests.integration.cluster import PATIENT, Cluster
 from tests.integration.wire import Wire
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")
