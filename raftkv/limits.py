@@ -55,7 +55,13 @@ class Limits:
     """[limits]: every queue and size. Exceeding one is an error or back-pressure, never growth."""
 
     clients_max: Annotated[
-        int, Number(1, 1_000_000, "connections", "Client connections at a time.")
+        int,
+        Number(
+            1,
+            1_000_000,
+            "connections",
+            "Client connections at a time; fewer if the process has too few file descriptors.",
+        ),
     ] = 10_000
     key_bytes_max: Annotated[
         int,
