@@ -60,7 +60,12 @@ def without_marks(reply: bytes) -> bytes:
     if MARK not in reply:
         return reply
     reply = _IN_REPLY.sub(lambda found: b"$%d\r\n" % (int(found[1]) - PREFIX_BYTES), reply)
-    return _ANYWHERE.sub(b"", reply)
+    return remove_prefixes(reply)
+
+
+def remove_prefixes(text: bytes) -> bytes:
+    """Remove the database prefix from every key that an error or status text quotes."""
+    return _ANYWHERE.sub(b"", text)
 
 
 def parse_database(text: bytes) -> int:

@@ -29,6 +29,7 @@ from raftkv.kv.families import HANDLERS as FAMILIES
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.sessions import FENCED, RESULT_BYTES_MAX, Session, size_of
 from raftkv.kv.strings import Handler
+from raftkv.kv.utf8 import utf8_result
 from raftkv.types import NoList, Pairs
 
 EXPIRED: Final = "UNKNOWN session expired"
@@ -86,6 +87,10 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     if size_bytes > RESULT_BYTES_MAX:
         keyspace.roll_back(revision)
         result, size_bytes = RESULT_TOO_LARGE, 0
+    elif (stored := utf8_result(result)) != result:
+        # Keep what a snapshot will hold, or a node that loads one would count another size and
+        # answer a retry differently. The limit above applies to the original, as in 0.2.0.
+        result, size_bytes = stored, size_of(stored)
     sessions.keep(session, number, result, size_bytes)
     return result
 

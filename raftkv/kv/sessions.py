@@ -20,6 +20,7 @@ import heapq
 from typing import Any, Final
 
 from raftkv.kv.commands import ErrorReply
+from raftkv.kv.utf8 import utf8_text
 from raftkv.types import Couples, Decimals, Members, NoList, Pairs, Table
 
 # These limits decide what is refused, and so are part of the log format.
@@ -347,17 +348,10 @@ def pack_result(result: Any) -> Any:
     if result is FENCED:
         return [_FENCED_CODE]
     if type(result) is ErrorReply:
-        return [_ERROR_CODE, _sayable(result.message)]
+        return [_ERROR_CODE, utf8_text(result.message)]
     if isinstance(result, list):
         return [_LIST_CODES[type(result)], *map(pack_result, result)]
-    return _sayable(result) if type(result) is str else result
-
-
-def _sayable(text: str) -> str:
-    """Replace what is no UTF-8: scripts answer with anything, and MessagePack refuses it."""
-    if text.isascii():
-        return text
-    return text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
+    return utf8_text(result) if type(result) is str else result
 
 
 def unpack_result(packed: Any) -> tuple[Any, int]:

@@ -48,6 +48,7 @@ from raftkv.kv.rehearsal import Rehearsal
 from raftkv.kv.runs import get_run, set_run
 from raftkv.kv.scripting import Scripting
 from raftkv.kv.strings import Handler
+from raftkv.kv.utf8 import utf8_result
 
 STATE_HASH_BYTES: Final = 16
 
@@ -486,7 +487,13 @@ class KvStore:
         view = memoryview(payload)
         for position in range(0, len(view), _DIGEST_SLICE_BYTES):
             digest.update(view[position : position + _DIGEST_SLICE_BYTES])
-        digest.update(_RESULTS.encode((_outline(results), keyspace.expired)))
+        outline = _outline(results)
+        try:
+            encoded = _RESULTS.encode((outline, keyspace.expired))
+        except UnicodeEncodeError:
+            # 0.2.0 stopped at such an entry without a hash, so this holds at every level.
+            encoded = _RESULTS.encode((utf8_result(outline), keyspace.expired))
+        digest.update(encoded)
         keyspace.expired_count += len(keyspace.expired)
         keyspace.expired.clear()
         if keyspace.sessions.expired:

@@ -91,6 +91,7 @@ Numbers start at 1 and may arrive in any order. The first copy is executed; late
 reply, even an error. `lowest` is the lowest number whose reply the client still needs; only results
 below it are freed. `fenced` means that the write never was and never will be executed.
 
+* In an error or status reply, bytes that are not UTF-8 become U+FFFD. Values are not changed.
 * Below `lowest`, or without a live session, the reply is `UNKNOWN session expired`.
 * A session lives for its TTL (default one minute; one second to one day) after the last `ONCE`,
   `OUTCOME` or `KEEPALIVE`, in [lease time](../concepts/guarantees.md#time).

@@ -1,0 +1,36 @@
+"""Converts the error and status texts of a result to valid UTF-8.
+
+A text may quote a key or another argument, which can be any bytes. Such a text holds surrogate
+escapes, so that the client gets its bytes back. MessagePack strings must be UTF-8, so the state
+hash, sessions and the logged results of scripts use the converted text instead.
+
+The conversion is part of the log format. It leaves valid text unchanged, so converting twice is
+the same as converting once. Pure. Tests: tests/unit/kv/test_utf8.py.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from raftkv.kv.commands import ErrorReply
+from raftkv.kv.databases import remove_prefixes
+
+_TYPES_WITHOUT_TEXT: Final = frozenset((bytes, int, float, bool, type(None)))
+
+
+def utf8_text(text: str) -> str:
+    """Remove database prefixes from a text, and replace other invalid bytes with U+FFFD."""
+    if text.isascii():
+        return text
+    return remove_prefixes(text.encode("utf-8", "surrogateescape")).decode("utf-8", "replace")
+
+
+def utf8_result(result: Any) -> Any:
+    """Return a result with every text in it converted; the argument is not modified."""
+    if type(result) is str:
+        return utf8_text(result)
+    if type(result) is ErrorReply:
+        return ErrorReply(utf8_text(result.message))
+    if isinstance(result, list) and not _TYPES_WITHOUT_TEXT.issuperset(map(type, result)):
+        return type(result)(map(utf8_result, result))
+    return result
