@@ -9,7 +9,7 @@ entry SET_LEVEL, which a leader proposes when the last member has been upgraded
 
 A new opcode is of the newest level by itself. Once that has been released, whoever adds an
 opcode, or changes a result or a format, adds a level, and lists here what the one before had.
-The last released level is 2.
+The last released level is 3.
 
 Pure data. Docs: docs/reference/store-formats.md, docs/howto/upgrade.md.
 """
@@ -28,10 +28,12 @@ WITHOUT_HISTORY: Final = 1
 WITH_HISTORY: Final = 2
 # SET_LEVEL; images of version 3, which say the level.
 SAID: Final = 3
+# Release 0.3.0: docs/reference/store-formats.md lists what changes.
+VERSION_4: Final = 4
 
-NEWEST: Final = SAID
+NEWEST: Final = VERSION_4
 
-# The opcodes of the first level, and those that began with the second.
+# The opcodes of the first level, and those that began with the second and the third.
 _OF_FIRST: Final = """
 SET SET_WITH GET MGET MSET MSETNX GETSET GETDEL GETEX STRLEN APPEND GETRANGE SETRANGE INCRBY
 INCRBYFLOAT SET_IF DELEX DEL EXISTS TYPE RENAME RENAMENX COPY OBJECT_ENCODING OBJECT_FREQ
@@ -51,10 +53,22 @@ HISTORY ONCE OUTCOME SESSION_OPEN SESSION_KEEPALIVE SESSION_CLOSE SESSION_INFO S
 LEASE_GRANT LEASE_KEEPALIVE LEASE_REVOKE LEASE_TTL LEASE_LIST LEASE_ATTACH LEASE_DETACH
 LEASE_SET
 """
+_OF_THIRD: Final = """
+LCS PFADD PFCOUNT PFMERGE RESTORE DUMP MOVE SWAPDB COPY_TO HEXPIRE HPERSIST HTTL HPTTL
+HEXPIRETIME HPEXPIRETIME HGETEX HSETEX HGETDEL GEOPOS GEOHASH GEODIST GEOSEARCH GEOSEARCHSTORE
+XADD XTRIM XDEL XSETID XLEN XRANGE XREAD XREADGROUP XACK XCLAIM XAUTOCLAIM XGROUP_CREATE
+XGROUP_SETID XGROUP_DESTROY XGROUP_CREATECONSUMER XGROUP_DELCONSUMER XPENDING XINFO STREAM_HELP
+EVAL EVAL_RO SCRIPTED SCRIPT_LOAD SCRIPT_EXISTS SCRIPT_FLUSH FUNCTION_LOAD FUNCTION_DELETE
+FUNCTION_FLUSH FUNCTION_LIST FUNCTION_DUMP FUNCTION_STATS ACL_SETUSER ACL_DELUSER ACL_GETUSER
+ACL_LIST ACL_USERS ACL_DRYRUN PART WHOLE MARK
+"""
+_RELEASED: Final = dict.fromkeys(_OF_SECOND.split(), WITH_HISTORY) | dict.fromkeys(
+    _OF_THIRD.split(), SAID
+)
 
 # The level with which an opcode began: the newest, unless it is known to be older.
 BEGAN: Final[dict[int, int]] = {
-    int(opcode): WITH_HISTORY if opcode.name in _OF_SECOND.split() else NEWEST
+    int(opcode): _RELEASED.get(opcode.name, NEWEST)
     for opcode in Opcode
     if opcode.name not in _OF_FIRST.split()
 }
