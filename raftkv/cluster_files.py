@@ -20,6 +20,7 @@ from pathlib import Path
 
 from raftkv.config import MEMBERS_MAX, Config, ListenConfig, is_loopback, split_address
 from raftkv.errors import ConfigError
+from raftkv.file_writing import create_file, link_target
 from raftkv.types import Member, NodeId
 
 LOCAL_HOST = "127.0.0.1"
@@ -335,12 +336,13 @@ def ensure_peer_secret(path: Path) -> bool:
     """
     if path.exists():
         return False
+    path = link_target(path)
     path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    file = create_file(temporary)
     try:
-        with os.fdopen(descriptor, "w", encoding="ascii") as file:
-            file.write(secrets.token_hex(SECRET_BYTES) + "\n")
+        with file:
+            file.write(secrets.token_hex(SECRET_BYTES).encode() + b"\n")
             file.flush()
             os.fsync(file.fileno())
         # A link fails where the name exists; a rename would replace another's secret.

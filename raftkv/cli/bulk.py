@@ -27,6 +27,7 @@ from raftkv.cli import terminal
 from raftkv.cli.bulk_progress import shown_progress
 from raftkv.cli.options import Target, target_options
 from raftkv.errors import ConfigError, IndefiniteError, RaftKvError
+from raftkv.file_writing import PRIVATE, create_file, link_target
 from raftkv.kv.databases import DATABASES
 
 if TYPE_CHECKING:
@@ -52,20 +53,27 @@ class _Output:
         self.cursor = 0
         self.keys = 0
         self._request = request
-        self._path = None if name == _STDIO else Path(name)
-        if self._path is None:
-            self._stream: BinaryIO = sys.stdout.buffer
+        self._path: Path | None = None
+        self._stream: BinaryIO = sys.stdout.buffer
+        if name == _STDIO:
             return
+        if os.path.exists(name) and not os.path.isfile(name):
+            # A pipe or a device must not be renamed over.
+            self._stream = Path(name).open("wb")  # noqa: SIM115
+            return
+        self._path = link_target(name)
         self._partial = self._path.with_name(self._path.name + ".partial")
         self._state = self._path.with_name(self._path.name + ".partial.state")
         if not restart and self._state.exists() and self._partial.exists():
             size = self._read_state()
             self._stream = self._partial.open("r+b")
+            os.fchmod(self._stream.fileno(), PRIVATE)
             self._stream.truncate(size)
             self._stream.seek(size)
         else:
             self._state.unlink(missing_ok=True)
-            self._stream = self._partial.open("wb")
+            self._partial.unlink(missing_ok=True)
+            self._stream = create_file(self._partial)
 
     def _read_state(self) -> int:
         """Take over how far an earlier export came; return the bytes it was sure of."""
@@ -97,7 +105,9 @@ class _Output:
             "request": self._request,
         }  # fmt: skip
         fresh = self._state.with_name(self._state.name + ".new")
-        fresh.write_text(json.dumps(state), encoding="utf-8")
+        fresh.unlink(missing_ok=True)
+        with create_file(fresh) as file:
+            file.write(json.dumps(state).encode())
         fresh.replace(self._state)
 
     def finish(self) -> None:
@@ -109,7 +119,7 @@ class _Output:
 
     def close(self) -> None:
         """Let go of the file."""
-        if self._path is not None:
+        if self._stream is not sys.stdout.buffer:
             self._stream.close()
 
 

@@ -12,7 +12,6 @@ Who calls: `cli.certs`. Tests make their certificates with it, too.
 from __future__ import annotations
 
 import ipaddress
-import os
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -27,6 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftkv.config import is_node_id, split_address
 from raftkv.errors import ConfigError
+from raftkv.file_writing import replace_file
 from raftkv.transport.certificates import NODE_URI
 
 CA_NAME = "ca"
@@ -234,13 +234,6 @@ def _pem_of(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def _write(files: CertificateFiles, certificate: bytes, key: bytes) -> CertificateFiles:
-    for path, data, mode in ((files.key, key, 0o600), (files.certificate, certificate, 0o644)):
-        temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
-        try:
-            descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(data)
-            temporary.replace(path)
-        finally:
-            temporary.unlink(missing_ok=True)
+    replace_file(files.key, key)
+    replace_file(files.certificate, certificate, mode=0o644)
     return files

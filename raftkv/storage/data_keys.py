@@ -16,16 +16,15 @@ storage.wal, storage.wal_recovery and storage.sealed_file encrypt.
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import os
 import secrets
 import stat
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import ConfigError
+from raftkv.file_writing import replace_file
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -252,28 +251,8 @@ def _lines_of_keys(path: str) -> list[str]:
 
 def _replace(path: str, lines: Sequence[str]) -> None:
     """Write the whole file, for its old owner; a crash leaves the old or the new one."""
-    place = Path(path)
-    temporary = place.with_name(f".{place.name}.{secrets.token_hex(8)}")
     try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        try:
-            with os.fdopen(descriptor, "w", encoding="ascii") as file:
-                if place.exists():
-                    status = place.stat()
-                    os.fchown(descriptor, status.st_uid, status.st_gid)
-                file.write(_HEAD + "".join(f"{line}\n" for line in lines))
-                file.flush()
-                os.fsync(file.fileno())
-            os.replace(temporary, place)
-        except BaseException:
-            with contextlib.suppress(OSError):
-                temporary.unlink()
-            raise
-        directory = os.open(place.parent, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        replace_file(path, (_HEAD + "".join(f"{line}\n" for line in lines)).encode())
     except OSError as error:
         raise _refused(path, f"cannot be written: {error.strerror or error}") from error
 

@@ -1,0 +1,54 @@
+"""Writes files that a user names: atomically, through symbolic links, and privately.
+
+Renaming over a symbolic link would replace the link and leave its target outdated, so every
+function here that replaces a file resolves links first.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from pathlib import Path
+from typing import BinaryIO, Final
+
+PRIVATE: Final = 0o600
+
+
+def link_target(path: str | Path) -> Path:
+    """Return the file that a symbolic link points to, existing or not; other paths unchanged."""
+    return Path(os.path.realpath(path) if os.path.islink(path) else path)
+
+
+def create_file(path: Path, mode: int = PRIVATE) -> BinaryIO:
+    """Open a new file for writing; fails if the name exists, even as a link."""
+    return open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb")
+
+
+def replace_file(path: str | Path, data: bytes, *, mode: int = PRIVATE) -> None:
+    """Write a whole file durably; a crash leaves the old content or the new.
+
+    An existing file keeps its owner and group, and stays readable by that group if it was,
+    because a node may depend on either to open it.
+
+    Raises:
+        OSError: The file cannot be written, or its owner cannot be kept.
+    """
+    target = link_target(path)
+    temporary = target.with_name(f".{target.name}.{os.urandom(8).hex()}")
+    try:
+        with create_file(temporary, mode) as file:
+            if target.exists():
+                old = target.stat()
+                os.fchown(file.fileno(), old.st_uid, old.st_gid)
+                os.fchmod(file.fileno(), mode | (old.st_mode & stat.S_IRGRP))
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(target)
+    finally:
+        temporary.unlink(missing_ok=True)
+    directory = os.open(target.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
