@@ -1,24 +1,26 @@
-"""Requests of programs written for 0.1.0 get the replies that they got there."""
+"""Requests of programs written for a release get the replies that they got there."""
 
 import zlib
 from itertools import count
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from raftkv.kv import arguments, scan
 from tests.golden.write_replies import replies
 
-GOLDEN = Path(__file__).parents[1] / "golden" / "surface" / "replies-0.1.0.bin"
+RELEASED = sorted((Path(__file__).parents[1] / "golden" / "surface").glob("replies-*.bin"))
 # Replies that were wrong, or could not tell something then; the changelog says so.
 CORRECTED: dict[bytes, bytes] = {}
 
 
-def test_every_option_means_what_it_meant_in_0_1_0(monkeypatch):
+@pytest.mark.parametrize("released", RELEASED, ids=lambda path: path.stem)
+def test_every_option_means_what_it_meant(released, monkeypatch):
     # The choices of SRANDMEMBER and the like go by the number of those before.
     monkeypatch.setattr(arguments, "_seeds", count(1))
     monkeypatch.setattr(scan, "_random_key_seeds", count(1))
-    told = msgspec.msgpack.decode(zlib.decompress(GOLDEN.read_bytes()))
+    told = msgspec.msgpack.decode(zlib.decompress(released.read_bytes()))
     again = replies([words for _, words, _ in told])
     changed = [
         (b" ".join(words), before, after)

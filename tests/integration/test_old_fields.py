@@ -1,7 +1,6 @@
-"""Dashboards made for 0.1.0 find every field and metric that they read.
+"""Dashboards made for a release find every field and metric that they read.
 
-The list was written by that release: `python -m tests.integration.test_old_fields` with its
-package on the path.
+Each list was written by its release: `python -m tests.integration.test_old_fields CHECKOUT`.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ import pytest
 
 from tests.integration.cluster import Cluster
 
-GOLDEN = Path(__file__).parents[1] / "golden" / "fields-0.1.0.json"
+RELEASED = sorted((Path(__file__).parents[1] / "golden").glob("fields-*.json"))
 
 
 def fields(directory: Path, environment: dict[str, str]) -> dict[str, list[str]]:
@@ -41,11 +40,12 @@ def fields(directory: Path, environment: dict[str, str]) -> dict[str, list[str]]
 
 
 @pytest.mark.slow
-def test_no_field_of_0_1_0_is_missing(tmp_path: Path) -> None:
+def test_no_field_of_a_release_is_missing(tmp_path: Path) -> None:
     found = fields(tmp_path, {})
     missing = {
-        where: sorted(set(names) - set(found[where]))
-        for where, names in json.loads(GOLDEN.read_text()).items()
+        (released.stem, where): sorted(set(names) - set(found[where]))
+        for released in RELEASED
+        for where, names in json.loads(released.read_text()).items()
     }
     assert missing == {where: [] for where in missing}
 

@@ -11,19 +11,30 @@ import msgspec
 import pytest
 
 from raftkv.kv import levels
-from raftkv.kv.codec import encode_batch
+from raftkv.kv.codec import decode_batch, encode_batch
 from raftkv.kv.commands import Opcode
+from raftkv.kv.image_loader import ImageLoader
 from raftkv.kv.store import KvStore
+from raftkv.kv.transactions import commands_inside
+from tests.cases import first_short
 from tests.unit.kv.driver import reload
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "kv"
+RELEASED = [levels.WITHOUT_HISTORY, levels.WITH_HISTORY, levels.SAID]
 
 
 def logs(level):
     return msgspec.msgpack.decode(zlib.decompress((GOLDEN / f"log-{level}.bin").read_bytes()))
 
 
-@pytest.mark.parametrize("level", [levels.WITHOUT_HISTORY, levels.WITH_HISTORY])
+def snapshot_hash(store):
+    image = store.start_image()
+    for _ in image.slices():
+        pass
+    return image.image_hash
+
+
+@pytest.mark.parametrize("level", RELEASED)
 def test_the_log_of_an_older_version_has_the_effects_it_had_there(level):
     for entries, image_hash in logs(level):
         store = KvStore()
@@ -34,13 +45,10 @@ def test_the_log_of_an_older_version_has_the_effects_it_had_there(level):
                 store.apply(index, payload)
             assert store.state_hash == state_hash, f"entry {index}"
         assert store.level == level
-        image = store.start_image()
-        for _ in image.slices():
-            pass
-        assert image.image_hash == image_hash
+        assert snapshot_hash(store) == image_hash
 
 
-@pytest.mark.parametrize("level", [levels.WITHOUT_HISTORY, levels.WITH_HISTORY])
+@pytest.mark.parametrize("level", RELEASED)
 def test_an_image_keeps_the_level(level):
     store = KvStore()
     for index, (payload, _) in enumerate(logs(level)[0][0], 1):
@@ -51,3 +59,49 @@ def test_an_image_keeps_the_level(level):
         encode_batch(0, 0, 0, [(int(Opcode.SET_LEVEL), levels.NEWEST)]),
     )
     assert reload(store).level == levels.NEWEST
+
+
+# Written by tests/golden/write_command_logs.py.
+COMMAND_LOGS = logs("3-commands")
+# The last one has large collections.
+NAMES = first_short(COMMAND_LOGS, len(COMMAND_LOGS) - 1)
+
+
+def replay(store, entries):
+    for payload, state_hash in entries[store.applied_index :]:
+        results = store.apply(store.applied_index + 1, payload)
+        assert store.state_hash == state_hash, (
+            f"entry {store.applied_index}: {decode_batch(payload).commands!r:.1000} "
+            f"gave {results!r:.1000}"
+        )
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_every_command_of_version_3_has_the_effects_it_had_there(name):
+    entries, image_hash, _ = COMMAND_LOGS[name]
+    store = KvStore()
+    replay(store, entries)
+    assert snapshot_hash(store) == image_hash
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_snapshot_of_version_3_and_the_rest_of_its_log_give_the_same_state(name):
+    entries, image_hash, (index, snapshot) = COMMAND_LOGS[name]
+    loader = ImageLoader()
+    loader.feed(snapshot)
+    store = loader.finish()
+    assert (store.applied_index, store.level) == (index, levels.SAID)
+    replay(store, entries)
+    assert snapshot_hash(store) == image_hash
+
+
+def test_the_logs_of_version_3_use_every_opcode_of_that_version():
+    used = set()
+    for entries, *_ in COMMAND_LOGS.values():
+        for payload, _ in entries:
+            for command in decode_batch(payload).commands:
+                inner = commands_inside(command) if command[0] == Opcode.EXEC else []
+                used |= {one[0] for one in (command, *inner)}
+    known = {opcode for opcode in Opcode if levels.BEGAN.get(opcode, 0) <= levels.SAID}
+    # The log holds the effects of a script, never the script.
+    assert known - used == {Opcode.EVAL, Opcode.EVAL_RO}
