@@ -16,7 +16,6 @@ import gc
 import importlib
 import os
 import random
-import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -35,6 +34,7 @@ from raftkv.errors import (
     ProtocolError,
     StorageError,
 )
+from raftkv.node_signals import handled_by
 from raftkv.observe.journal import PEER_OBSERVE, Journal
 from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver, configure_logging
@@ -205,6 +205,13 @@ class Node:
             return self._report(EXIT_INTERNAL, "disk_failed", error)
         except StorageError as error:
             return self._report(EXIT_INTERNAL, "disk_failed", error)
+        soon = asyncio.get_running_loop().call_soon_threadsafe
+        with handled_by(
+            stop=lambda: soon(self._ended.set), reload=lambda: soon(self._look_at_files)
+        ):
+            return await self._serve()
+
+    async def _serve(self) -> int:
         try:
             await self._start()
         except OSError as error:
@@ -482,11 +489,6 @@ class Node:
     async def _start(self) -> None:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(self._unexpected)
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._ended.set)
-        # It comes from an operator, or from a terminal that is closed under the node.
-        hung_up = self._ended.set if os.isatty(0) else self._look_at_files
-        loop.add_signal_handler(signal.SIGHUP, hung_up)
         listen = self._config.listen
         await _open("listen.peer", listen.peer, self.mesh.start)
         await _open("listen.client", listen.client, self.listener.start)
