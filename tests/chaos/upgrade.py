@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """A cluster of an earlier version is upgraded node by node, while clients write.
 
-    python tests/chaos/upgrade.py --from 789b236 --seed 1
+    python tests/chaos/upgrade.py --from 0f19fb9 --seed 1
 
 The earlier version runs from its own source, taken from git. At every step the leadership
 changes: to the node that has just been started, and away from it by kill -9. An upgraded
@@ -9,6 +9,7 @@ node gets a snapshot from an old leader, an old node gets one from an upgraded l
 one node is taken back a version in between. In the end all nodes must agree to use what
 the new version knows, and one that is taken back after that must do no harm. Every key must
 have its last acknowledged write on every node, and the recorded history must be linearizable.
+Where the earlier version has Lua, some of the clients write through scripts and functions.
 
 Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 """
@@ -26,11 +27,13 @@ from raftkv.kv import levels
 from tests.chaos.asking import fill
 from tests.chaos.judgement import Witnesses, add_report_option
 from tests.chaos.script import Script
+from tests.chaos.script_writers import ScriptWriter, add_script_writers
 from tests.integration.cluster import ROOT, SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
 from tests.integration.writers import Load
 
-# 0.1.0, and the last commit whose log and images were of version 1.
-EARLIER = ("789b236", "18492b0")
+# 0.2.0, 0.1.0, and the last commit whose log and images were of version 1.
+EARLIER = ("0f19fb9", "789b236", "18492b0")
+WITHOUT_SCRIPTS = EARLIER[1:]
 FLOWING_WRITES = 50
 
 
@@ -76,6 +79,15 @@ class Upgrade:
         for node in self._cluster.nodes:
             node.environment = dict(self._old)
         self._cluster.start()
+
+    def add_scripts(self) -> None:
+        """Add clients that write through Lua, as soon as the earlier version accepts it."""
+        cluster = self._cluster
+        cluster.wait_until(
+            lambda: cluster.wait_for_leader().call("EVAL", "return 1", 0) == 1, "scripts run"
+        )
+        leader = cluster.wait_for_leader().client
+        add_script_writers(self._load, cluster.addresses, leader, self._script.random)
 
     def course(self, witnesses: Witnesses) -> None:
         """Go from the one version to the other, with every mixture between them."""
@@ -201,15 +213,20 @@ def run(script: Script) -> str:
         load = Load(cluster.addresses, writers=3, random_source=script.random, think_s=0.02)
         upgrade = Upgrade(script, cluster, load, source)
         upgrade.start_old()
+        if commit not in WITHOUT_SCRIPTS:
+            upgrade.add_scripts()
         witnesses = Witnesses(script, cluster)
         with load, witnesses:
             upgrade.course(witnesses)
         status = cluster.wait_until_converged()
         load.check(cluster.addresses)
+        scripted = [one.counted.acknowledged for one in load.writers if type(one) is ScriptWriter]
+        assert all(scripted), "a client got no script executed"
         verdict = witnesses.judge()
         return (
             f"from {commit} in {upgrade.steps} steps, {upgrade.snapshots} snapshots between "
-            f"versions; {load.totals()}; every key right on all nodes, equal state hash at index "
+            f"versions; {load.totals()}; {sum(scripted)} writes by scripts; "
+            f"every key right on all nodes, equal state hash at index "
             f"{status['applied_index']}; {verdict}"
         )
 
