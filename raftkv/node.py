@@ -46,7 +46,8 @@ from raftkv.replica.ports import Stopped, Stopwatches
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
 from raftkv.replica.shell import SyncWorker, SystemClock, ThreadWorker, TurnScheduler
-from raftkv.seams import PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
+from raftkv.replica.stall_timer import ticking
+from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
 from raftkv.server.client_memory import clients_memory_possible
 from raftkv.server.descriptors import clients_possible
 from raftkv.server.listener import ClientListener
@@ -205,9 +206,13 @@ class Node:
             return self._report(EXIT_INTERNAL, "disk_failed", error)
         except StorageError as error:
             return self._report(EXIT_INTERNAL, "disk_failed", error)
-        soon = asyncio.get_running_loop().call_soon_threadsafe
-        with handled_by(
-            stop=lambda: soon(self._ended.set), reload=lambda: soon(self._look_at_files)
+        loop = asyncio.get_running_loop()
+        soon = loop.call_soon_threadsafe
+        with (
+            handled_by(
+                stop=lambda: soon(self._ended.set), reload=lambda: soon(self._look_at_files)
+            ),
+            ticking(loop, self.replica.stalls),
         ):
             return await self._serve()
 
@@ -440,7 +445,7 @@ class Node:
 
     def _frames(self, node: NodeId, frames: list[Frame]) -> None:
         for kind, body in frames:
-            if kind in (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE):
+            if kind in (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE, PEER_BUSY):
                 try:
                     self.replica.receive(node, kind, body)
                 except ProtocolError as error:

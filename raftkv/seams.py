@@ -21,6 +21,7 @@ T = TypeVar("T")
 PEER_RAFT = 1
 PEER_SNAPSHOT = 2
 PEER_STATE = 3
+PEER_BUSY = 4
 PEER_FORWARD = 16
 PEER_FORWARD_REPLY = 17
 PEER_PUBLISH = 18
@@ -211,6 +212,10 @@ class Network(Protocol):
 
     def flush(self) -> None:
         """Hand everything queued to the operating system, one write a peer."""
+        ...
+
+    def announce(self, kind: int, body: bytes) -> None:
+        """Send one small frame to every peer at once; it may overtake others, or be lost."""
         ...
 
     def drop(self, node: NodeId, reason: str) -> None:

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from raftkv.engine.configuration import ConfigurationHistory, decode_configuration
 from raftkv.engine.inbox import take
 from raftkv.engine.log import RaftLog
-from raftkv.engine.messages import APPEND_ENTRIES_MAX
+from raftkv.engine.messages import APPEND_ENTRIES_MAX, encode
 from raftkv.engine.read_index import ReadIndex
 from raftkv.engine.ready import (
     KIND_CONFIGURATION,
@@ -284,7 +284,7 @@ class RaftCore:
         holds whatever was acknowledged to anybody.
 
         Args:
-            now_ms: Of the clock of the steps, read after what is to be judged.
+            now_ms: Of the clock of the steps, read after the request has arrived.
         """
         return self.has_own_noop and now_ms < self._engine.lease_end_ms()
 
@@ -388,6 +388,7 @@ class RaftCore:
         asks: bool = False,
         wall_ms: int = 0,
         log_time_ms: int = 0,
+        stalled_ms: int = 0,
     ) -> Ready:
         """Advance once.
 
@@ -404,6 +405,7 @@ class RaftCore:
             wall_ms: Wall clock, which the leader hears.
             log_time_ms: What this node takes for the present log time, 0 if it does not
                 know it; passed on to candidates with a vote.
+            stalled_ms: How long since the last step this node was busy and told its peers so.
 
         Returns:
             What to do, in the order of its fields.
@@ -418,6 +420,8 @@ class RaftCore:
         engine.wall_ms = wall_ms
         engine.log_time_ms = log_time_ms
         led_term = engine.term if engine.is_leader else None
+        if stalled_ms:
+            engine.excuse_stall(stalled_ms)
         engine.step_down_if_stalled()
         for item in inbox:
             take(engine, item)
@@ -435,6 +439,14 @@ class RaftCore:
         engine.last_step_ms = now_ms
         self.is_leader = engine.is_leader
         return ready
+
+    def commit_notices(self) -> list[tuple[NodeId, bytes]]:
+        """Return messages that tell the followers the commit index, between two steps.
+
+        They wait for no write: a leader that has committed an entry has a durable term.
+        """
+        notices = self._engine.commit_notices() if self.has_own_noop else []
+        return [(node_id, encode(message)) for node_id, message in notices]
 
     def allocate_sequence(self) -> WriteSequence:
         """Return the number of a WAL write that carries no records."""

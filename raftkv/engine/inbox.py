@@ -13,6 +13,7 @@ from raftkv.engine.ready import (
     DiskSpace,
     EntriesRead,
     Inbound,
+    PeerBusy,
     PeerDown,
     PeerMessage,
     PeerUp,
@@ -46,6 +47,9 @@ def take(engine: SnapshotMends, item: Inbound) -> None:
     if type(item) is Synced:
         engine.log.note_synced(item.sequence)
         engine.sync_progress_ms = engine.now_ms
+        return
+    if type(item) is PeerBusy:
+        engine.on_busy(item)
         return
     engine.members_changed()
     if type(item) is PeerUp:
@@ -91,6 +95,8 @@ def _peer_down(engine: SnapshotMends, node_id: NodeId) -> None:
     if state is None:
         return
     state.connected = False
+    if state.busy_until_ms > engine.now_ms:
+        engine.hold(node_id, 0)
     if node_id == engine.leader_id:
         # What was asked, or answered, may be lost with the link.
         engine.ready.asks_failed = True

@@ -173,6 +173,21 @@ class PeerMessage(NamedTuple):
     body: bytes
 
 
+class PeerBusy(NamedTuple):
+    """A member is executing a long command.
+
+    Attributes:
+        term: Of the member.
+        hold_ms: How much longer than usual it may be silent; 0 when it has finished.
+        leads: It is the leader of that term.
+    """
+
+    node: NodeId
+    term: int
+    hold_ms: int
+    leads: bool
+
+
 class Synced(NamedTuple):
     """Every WAL write up to `sequence` is durable."""
 
@@ -216,6 +231,7 @@ Inbound = (
     PeerUp
     | PeerDown
     | PeerMessage
+    | PeerBusy
     | Synced
     | DiskSpace
     | SnapshotTaken

@@ -9,17 +9,20 @@ stickiness would keep a dead leader in office.
   names; PySyncObj counts messages.
 * A leader whose loop or disk stalled for an election timeout steps down when it
   wakes, before it serves anything.
+* A node that says it is busy is waited for longer, and does not count its own
+  stall as the silence of others. That moves timers only, and proves nothing.
 
 PySyncObj's vote handlers and its way into office run unchanged behind these
 guards; its timers are replaced.
 
 Source: Raft thesis, sections 4.2.3 and 9.6.
-Tests: tests/unit/engine/test_election.py.
+Tests: tests/unit/engine/test_election.py, tests/unit/engine/test_busy.py.
 """
 
 from __future__ import annotations
 
 from raftkv.engine.messages import VoteReply, VoteRequest
+from raftkv.engine.ready import PeerBusy
 from raftkv.engine.syncobj_library import CANDIDATE, SyncObj
 from raftkv.engine.syncobj_replication import ReplicationMends
 from raftkv.types import Index, NodeId
@@ -36,7 +39,7 @@ class ElectionMends(ReplicationMends):
             return True
         timeout = self.settings.election_timeout_min_ms
         return (
-            self.now_ms - self.leader_contact_ms < timeout
+            self.now_ms - self.leader_contact_ms < timeout + self.leader_hold_ms
             or self.now_ms - self.started_ms < self.start_refusal_ms
         )
 
@@ -246,10 +249,38 @@ class ElectionMends(ReplicationMends):
         elif self.now_ms >= self.election_due_ms() and self.may_campaign:
             self._ask_for_prevotes()
 
+    def on_busy(self, item: PeerBusy) -> None:
+        """Wait longer for the leader, or as the leader for a follower, if it is of this term."""
+        if item.term != self.term or item.node not in self.peers:
+            return
+        # A leader that has stepped down still has its term, and must not delay its successor.
+        if self.is_leader or (item.leads and item.node == self.leader_id):
+            self.hold(item.node, item.hold_ms)
+
+    def hold(self, node_id: NodeId, hold_ms: int) -> None:
+        """Count the silence of a peer from `hold_ms` after now."""
+        self.peers[node_id].busy_until_ms = self.now_ms + hold_ms
+        if node_id == self.leader_id:
+            self.leader_contact_ms = self.now_ms
+            self.postpone_election()
+
+    def excuse_stall(self, stalled_ms: int) -> None:
+        """Keep a stall that this node has announced out of the timers that detect failures."""
+        if self.own_stalls.excuses_another(self.leader_contact_ms):
+            self._SyncObj__raftElectionDeadline += stalled_ms / 1000
+        self.own_stalls.add(self.now_ms, stalled_ms)
+
+    def _is_overdue(self, since_ms: int) -> bool:
+        """Whether the longest election timeout has passed, apart from this node's own stalls."""
+        timeout_ms = self.settings.election_timeout_max_ms
+        return (
+            self.now_ms - since_ms > timeout_ms
+            and self.own_stalls.silence_ms(since_ms, self.now_ms) > timeout_ms
+        )
+
     def step_down_if_stalled(self) -> None:
         """Leave office if the loop slept for an election timeout: another may lead."""
-        asleep_ms = self.now_ms - self.last_step_ms
-        if asleep_ms <= self.settings.election_timeout_max_ms or not self.is_leader:
+        if not self.is_leader or not self._is_overdue(self.last_step_ms):
             return
         # Alone there is nobody else who could have been elected.
         if self.configurations.in_force.quorum == 1 and self.may_vote:
@@ -257,16 +288,18 @@ class ElectionMends(ReplicationMends):
         self.step_down()
 
     def _hears_quorum(self) -> bool:
-        oldest = (self.now_ms - self.settings.election_timeout_max_ms) / 1000
-        heard = self._SyncObj__lastResponseTime
+        heard_s = self._SyncObj__lastResponseTime
         peers, own, quorum, _ = self.counting()
-        count: int = sum(heard[state.node] > oldest for state in peers)
-        return count + own >= quorum
+        count: int = own
+        for state in peers:
+            heard_ms = round(heard_s[state.node] * 1000)
+            count += not self._is_overdue(heard_ms) or not self._is_overdue(state.busy_until_ms)
+        return count >= quorum
 
     def _disk_stalled(self) -> bool:
         if self.log.synced >= self.log.last_sequence:
             self.sync_progress_ms = self.now_ms
-        return self.now_ms - self.sync_progress_ms > self.settings.election_timeout_max_ms
+        return self._is_overdue(self.sync_progress_ms)
 
 
 def _lower_median(values: list[int]) -> int:

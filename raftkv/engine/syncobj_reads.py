@@ -113,7 +113,7 @@ class ReadMends(MembershipMends):
 
     def election_due_ms(self) -> int:
         """Return when this node may stand; one that has just started not even for itself."""
-        deadline_ms = int(self._SyncObj__raftElectionDeadline * 1000) + 1
+        deadline_ms = int(self._SyncObj__raftElectionDeadline * 1000) + 1 + self.leader_hold_ms
         return max(deadline_ms, self.started_ms + self.start_refusal_ms)
 
     def lease_end_ms(self) -> int:

@@ -286,21 +286,7 @@ class ReplicationMends(ReadMends):
                 entries = self._from_disk(state, next_index)
         if not entries and not due:
             return
-        previous_term = self.log.term_at(next_index - 1)
-        if previous_term is None:
-            raise SafetyViolationError(f"no entry {next_index - 1} to send after")
-        self.send(
-            node_id,
-            Append(
-                term=self.term,
-                round=self.round,
-                commit=self.commit_index,
-                prev_index=next_index - 1,
-                prev_term=previous_term,
-                answer=self.round_requested,
-                entries=[(term, command) for command, _, term in entries],
-            ),
-        )
+        self.send(node_id, self._append_from(next_index, entries))
         if entries:
             last = entries[-1][1]
             size = sum(len(command) for command, _, _ in entries)
@@ -309,6 +295,33 @@ class ReplicationMends(ReadMends):
             state.inflight_bytes += size
             if last < self.log.evicted_index:
                 self._want(state, last + 1)
+
+    def _append_from(self, next_index: int, entries: list[LogEntry]) -> Append:
+        previous_term = self.log.term_at(next_index - 1)
+        if previous_term is None:
+            raise SafetyViolationError(f"no entry {next_index - 1} to send after")
+        return Append(
+            term=self.term,
+            round=self.round,
+            commit=self.commit_index,
+            prev_index=next_index - 1,
+            prev_term=previous_term,
+            answer=self.round_requested,
+            entries=[(term, command) for command, _, term in entries],
+        )
+
+    def commit_notices(self) -> list[tuple[NodeId, Append]]:
+        """Return an empty append for each follower, without changing anything.
+
+        It repeats the last round: an answer to a new one would confirm reads that arrive later.
+        """
+        return [
+            (node_id, self._append_from(next_index, []))
+            for node_id, state in self.peers.items()
+            if state.connected
+            and state.reached
+            and (next_index := self.next_indexes[state.node]) > self.log.base_index
+        ]
 
     # ------------------------------------------------------------ long logs
 

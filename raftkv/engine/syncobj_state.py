@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, NoReturn
 from raftkv.engine import messages
 from raftkv.engine.configuration import ConfigurationHistory
 from raftkv.engine.log import RaftLog
+from raftkv.engine.own_stalls import OwnStalls
 from raftkv.engine.ready import LogEntry, OutgoingMessage, PeerHello, Ready
 from raftkv.engine.syncobj_library import (
     CANDIDATE,
@@ -116,6 +117,7 @@ class PeerState:
         reading: First index of what is being read from the disk for it, or 0.
         wall_offset_ms: Its wall clock less this node's boot clock, as last heard; None
             before it has said it.
+        busy_until_ms: Its silence counts from here, because it said that it is busy.
     """
 
     node: PeerNode
@@ -131,6 +133,7 @@ class PeerState:
     wants_snapshot: bool = False
     reading: int = 0
     wall_offset_ms: int | None = None
+    busy_until_ms: int = -(1 << 62)
 
     def forget_inflight(self) -> None:
         """Nothing sent before counts as on its way any more."""
@@ -195,6 +198,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         # When a candidate that this node is ahead of last counted on a vote it does not have.
         self.counted_ms = self.leader_contact_ms
         self.sync_progress_ms = now_ms
+        self.own_stalls = OwnStalls()
         self.peers: dict[NodeId, PeerState] = {}
         self.known_counting: Counting | None = None
         self.members_version = 0
@@ -280,6 +284,13 @@ class EngineState(SyncObj):  # type: ignore[misc]
         """Who leads, as far as this node knows."""
         leader: PeerNode | None = self._SyncObj__raftLeader
         return None if leader is None else NodeId(leader.id)
+
+    @property
+    def leader_hold_ms(self) -> int:
+        """How long after the last contact a busy leader has asked this node to wait."""
+        leader: PeerNode | None = self._SyncObj__raftLeader
+        state = None if leader is None else self.peers.get(leader.id)
+        return 0 if state is None else max(0, state.busy_until_ms - self.leader_contact_ms)
 
     @property
     def next_indexes(self) -> dict[PeerNode, int]:

@@ -449,6 +449,15 @@ class Batches:
             self._answer(self._pending[0], TIMEOUT)
         self._large.expire(now_ms)
 
+    def postpone(self, stalled_ms: int) -> None:
+        """Extend all deadlines by a time in which this node could not have answered."""
+        for batch in self._pending:
+            batch.deadline_ms += stalled_ms
+        for large in self._large.waiting:
+            large.since_ms += stalled_ms
+        if self._held_up_ms is not None:
+            self._held_up_ms += stalled_ms
+
     def next_deadline_ms(self) -> int | None:
         """Return when `expire` has something to do."""
         first = self._pending[0].deadline_ms if self._pending else None

@@ -42,6 +42,7 @@ class BatchClock:
         self.term: Term | None = None
         self._time: LogTime | None = None
         self._stamped_ms = 0
+        self._stamped_lease_ms = 0
         self._wall_offset_ms: int | None = None
         self._steered_ms = clock.now_ms() - STEERING_INTERVAL_MS
         self._waiting_term: Term | None = None
@@ -96,12 +97,19 @@ class BatchClock:
             now_ms=self._clock.now_ms(),
         )
         self._stamped_ms = 0
+        self._stamped_lease_ms = store.lease_time_ms
 
     def stamp(self, store: KvStore) -> tuple[int, int]:
         """Return log time and lease time for a batch made now."""
         time = self._advance(store)
         self._stamped_ms = self._clock.now_ms()
+        self._stamped_lease_ms = time.lease_time_ms
         return time.log_time_ms, time.lease_time_ms
+
+    def pause_leases(self, paused_ms: int, store: KvStore) -> None:
+        """Keep time in which this leader could hear no renewal out of lease time."""
+        if self._core.is_leader and self.term == self._core.term:
+            self._advance(store).pause_leases(paused_ms, self._stamped_lease_ms)
 
     def tick_due(self, now_ms: int, store: KvStore) -> bool:
         """Whether time should move although nobody writes."""

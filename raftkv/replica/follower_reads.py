@@ -99,6 +99,14 @@ class FollowerReads:
         for awaited in waiting:
             awaited.slot.fail(failure)
 
+    def postpone(self, stalled_ms: int) -> None:
+        """Extend all deadlines by a time in which this node could not have answered."""
+        self._reads.postpone(stalled_ms)
+        self._awaited = deque(
+            awaited._replace(deadline_ms=awaited.deadline_ms + stalled_ms)
+            for awaited in self._awaited
+        )
+
     def next_deadline_ms(self) -> int | None:
         """Return when `turn` has something to give up."""
         deadline_ms = self._reads.next_deadline_ms()

@@ -6,7 +6,8 @@
   steer it, slowly, and never that of the leader alone: no wrong clock kills or
   freezes keys, and a new leader changes no time to live.
 * Lease time counts only what passed while some leader led, so that an election
-  never shortens a lease.
+  never shortens a lease. Nor does it count a long stall of the leader, in which no
+  renewal could be heard.
 
 Pure arithmetic on clock readings that the caller passes in.
 Owner: replica.replica. Tests: tests/unit/replica/test_log_time.py.
@@ -56,6 +57,10 @@ class LogTime:
         error = wall_ms - steady if wall_ms is not None else 0.0
         room = elapsed * SLEW_RATE
         self._log_time = steady + max(-room, min(room, error))
+
+    def pause_leases(self, paused_ms: int, stamped_ms: int) -> None:
+        """Take time out of lease time, but never go back behind `stamped_ms`, the last stamp."""
+        self._lease_base -= max(0, min(paused_ms, self.lease_time_ms - stamped_ms))
 
     def catch_up(self, log_time_ms: int, lease_time_ms: int) -> None:
         """Go on from later times that were stamped before this term, where there are any.

@@ -98,6 +98,11 @@ class Membership:
         ):
             self._pending.popleft().fail(TIMEOUT)
 
+    def postpone(self, stalled_ms: int) -> None:
+        """Extend all deadlines by a time in which this node could not have answered."""
+        for pending in self._pending:
+            pending.deadline_ms += stalled_ms
+
     def next_deadline_ms(self) -> int | None:
         """Return when `expire` has something to do."""
         return self._pending[0].deadline_ms if self._pending else None

@@ -1,8 +1,8 @@
 """Reads below or beside the leader's read index, and the tokens that order them.
 
-What each level proves is in `engine.syncobj_reads`; here a read is executed first
-and its proof looked at afterwards, on a clock read anew: however long this process
-stood still in between, what it read was right at the moment of the look.
+What each level proves is in `engine.syncobj_reads`; here the proof is checked
+first, on a clock read anew, and the read is executed at once. The store cannot change in
+between, so however long the read takes, its result was right at the moment of the check.
 
 Base of replica.replica.Replica. Tests: tests/unit/replica/test_read_levels.py,
 tests/sim/read_levels.py.
@@ -37,14 +37,12 @@ class ReadLevels(ReplicaRequests):
         Else as `read` does; this node must lead.
         """
         core = self._core
-        if self.stopped is None and core.has_own_noop:
-            # Another node may have shown what is committed and not applied here.
-            if self.store.applied_index >= core.commit_index:
-                results = self.store.execute_all(list(commands))
-                if core.lease_holds(self._clock.now_ms()):
-                    slot.resolve(results)
-                    return
-        self.read(commands, slot)
+        # Another node may have shown what is committed and not applied here.
+        is_current = self.stopped is None and self.store.applied_index >= core.commit_index
+        if is_current and core.lease_holds(self._clock.now_ms()):
+            slot.resolve(self.store.execute_all(list(commands)))
+        else:
+            self.read(commands, slot)
 
     @property
     def can_read_by_index(self) -> bool:
@@ -76,9 +74,8 @@ class ReadLevels(ReplicaRequests):
         Returns:
             The result, or an `ErrorReply` that begins with NOTAPPLIED.
         """
-        result = self.store.execute(command)
         refusal = self.local_refusal(bound_ms, floor_index)
-        return result if refusal is None else refusal
+        return self.store.execute(command) if refusal is None else refusal
 
     def local_refusal(self, bound_ms: int | None, floor_index: Index) -> ErrorReply | None:
         """Say why this node's store is too old for a read; see `read_local`."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from raftkv.engine.ready import ReadsReady
@@ -30,7 +31,8 @@ class Read(NamedTuple):
     sliced: bool
 
 
-class _Round(NamedTuple):
+@dataclass(slots=True)
+class _Round:
     ticket: int
     deadline_ms: int
     reads: list[Read]
@@ -110,6 +112,11 @@ class Reads:
             self._fail(self._confirmed.popleft()[1])
         while self._rounds and self._rounds[0].deadline_ms <= now_ms:
             self._fail(self._rounds.popleft())
+
+    def postpone(self, stalled_ms: int) -> None:
+        """Extend all deadlines by a time in which this node could not have answered."""
+        for round_ in (*(round_ for _, round_ in self._confirmed), *self._rounds):
+            round_.deadline_ms += stalled_ms
 
     def next_deadline_ms(self) -> int | None:
         """Return when `expire` has something to do."""

@@ -81,11 +81,13 @@ from raftkv.replica.recovery import Recovered
 from raftkv.replica.requests import Command
 from raftkv.replica.script_stops import ScriptStops
 from raftkv.replica.slices import Slices
+from raftkv.replica.stalls import Stalls, decode_busy
 from raftkv.replica.standing import Standing
 from raftkv.replica.time_keeper import TimeKeeper
 from raftkv.seams import (
     DISCARDED,
     NOT_LEADER,
+    PEER_BUSY,
     PEER_RAFT,
     PEER_SNAPSHOT,
     PEER_STATE,
@@ -111,6 +113,8 @@ from raftkv.types import (
 UPKEEP_INTERVAL_MS = 20
 # Bytes of entries from which on the collector hears of a turn: of a hundred small commands.
 BULK_BYTES_MIN = 1 << 14
+# A stall of this part of the shortest election timeout is long; timers tolerate shorter ones.
+_LONG_STALL_DIVISOR = 3
 # Why a proposal certainly was and will not be committed, if another node leads now.
 _LEADER_CHANGED = (NOT_LEADER.reason, DISCARDED.reason)
 
@@ -290,6 +294,9 @@ class Replica(ReadLevels):
         self._scripts = ScriptStops(config, recovered.core, self._batches, clock, random)
         self._scripts.serve(recovered.store)
         self._loaded: tuple[SnapshotMeta, KvStore] | None = None
+        self._election_ms = config.timing.election_timeout_ms[0]
+        self._long_stall_ms = self._election_ms // _LONG_STALL_DIVISOR
+        self.stalls = Stalls(recovered.core, clock, network, observer, self._election_ms)
         self._upkeep_ms = 0
         self._was_accepting = True
         self._draining = False
@@ -334,6 +341,9 @@ class Replica(ReadLevels):
             core = self._core
             if not (core.is_leader and messages.is_reply(body)) or core.expects_replies():
                 self._wake()
+        elif kind == PEER_BUSY:
+            self._arrivals.add(decode_busy(node, body))
+            self._wake()
         elif kind == PEER_SNAPSHOT:
             self._receive_snapshot(node, transfer.decode(body))
         elif kind == PEER_STATE:
@@ -373,14 +383,21 @@ class Replica(ReadLevels):
         if self.stopped is not None:
             return
         try:
-            self._turn(self._clock.now_ms())
+            self._turn()
         except Exception as error:
             # A turn that ended in the middle leaves effects undone that the
             # engine believes in: whatever the reason, this node must stop.
             self.fail(error)
 
-    def _turn(self, now_ms: int) -> None:
-        ready = self._step(now_ms)
+    def _turn(self) -> None:
+        stalled_ms = self._end_stall()
+        now_ms = self._clock.now_ms()
+        proposals = self._take_proposals(now_ms)
+        if self.stalls.is_stalled:
+            # Scripts may have run for seconds.
+            stalled_ms += self._end_stall()
+            now_ms = self._clock.now_ms()
+        ready = self._step(now_ms, proposals, stalled_ms)
         self._persist(ready)
         if self._journeys.followed:
             self._journeys.stepped(ready)
@@ -394,13 +411,18 @@ class Replica(ReadLevels):
                 return
         self._note_changes(ready)
         if ready.committed:
+            self.stalls.is_applying = True
             self._apply_timed(ready)
+            self.stalls.is_applying = False
         self._answer(ready, now_ms)
         self._end_gathering(now_ms)
         self._housekeeping(ready, now_ms)
         self._network.flush()
         if self.listener is not None:
             self._tell_listener(ready)
+        if self._collector is not None and self.stalls.length_ms > self._long_stall_ms:
+            # One pass over all that a long command has made could not be interrupted.
+            self._collector.after_bulk()
         # Last on a leader: what its clients and followers wait for has left, so that a
         # fast sync may be waited for here.
         self._durability.start_sync()
@@ -413,9 +435,17 @@ class Replica(ReadLevels):
             self._observer.event("removed", reason=retirement.reason)
             self._on_stop(retirement)
 
-    def _step(self, now_ms: int) -> Ready:
+    def _end_stall(self) -> int:
+        """Return how long this node has been busy; keep that from ending requests and leases."""
+        stalled_ms = self.stalls.take_ms()
+        if stalled_ms > self._election_ms:
+            self._batch_clock.pause_leases(stalled_ms - self._election_ms, self.store)
+            for waiting in (self._batches, self._reads, self._follower_reads, self._membership):
+                waiting.postpone(stalled_ms)
+        return stalled_ms
+
+    def _step(self, now_ms: int, proposals: list[Proposal], stalled_ms: int) -> Ready:
         """Give the engine everything that has arrived."""
-        proposals = self._take_proposals(now_ms)
         if self._journeys.followed:
             self._journeys.batched(proposals)
         inbox = self._take_inbox(proposals)
@@ -429,6 +459,7 @@ class Replica(ReadLevels):
             asks=self._follower_reads.has_new,
             wall_ms=self._clock.wall_ms(),
             log_time_ms=self._time_keeper.log_time_ms(now_ms),
+            stalled_ms=stalled_ms if stalled_ms > self._long_stall_ms else 0,
         )
         if has_reads and ready.read_ticket:
             if self._journeys.followed:
@@ -779,6 +810,7 @@ class Replica(ReadLevels):
             self._time_keeper.close()
         if self.stopped is None:
             self.stopped = Stopped(0, "closed")
+        self.stalls.close()
         self._compactor.close(SHUTTING_DOWN)
         self._slices.close(SHUTTING_DOWN)
         self._handover.close(SHUTTING_DOWN)
@@ -795,6 +827,7 @@ class Replica(ReadLevels):
             directory = self._disk.path("")
             advice = contradiction_advice(directory)
             error = DamagedDataError(self._disk.path(WAL_DIRECTORY), 0, str(error), advice)
+        self.stalls.close()
         self.stopped = stopped_by(error)
         # First: without memory the report may fail, and this must not.
         self._on_stop(self.stopped)

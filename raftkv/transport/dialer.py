@@ -72,6 +72,7 @@ class Dialer:
         connect_timeout_s: float,
         tls: Callable[[], ssl.SSLContext] | None,
         may_be_plain: bool = False,
+        ip_address: str = "",
     ) -> None:
         """Start dialing at once, in a task of its own.
 
@@ -83,6 +84,7 @@ class Dialer:
                 a new attempt sends a new SYN while the kernel backs off.
             tls: Returns the context for the next attempt; None for plain TCP.
             may_be_plain: Whether a peer that speaks no TLS is dialed without it.
+            ip_address: Of the host, if that is known and need not be looked up.
         """
         self.address = address
         self.failure = ""
@@ -91,6 +93,7 @@ class Dialer:
         self._connect_timeout_s = connect_timeout_s
         self._tls = tls
         self._may_be_plain = may_be_plain
+        self._ip_address = ip_address
         self._is_plain_next = False
         self._name: KnownName | None = None
         self._link: PeerLink | None = None
@@ -153,7 +156,7 @@ class Dialer:
         """Try every address of the name; raises what the last of them did."""
         host, port = split_address(self.address)
         if self._name is None:
-            self._name = KnownName(host, port)
+            self._name = KnownName(self._ip_address or host, port)
         places = await self._name.addresses()
         options: dict[str, Any] = {}
         is_plain, self._is_plain_next = self._is_plain_next, False

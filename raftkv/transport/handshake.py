@@ -38,12 +38,14 @@ KIND_HELLO = 241
 KIND_REFUSED = 242
 
 PROTOCOL_VERSION_MIN = 1
-PROTOCOL_VERSION_MAX = 4
+PROTOCOL_VERSION_MAX = 5
 # From this one on, a peer says what it knows; one that does not is older than any level
 # that a cluster has switched to.
 _VERSION_WITH_LEVEL = 3
 # From this one on, it says where its clients connect with TLS.
 _VERSION_WITH_TLS = 4
+# From this one on, it accepts a side link; an older peer would give up its link for it.
+_VERSION_WITH_SIDE_LINKS = 5
 
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16
@@ -64,6 +66,7 @@ _FLAG_FOUNDING = 1
 _FLAG_ADMITTED = 2
 _FLAG_MISPLACED = 4
 _FLAG_TLS_ONLY = 8
+_FLAG_SIDE_LINK = 16
 _NO_PROOF = bytes(PROOF_SIZE)
 
 
@@ -209,6 +212,7 @@ class Handshake:
             acceptor it takes that of the dialer.
         certified_ids: Whom the other side's certificate proves it to be, where it came
             with one; None where only the secret counts.
+        is_side_link: The connection is a side link; an acceptor knows it once `peer` is set.
     """
 
     def __init__(
@@ -218,6 +222,7 @@ class Handshake:
         *,
         target: NodeId | None,
         version_max: int = PROTOCOL_VERSION_MAX,
+        is_side_link: bool = False,
     ) -> None:
         """Prepare one side.
 
@@ -226,6 +231,7 @@ class Handshake:
             nonce: 32 bytes nobody can predict, never used before.
             target: The node to reach, for a dialer; None makes an acceptor.
             version_max: Highest version to speak, at most that of this module.
+            is_side_link: For a dialer: the connection is to be a side link.
         """
         self.state = HandshakeState.EXPECT_CHALLENGE
         self.side = Side.ACCEPTOR if target is None else Side.DIALER
@@ -234,17 +240,25 @@ class Handshake:
         self.refusal: Refusal | None = None
         self.certified_ids: Collection[str] | None = None
         self.secret = local.secret
+        self.is_side_link = is_side_link
         self._local = local
         self._target = target
         # An older peer that is refused in the challenge says why itself, and goes on trying.
         has_switched = local.hello().level_required > 0
         self._version_min = _VERSION_WITH_LEVEL if has_switched else PROTOCOL_VERSION_MIN
+        if is_side_link:
+            self._version_min = _VERSION_WITH_SIDE_LINKS
         self._challenge = _CHALLENGE.pack(_PROTOCOL, self._version_min, version_max, nonce)
         self._version_max = version_max
         self._version = 0
         # Invariant: always made of whole SHA-256 digests, so that no two
         # different conversations have the same transcript.
         self._transcript = b""
+
+    @property
+    def allows_side_link(self) -> bool:
+        """Whether both sides know side links."""
+        return self._version >= _VERSION_WITH_SIDE_LINKS
 
     def start(self) -> bytes:
         """Return what this side says before it has heard anything."""
@@ -307,6 +321,8 @@ class Handshake:
             return self.refuse(RefusalReason.MALFORMED)
         self._transcript += _digest(body)
         self.peer = hello.identity
+        if self.side is Side.ACCEPTOR:
+            self.is_side_link = hello.is_side_link
         reason = self._objection(hello)
         if reason is not None:
             return self.refuse(reason)
@@ -363,8 +379,7 @@ class Handshake:
         return encode_frame(KIND_CHALLENGE, self._challenge)
 
     def _hello_frame(self, target: NodeId) -> bytes:
-        local = self._local
-        said = _encode_hello(self._version, local.node_id, target, local.incarnation, local.hello())
+        said = _encode_hello(self._version, self._local, target, is_side_link=self.is_side_link)
         body = said + self._proof(self.side, said)
         self._transcript += _digest(body)
         return encode_frame(KIND_HELLO, body)
@@ -401,6 +416,7 @@ class _Hello(NamedTuple):
     version: int
     target: NodeId
     identity: PeerIdentity
+    is_side_link: bool
 
 
 def _digest(data: bytes) -> bytes:
@@ -408,14 +424,15 @@ def _digest(data: bytes) -> bytes:
 
 
 def _encode_hello(
-    version: int, node_id: NodeId, target: NodeId, incarnation: bytes, local: LocalHello
+    version: int, sender: LocalIdentity, target: NodeId, *, is_side_link: bool
 ) -> bytes:
+    local = sender.hello()
     flags = _FLAG_FOUNDING * local.founding | _FLAG_ADMITTED * local.admitted
-    flags |= _FLAG_MISPLACED * local.misplaced
+    flags |= _FLAG_MISPLACED * local.misplaced | _FLAG_SIDE_LINK * is_side_link
     if version >= _VERSION_WITH_TLS:
         flags |= _FLAG_TLS_ONLY * local.is_tls_only
-    parts = [_HELLO.pack(version, flags, local.term, local.last_index, incarnation)]
-    for name in (node_id, target, local.cluster_id, local.disk_id):
+    parts = [_HELLO.pack(version, flags, local.term, local.last_index, sender.incarnation)]
+    for name in (sender.node_id, target, local.cluster_id, local.disk_id):
         encoded = name.encode()
         parts.append(bytes((len(encoded),)) + encoded)
     if version >= 2:
@@ -480,7 +497,8 @@ def _decode_hello(said: bytes) -> _Hello | None:
         client_tls,
         is_tls_only=version >= _VERSION_WITH_TLS and bool(flags & _FLAG_TLS_ONLY),
     )
-    return _Hello(version, NodeId(target), identity)
+    is_side_link = version >= _VERSION_WITH_SIDE_LINKS and bool(flags & _FLAG_SIDE_LINK)
+    return _Hello(version, NodeId(target), identity, is_side_link)
 
 
 def _text_at(said: bytes, position: int) -> tuple[str, int]:

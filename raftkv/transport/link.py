@@ -195,6 +195,12 @@ class PeerLink(asyncio.Protocol):
         return bool(self._outgoing)
 
     @property
+    def is_encrypted(self) -> bool:
+        """Whether the connection uses TLS."""
+        transport = self._transport
+        return transport is not None and transport.get_extra_info("ssl_object") is not None
+
+    @property
     def has_connection(self) -> bool:
         """Whether the event loop still has a connection for this link."""
         return self._transport is not None
@@ -377,6 +383,10 @@ class PeerLink(asyncio.Protocol):
             self._transport.write(data)
 
     # ------------------------------------------------------------ end
+
+    def note_alive(self) -> None:
+        """The peer was heard on its side link: begin to count its silence again."""
+        self._silent_ticks = 0
 
     def tick(self) -> None:
         """Notice a handshake that never ends and a peer that fell silent."""

@@ -1,4 +1,4 @@
-"""All links of one node: at most one to each other member.
+"""All links of one node: at most one to each other member, and its side link.
 
 Owns who is linked, which of two links of the same peer stays, and the bounds on
 connections that have proven nothing. Implements `seams.Network`. Does not know
@@ -9,7 +9,7 @@ what a frame means. Invariants:
 * only a connection whose handshake is proven can touch an existing link, and
   one from another process of the same id only if the existing link is dead;
 * `on_up`, then any number of `on_frames`, then `on_down`, for each link once;
-* no callback runs inside a call of `send`, `flush` or `set_members`.
+* no callback runs inside a call of `send`, `flush`, `announce` or `set_members`.
 
 Who calls: `replica.shell` (one thread, that of the event loop), `node`.
 """
@@ -46,6 +46,7 @@ from raftkv.transport.handshake import (
 from raftkv.transport.link import PeerLink
 from raftkv.transport.listener import Listener
 from raftkv.transport.secret import sign
+from raftkv.transport.side_links import SideLinks
 from raftkv.transport.totals import LinkTotals
 from raftkv.types import Member, NodeId
 
@@ -218,6 +219,7 @@ class PeerMesh:
         # Every link whose end has not been reported; insertion order is age.
         self._open: dict[PeerLink, None] = {}
         self._up: dict[NodeId, PeerLink] = {}
+        self._sides = SideLinks(self._up)
         self._dirty: list[PeerLink] = []
         self._waiting: dict[NodeId, _Waiting] = {}
         self._missing_ticks: dict[NodeId, int] = {}
@@ -253,7 +255,7 @@ class PeerMesh:
         """
         self._running = False
         self._listener.stop()
-        dialers = list(self._dialers.values())
+        dialers = [*self._dialers.values(), *self._sides.dialers]
         self._dialers.clear()
         for dialer in dialers:
             dialer.stop()
@@ -336,6 +338,13 @@ class PeerMesh:
             for link in dirty:
                 link.flush()
 
+    def announce(self, kind: int, body: bytes) -> None:
+        """Send one small frame to every peer at once, on its side link if that is up."""
+        for node, link in self._up.items():
+            way = self._sides.get(node) or link
+            way.queue(kind, body)
+            way.flush()
+
     # ------------------------------------------------------------ views
 
     def drop(self, node: NodeId, reason: str) -> None:
@@ -394,7 +403,7 @@ class PeerMesh:
         peer = link.handshake.peer
         assert peer is not None
         old = self._up.get(peer.node_id)
-        if old is None:
+        if old is None or link.handshake.is_side_link:
             link.admit()
             return
         assert old.handshake.peer is not None
@@ -418,6 +427,9 @@ class PeerMesh:
 
     def link_up(self, link: PeerLink) -> None:
         """Enter a link that carries frames and report it."""
+        if link.handshake.is_side_link:
+            self._sides.link_up(link)
+            return
         peer = link.handshake.peer
         assert peer is not None
         node_id = peer.node_id
@@ -434,6 +446,8 @@ class PeerMesh:
             dialer.link_up(link)
             if link.side is Side.ACCEPTOR and node_id > self._local.node_id:
                 self._stop_knocking(node_id)
+            elif link.side is Side.DIALER and link.handshake.allows_side_link:
+                self._dial_side_link(link, dialer.address)
         self._observer.event(
             "peer_link_up", node=node_id, side=link.side.value, address=link.address
         )
@@ -441,6 +455,8 @@ class PeerMesh:
 
     def link_frames(self, link: PeerLink, frames: list[Frame]) -> None:
         """Pass on what one read brought."""
+        if link.handshake.is_side_link:
+            self._up[link.node_id].note_alive()
         self._on_frames(link.node_id, frames)
 
     def link_pong(self, link: PeerLink, token: int) -> None:
@@ -457,6 +473,9 @@ class PeerMesh:
         if link.has_connection:
             self._lingering.add(link)
             self._all_gone.clear()
+        if link.handshake.is_side_link:
+            self._sides.link_closed(link)
+            return
         node_id = link.node_id
         dialer = self._dialers.get(node_id)
         if dialer is not None:
@@ -467,6 +486,7 @@ class PeerMesh:
             waiting = None
         if self._up.get(node_id) is link:
             del self._up[node_id]
+            self._sides.end(node_id)
             self._totals.links_down += 1
             self._observer.event("peer_link_down", node=node_id, reason=link.close_reason)
             self._on_down(node_id)
@@ -529,9 +549,12 @@ class PeerMesh:
         if turn:
             known = (local.secret, *local.other_secrets)
             local = local._replace(secret=known[turn % len(known)])
+        return self._open_link(Handshake(local, secrets.token_bytes(NONCE_SIZE), target=target))
+
+    def _open_link(self, handshake: Handshake) -> PeerLink:
         link = PeerLink(
             self,
-            Handshake(local, secrets.token_bytes(NONCE_SIZE), target=target),
+            handshake,
             self._timing,
             frame_bytes_max=self._limits.peer_frame_bytes_max,
             queue_bytes_max=self._limits.peer_queue_bytes_max,
@@ -568,6 +591,25 @@ class PeerMesh:
             tls=None if tls is None else lambda: tls.dialing,
             may_be_plain=tls is not None and not tls.is_required,
         )
+
+    def _dial_side_link(self, link: PeerLink, address: str) -> None:
+        """Dial the way that has worked for a link, until that link ends."""
+        tls = self._tls
+
+        def make_link() -> PeerLink:
+            local = self._local._replace(secret=link.handshake.secret)
+            nonce = secrets.token_bytes(NONCE_SIZE)
+            return self._open_link(Handshake(local, nonce, target=link.node_id, is_side_link=True))
+
+        dialer = Dialer(
+            address,
+            make_link,
+            self._random,
+            connect_timeout_s=self._timing.connect_timeout_s,
+            tls=(lambda: tls.dialing) if tls is not None and link.is_encrypted else None,
+            ip_address=link.address.rpartition(":")[0],
+        )
+        self._sides.add_dialer(link.node_id, dialer)
 
     def _knock(self) -> None:
         """Dial whoever should have dialed long ago."""

@@ -285,6 +285,10 @@ class NodeNetwork:
     def flush(self) -> None:
         pass
 
+    def announce(self, kind: int, body: bytes) -> None:
+        for peer in self._network.linked(self._node.name):
+            self.send(NodeId(peer), kind, body)
+
     def drop(self, node: NodeId, _reason: str) -> None:
         network, name = self._network, self._node.name
         network.world.after(0.1, lambda: network.disconnect(name, node))

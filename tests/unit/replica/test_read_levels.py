@@ -37,7 +37,7 @@ class FakeCore:
         self.log = FakeLog()
 
     def lease_holds(self, now_ms: int) -> bool:
-        return now_ms < self.lease_end_ms
+        return self.has_own_noop and now_ms < self.lease_end_ms
 
     def staleness_ms(self, now_ms: int, applied_index: int) -> int | None:
         return self.stale_ms
@@ -78,13 +78,17 @@ def test_a_read_under_a_lease_is_answered_at_once() -> None:
     assert slot.answer == [b"value", b"value"]
 
 
-def test_a_read_that_outlives_the_lease_waits_for_a_round() -> None:
-    levels, slot = Levels(), TestSlot()
+def test_a_read_that_outlives_the_lease_is_executed_once_and_the_next_waits_for_a_round() -> None:
+    levels, first, second = Levels(), TestSlot(), TestSlot()
     levels.core.lease_end_ms = 1100
     levels.store.takes_ms = 100  # type: ignore[attr-defined]
-    levels.read_leased([GET], slot)
-    assert slot.answers == []
+    levels.read_leased([GET], first)
+    assert first.answer == [b"value"]
+    assert not levels._reads.has_new
+    levels.read_leased([GET], second)
+    assert second.answers == []
     assert levels._reads.has_new
+    assert levels._clock.now_ms() == 1100
 
 
 @pytest.mark.parametrize("lacks", ["has_own_noop", "applied"])

@@ -378,7 +378,8 @@ def test_a_refusal_with_another_reason_is_not_believed() -> None:
         (0, 1, True),
         (3, 9, True),
         (4, 9, True),
-        (5, 9, False),
+        (5, 9, True),
+        (6, 9, False),
         (0, 0, False),
         (9, 1, False),
     ],
@@ -523,13 +524,30 @@ def said_in_version(version: int) -> list[list[str]]:
         ports = {"client_tls": "a.example:7301", "is_tls_only": True}
         hello, other = (dataclasses.replace(one, **ports) for one in (hello, other))
     us = identity("n1", hello=hello)
+    dialers = [dialer(identity("n2", hello=them), version=version) for them in (hello, other)]
+    if version >= 5:
+        dialers.append(side_dialer(identity("n2", hello=hello)))
     return [
         [side.value, encode_frame(kind, body).hex()]
-        for them in (hello, other)
-        for side, kind, body in Conversation(
-            dialer(identity("n2", hello=them), version=version), acceptor(us, version=version)
-        ).frames
+        for dialing in dialers
+        for side, kind, body in Conversation(dialing, acceptor(us, version=version)).frames
     ]
+
+
+def side_dialer(local: LocalIdentity) -> Handshake:
+    return Handshake(local, b"\x01" * 32, target=NodeId("n1"), is_side_link=True)
+
+
+@pytest.mark.parametrize(("version", "allowed"), [(4, False), (5, True)])
+def test_side_links_begin_with_version_5(version: int, allowed: bool) -> None:
+    dialing, accepting = dialer(identity("n2")), acceptor(identity("n1"), version=version)
+    Conversation(dialing, accepting)
+    assert dialing.allows_side_link is allowed
+    assert not accepting.is_side_link
+    # An older node never sees the hello of one, which it would take for a new link.
+    accepting = acceptor(identity("n1"), version=version)
+    Conversation(side_dialer(identity("n2")), accepting)
+    assert (accepting.peer is not None) is accepting.is_side_link is allowed
 
 
 @pytest.mark.parametrize("version", range(PROTOCOL_VERSION_MIN, PROTOCOL_VERSION_MAX + 1))

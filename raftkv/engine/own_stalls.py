@@ -1,0 +1,40 @@
+"""How long a peer has been silent, not counting time in which this node could not listen.
+
+A node that executes a long command reads nothing, and a leader asks nothing. Only timers that
+detect failures may subtract such a stall; read leases and staleness keep real time.
+
+Owner: engine.syncobj_state. Tests: tests/unit/engine/test_busy.py.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+# A peer that has said nothing during so many stalls, and between them, really is silent.
+# Without this limit a node that is always busy would never notice a dead peer.
+EXCUSED_MAX: Final = 3
+
+
+class OwnStalls:
+    """The latest stalls that this node has announced to its peers."""
+
+    def __init__(self) -> None:
+        # The time of the step after each, and its length.
+        self._latest: deque[tuple[int, int]] = deque(maxlen=EXCUSED_MAX)
+
+    def add(self, now_ms: int, stalled_ms: int) -> None:
+        """Record a stall between the previous step and the one at `now_ms`."""
+        self._latest.append((now_ms, stalled_ms))
+
+    def excuses_another(self, heard_ms: int) -> bool:
+        """Whether one more stall may be subtracted from the silence since `heard_ms`."""
+        return len(self._latest) < EXCUSED_MAX or self._latest[0][0] <= heard_ms
+
+    def silence_ms(self, heard_ms: int, now_ms: int) -> int:
+        """Return the time since the step at `heard_ms`, less the stalls in it."""
+        silence_ms = now_ms - heard_ms
+        for ended_ms, stalled_ms in self._latest:
+            if ended_ms > heard_ms:
+                silence_ms -= stalled_ms
+        return silence_ms

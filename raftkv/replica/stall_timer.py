@@ -1,0 +1,78 @@
+"""Interrupts long commands with a timer signal, so that `replica.stalls` can announce them.
+
+The timer counts processor time, and Python runs the handler on the main thread between two
+bytecodes. So a process that is idle, frozen or waiting for its disk announces nothing, and no
+lock is needed. The handler acts only if it has interrupted code that could itself have sent a
+frame at that point: never the engine, the storage, a link or TLS.
+
+Who calls: node. Tests: tests/unit/replica/test_stall_timer.py, tests/integration/test_busy.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import threading
+from collections.abc import Iterator
+from types import FrameType
+from typing import Final
+
+from raftkv.replica import shell, stalls
+
+TICK_S: Final = 0.01
+
+# The innermost frame in one of these modules decides. Other modules are helpers of their caller.
+_INTERRUPTIBLE: Final = ("raftkv.kv.", "raftkv.resp.", "raftkv.server.", "raftkv.replica.")
+_PROTECTED: Final = (
+    "raftkv.engine.",
+    "raftkv.storage.",
+    "raftkv.transport.",
+    "asyncio.",
+    "logging",
+    "ssl",
+    stalls.__name__,
+    __name__,
+)
+
+
+@contextlib.contextmanager
+def ticking(loop: asyncio.AbstractEventLoop, announcer: stalls.Stalls) -> Iterator[None]:
+    """Run the timer of this process. Off the main thread, which alone has signals, do nothing."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+
+    def interrupted(_number: int, frame: FrameType | None) -> None:
+        try:
+            if may_interrupt(frame):
+                if not announcer.is_stalled:
+                    loop.call_soon(announcer.end)
+                announcer.tick()
+        except Exception:
+            # Out of memory or stack. The command must not see it; the next tick tries again.
+            return
+
+    # Not SIGPROF, which profilers use.
+    signal.signal(signal.SIGVTALRM, interrupted)
+    signal.siginterrupt(signal.SIGVTALRM, False)
+    signal.setitimer(signal.ITIMER_VIRTUAL, TICK_S, TICK_S)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        # A signal may still be on its way, and by default it ends the process.
+        signal.signal(signal.SIGVTALRM, signal.SIG_IGN)
+
+
+def may_interrupt(frame: FrameType | None) -> bool:
+    """Whether a frame may be sent to peers while this code is suspended."""
+    while frame is not None:
+        module = frame.f_globals.get("__name__", "")
+        if module.startswith(_PROTECTED):
+            return False
+        # The shell has the clock, which protected code reads too.
+        if module.startswith(_INTERRUPTIBLE) and module != shell.__name__:
+            return True
+        frame = frame.f_back
+    return False
