@@ -263,7 +263,7 @@ class Node:
         self.mesh = PeerMesh(
             node_id=config.node.id,
             listen=config.listen.peer,
-            secret=renewal.secrets[0],
+            secret=renewal.secrets.known[0],
             hello=self._hello,
             on_up=self._peer_up,
             on_down=self._peer_down,
@@ -275,7 +275,6 @@ class Node:
             is_news=self._is_news,
             tls=renewal.peers,
         )
-        renewal.serve(self.mesh)
         self.replica = Replica(
             config=config,
             recovered=recovered,
@@ -291,6 +290,7 @@ class Node:
             collector=self._collector,
             stopwatches=Stopwatches(timings.write, timings.read, timings.commit, timings.apply),
         )
+        renewal.serve(self.mesh)
         self.mesh.set_members(self.replica.contacts)
         self._members = self.replica.configuration
         self.listener = ClientListener(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import secrets
 import sys
-from pathlib import Path
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -17,7 +17,8 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.node_commands import OVERRIDES, load_file, refuse
 from raftkv.config import is_wildcard, split_address
-from raftkv.errors import ConfigError, ConnectionLostError, RaftKvError
+from raftkv.errors import CommandError, ConfigError, ConnectionLostError, RaftKvError
+from raftkv.secret_files import password_of, password_warnings, read_option_file
 
 if TYPE_CHECKING:
     from raftkv.client._sync.connection import Connection
@@ -54,14 +55,14 @@ def reset(user: str, path: str, password_file: str | None, overrides: tuple[str,
 
     config = load_file(path, overrides).config
     try:
-        secret = load_secrets(config.security.peer_secret_file)[0]
+        known = load_secrets(config.security.peer_secret_file).known
     except ConfigError as error:
         refuse(error)
-    if not secret:
+    if not any(known):
         refuse(ConfigError(["security.peer_secret_file: is missing, and proves who asks"]))
     password = _read_password(password_file)
     try:
-        _ask(config, secret, user.encode("utf-8", "surrogateescape"), password)
+        _ask(config, known, user.encode("utf-8", "surrogateescape"), password)
     except RaftKvError as error:
         terminal.echo_error(error)
         raise SystemExit(terminal.exit_code_of(error)) from None
@@ -71,9 +72,12 @@ def reset(user: str, path: str, password_file: str | None, overrides: tuple[str,
 def _read_password(path: str | None) -> bytes:
     if path is not None:
         try:
-            password = Path(path).read_bytes().rstrip(b"\r\n")
-        except OSError as error:
-            raise click.UsageError(f"{path}: {error.strerror or error}") from None
+            file = read_option_file("--password-file", path)
+            password = password_of(file)
+        except ConfigError as error:
+            raise click.UsageError(error.problems[0]) from None
+        for warning in password_warnings(file):
+            terminal.echo_warning(warning)
     elif sys.stdin.isatty():
         typed: str = click.prompt(
             "New password", hide_input=True, confirmation_prompt=True, err=True
@@ -81,12 +85,10 @@ def _read_password(path: str | None) -> bytes:
         password = typed.encode("utf-8", "surrogateescape")
     else:
         raise click.UsageError("the new password needs --password-file FILE.")
-    if not password:
-        raise click.UsageError("the new password is empty.")
     return password
 
 
-def _ask(config: Config, secret: bytes, user: bytes, password: bytes) -> None:
+def _ask(config: Config, known: Sequence[bytes], user: bytes, password: bytes) -> None:
     """Let the node on this machine do it.
 
     Raises:
@@ -106,8 +108,15 @@ def _ask(config: Config, secret: bytes, user: bytes, password: bytes) -> None:
         raise click.ClickException(f"the node has to run, and {address} says: {why}") from None
     try:
         challenge = _exchange(connection, b"RAFT", b"RESETUSER")
-        proof = sign(secret, text_of_reset(challenge, user, record))
-        _exchange(connection, b"RAFT", b"RESETUSER", user, record, proof)
+        # A node that still runs an older version may know only the last of them.
+        for secret in known:
+            proof = sign(secret, text_of_reset(challenge, user, record))
+            try:
+                _exchange(connection, b"RAFT", b"RESETUSER", user, record, proof)
+                return
+            except CommandError as error:
+                if secret == known[-1] or not str(error).startswith("WRONGPASS"):
+                    raise
     finally:
         connection.close()
 

@@ -8,7 +8,6 @@ and what a node does in raftkv.node; none is imported before it is needed.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -152,6 +151,7 @@ def config() -> None:
 @OVERRIDES
 def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
     """Check config FILES and list every problem; the exit code is 2 if there is one."""
+    from raftkv.cli.secret_checks import check_secret_files
     from raftkv.settings import load_config
 
     problems = []
@@ -165,46 +165,15 @@ def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
                 for problem in error.problems
             ]
             continue
-        for warning in (*loaded.warnings, *_missing_here(loaded)):
+        warnings, broken = check_secret_files(loaded.config)
+        for warning in (*loaded.warnings, *warnings):
             click.echo(f"{click.style('warning:', fg='yellow')} {path}: {warning}", err=True)
-        if broken := _broken_certificates(loaded):
+        if broken:
             problems += [f"{path}: {problem}" for problem in broken]
             continue
         click.echo(f"{path}: {click.style('ok', fg='green')}")
     if problems:
         refuse(ConfigError(problems))
-
-
-def _missing_here(loaded: LoadedConfig) -> Iterator[str]:
-    """Say what would keep a node from starting on this machine, though the config is right."""
-    from raftkv.cluster_files import makes_its_own_secret
-    from raftkv.storage.data_keys import load_data_keys
-    from raftkv.transport.certificates import missing_file
-    from raftkv.transport.secret import load_secret
-
-    if not makes_its_own_secret(loaded.config):
-        try:
-            load_secret(loaded.config.security.peer_secret_file)
-        except ConfigError as error:
-            yield f"a node cannot start here: {error.problems[0]}"
-    try:
-        load_data_keys(loaded.config.security.data_key_file)
-    except ConfigError as error:
-        yield f"a node cannot start here: {error.problems[0]}"
-    if missing := missing_file(loaded.config):
-        yield f"a node cannot start here: {missing}"
-
-
-def _broken_certificates(loaded: LoadedConfig) -> Sequence[str]:
-    """Say what is wrong with certificates that are on this machine."""
-    from raftkv.transport.certificates import missing_file, read_certificates, uses_tls
-
-    if uses_tls(loaded.config) and not missing_file(loaded.config):
-        try:
-            read_certificates(loaded.config)
-        except ConfigError as error:
-            return error.problems
-    return ()
 
 
 @config.command()

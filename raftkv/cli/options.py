@@ -15,8 +15,7 @@ import os
 import re
 import sys
 from collections.abc import Callable
-from dataclasses import asdict, dataclass, field
-from pathlib import Path
+from dataclasses import asdict, dataclass, field, replace
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
@@ -97,6 +96,10 @@ class Target:
         except ValueError as error:
             raise click.UsageError(str(error)) from None
 
+    def with_login(self, user: str | None, password: str | None) -> Target:
+        """Return the same cluster for this user."""
+        return replace(self, access=replace(self.access, user=user, password=password))
+
     def tls(self) -> Tls | None:
         """Return whom a connection that is made without a client has to trust."""
         access = self.access
@@ -132,14 +135,17 @@ def _read_nodes(context: click.Context, parameter: click.Parameter, value: str) 
         raise click.BadParameter(str(error), context, parameter) from None
 
 
-def _login(user: str | None, path: str | None) -> tuple[str | None, str | None]:
+def _login(target: Target, user: str | None, path: str | None) -> tuple[str | None, str | None]:
     """Return user and password from where they are; None and None for nobody."""
     named = click.get_current_context().meta[_WITH_LOGIN]
     if path:
-        try:
-            return user, Path(path).read_text("utf-8", "surrogateescape").rstrip("\r\n")
-        except OSError as error:
-            raise click.UsageError(f"{path}: {error.strerror or error}") from None
+        from raftkv.cli.password_file import choose_password
+
+        def log_in(password: str) -> None:
+            with target.with_login(user, password).open() as client:
+                client.ping()
+
+        return user, choose_password(path, log_in)
     if password := os.environ.get(_PASSWORD):
         return user, password
     if named is not None:
@@ -204,9 +210,6 @@ def target_options(function: Function) -> Function:
     ) -> Any:  # fmt: skip
         addresses = _before_the_command("nodes", nodes)
         wants_tls = click.get_current_context().meta[_WITH_TLS]
-        user, password = _login(
-            _before_the_command("user", user), _before_the_command("password-file", password_file)
-        )
         target = Target(
             addresses=addresses,
             json=_before_the_command("json", json_output),
@@ -216,11 +219,12 @@ def target_options(function: Function) -> Function:
                 cacert=_before_the_command("cacert", cacert),
                 cert=_before_the_command("cert", cert),
                 key=_before_the_command("key", key_file),
-                user=user,
-                password=password,
             ),
         )
+        user = _before_the_command("user", user)
+        password_file = _before_the_command("password-file", password_file)
         try:
+            target = target.with_login(*_login(target, user, password_file))
             return function(*arguments, target=target, **options)
         except RaftKvError as error:
             target.fail(error)

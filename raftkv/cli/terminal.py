@@ -120,6 +120,11 @@ def echo_error(error: BaseException | str, *, as_json_line: bool = False) -> Non
         )
 
 
+def echo_warning(text: str) -> None:
+    """Write a warning to standard error."""
+    click.echo(f"{click.style('warning:', fg='yellow')} {text}", err=True)
+
+
 def exit_code_of(error: BaseException) -> int:
     """Return the exit code that an error ends the process with."""
     return EXIT_UNKNOWN if isinstance(error, IndefiniteError) else EXIT_FAILED

@@ -75,6 +75,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "peer_log_regressed": logging.ERROR,
     "peer_protocol_error": logging.WARNING,
     "removed": logging.CRITICAL,
+    "secret_file_warning": logging.WARNING,
     "snapshot_postponed": logging.WARNING,
     "snapshot_refused": logging.ERROR,
     "snapshot_unverified": logging.WARNING,

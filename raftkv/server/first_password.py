@@ -9,43 +9,56 @@ Called only on the thread that owns the state.
 
 from __future__ import annotations
 
-import os
 import secrets
-import stat
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Final
 
 from raftkv.config import Config, is_loopback
-from raftkv.errors import ConfigError
 from raftkv.kv import levels
 from raftkv.kv.access.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.access.users import DEFAULT, Users
 from raftkv.kv.commands import Opcode
-from raftkv.seams import Failure
+from raftkv.seams import Failure, Observer
+from raftkv.secret_files import (
+    SecretFile,
+    is_comment,
+    older_passwords_of,
+    password_of,
+    password_warnings,
+    read_node_file,
+)
 from raftkv.server.ports import Replica
 
-PASSWORD_BYTES_MAX: Final = 4096
 
-
-def load_password(path: str) -> bytes:
-    """Read a password: the first line of a file that nobody else may read.
+def read_password_file(path: str) -> SecretFile:
+    """Read the file with the first password.
 
     Raises:
-        ConfigError: There is none, or others may read it.
+        ConfigError: It holds no password, or others may read it.
     """
-    try:
-        status = os.stat(path)
-        if not stat.S_ISREG(status.st_mode):
-            raise _refused(path, "is not a regular file")
-        if os.name == "posix" and status.st_mode & 0o077:
-            raise _refused(path, f"may be read by others; run `chmod 600 {path}`")
-        line = Path(path).read_bytes()[: PASSWORD_BYTES_MAX + 1].split(b"\n")[0].rstrip(b"\r")
-    except OSError as error:
-        raise _refused(path, f"cannot be read: {error.strerror or error}") from None
-    if not 0 < len(line) <= PASSWORD_BYTES_MAX:
-        raise _refused(path, f"holds no password of 1 to {PASSWORD_BYTES_MAX} bytes")
-    return line
+    file = read_node_file("security.password_file", path)
+    password_of(file)
+    return file
+
+
+def first_password_warnings(file: SecretFile) -> list[str]:
+    """Say what may be wrong with the file, or with a cluster that an older version began by it."""
+    warnings = password_warnings(file)
+    lines = file.text.split(b"\n")
+    if is_comment(lines[0]) and lines[0].rstrip(b"\r") != password_of(file):
+        warnings.append(
+            file.message(
+                "begins with a comment. If version 0.2.0 created this cluster, that comment "
+                "became the password: change it with `raftkv acl reset`"
+            )
+        )
+    return warnings
+
+
+def _passwords(file: SecretFile) -> list[bytes]:
+    """Return the password, and what clients of 0.2.0 send for the same file of one line."""
+    password = password_of(file)
+    is_one_line = file.text.rstrip(b"\r\n") == password
+    return [password, *(older_passwords_of(file)[-1:] if is_one_line else ())]
 
 
 def open_address(config: Config) -> str:
@@ -58,48 +71,47 @@ def open_address(config: Config) -> str:
     return ""
 
 
-def _refused(path: str, why: str) -> ConfigError:
-    return ConfigError([f"security.password_file: {path} {why}"])
-
-
 class FirstPassword:
     """What `default` needs while no entry of the log has decided it; the slot of the proposal."""
 
-    def __init__(self, path: str, replica: Replica) -> None:
+    def __init__(self, path: str, replica: Replica, observer: Observer) -> None:
         """Read the file; an empty path is for a cluster that begins open.
 
         Raises:
-            ConfigError: As `load_password`.
+            ConfigError: As `read_password_file`.
         """
         self._replica = replica
-        self._rule = b""
+        self._rules: tuple[bytes, ...] = ()
         self._users: Users | None = None
         self._before: Users | None = None
         self._is_under_way = False
         if path:
-            record = derive(redis_hash(load_password(path)), secrets.token_bytes(SALT_BYTES))
-            self._rule = b"$" + record
+            file = read_password_file(path)
+            salt = secrets.token_bytes(SALT_BYTES)
+            self._rules = tuple(b"$" + derive(redis_hash(one), salt) for one in _passwords(file))
+            for warning in first_password_warnings(file):
+                observer.event("secret_file_warning", reason=warning)
 
     def applied_to(self, users: Users) -> Users:
         """Return the users that count on this node."""
-        if not self._rule or users.is_decided:
+        if not self._rules or users.is_decided:
             return users
         if users is not self._before or self._users is None:
-            self._before, self._users = users, users.with_rules(DEFAULT, (self._rule,))
+            self._before, self._users = users, users.with_rules(DEFAULT, self._rules)
         return self._users
 
     def tick(self, *, leads: bool) -> None:
         """Let the log have the password, once all members understand it."""
         store = self._replica.store
         if (
-            self._rule
+            self._rules
             and leads
             and not self._is_under_way
             and not store.users.is_decided
             and store.level >= levels.SAID
         ):
             self._is_under_way = True
-            self._replica.propose(((int(Opcode.ACL_SETUSER), DEFAULT, self._rule),), self)
+            self._replica.propose(((int(Opcode.ACL_SETUSER), DEFAULT, *self._rules),), self)
 
     def resolve(self, _results: Sequence[object]) -> None:
         """The log has it."""

@@ -182,7 +182,7 @@ class Service(Generic[C]):
         self.holding = Holding(self.situation, timing.request_timeout_ms)
         self.parting = Parting(clock)
         self.allowance = Allowance(limits.uncommitted_bytes_max)
-        self._first_password = FirstPassword(config.security.password_file, replica)
+        self._first_password = FirstPassword(config.security.password_file, replica, observer)
         self.accounts = Accounts(replica, self._first_password)
         self.accounts.on_change = self._admit_all
         self.denials = Denials(clock, self.statistics)

@@ -1,6 +1,6 @@
 """Keys of the data at rest: the file that holds them, and what encrypts with them.
 
-Owns the format of that file, the rule that nobody else may read it, and how the key of
+Owns the format of that file, and how the key of
 one file of data is made. A key never encrypts anything itself: each file of data has
 a random salt, and with it a key of its own. Each piece of a file has a random nonce,
 because the same position may be written again after a crash. What a file says of its
@@ -19,12 +19,12 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
-import stat
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import ConfigError
 from raftkv.file_writing import replace_file
+from raftkv.secret_files import read_node_file
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -39,8 +39,6 @@ SEAL_BYTES: Final = NONCE_BYTES + 16
 # Stands in the place of the first key where new files are to be plain.
 PLAIN: Final = "plain"
 
-# Limit: some thousand keys.
-_FILE_BYTES_MAX = 256 * 1024
 _SETTING = "security.data_key_file"
 _HEAD = """\
 # Keys of a raftkv node's data at rest: an id and a key a line, the newest first.
@@ -258,24 +256,7 @@ def _replace(path: str, lines: Sequence[str]) -> None:
 
 
 def _read(path: str) -> str:
-    try:
-        # Nonblocking, so that a pipe in its place does not hang the start.
-        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        with open(descriptor, "rb") as file:
-            status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode):
-                raise _refused(path, "is not a regular file")
-            if os.name == "posix" and status.st_mode & 0o077:
-                mode = stat.S_IMODE(status.st_mode)
-                raise _refused(
-                    path, f"has mode {mode:04o}, so others may use it; run `chmod 600 {path}`"
-                )
-            data = file.read(_FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise _refused(path, f"cannot be read: {error.strerror or error}") from error
-    if len(data) > _FILE_BYTES_MAX:
-        raise _refused(path, f"holds more than {_FILE_BYTES_MAX} bytes")
-    return data.decode("ascii", "replace")
+    return read_node_file(_SETTING, path).text.decode("ascii", "replace")
 
 
 def parse_keys(path: str, text: str) -> tuple[list[DataKey], bool]:

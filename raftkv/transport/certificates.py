@@ -15,13 +15,13 @@ from __future__ import annotations
 
 import os
 import ssl
-import stat
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from raftkv.config import Config, TlsConfig, split_address
 from raftkv.errors import ConfigError
+from raftkv.secret_files import read_node_file
 
 # What proves a node to the others: `raftkv://CLUSTER/NODE`, as `raftkv certs` writes it.
 NODE_URI: Final = "raftkv://"
@@ -168,21 +168,7 @@ def _refused(key: str, path: str, why: str) -> ConfigError:
 
 def _check_file(key: str, path: str, *, is_secret: bool) -> None:
     """Find what OpenSSL would say in fewer words."""
-    try:
-        # Nonblocking, so that a pipe in its place does not hang the node.
-        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        with open(descriptor, "rb") as file:
-            status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode):
-                raise _refused(key, path, "is not a regular file")
-            data = file.read(_FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise _refused(key, path, f"cannot be read: {error.strerror or error}") from error
-    if len(data) > _FILE_BYTES_MAX:
-        raise _refused(key, path, f"has more than {_FILE_BYTES_MAX} bytes")
-    if is_secret and os.name == "posix" and status.st_mode & 0o077:
-        mode = f"{stat.S_IMODE(status.st_mode):04o}"
-        raise _refused(key, path, f"has mode {mode}, so others may use it; run `chmod 600 {path}`")
+    data = read_node_file(key, path, is_secret=is_secret, bytes_max=_FILE_BYTES_MAX).raw
     wanted = b" PRIVATE KEY-----" if is_secret else b"-----BEGIN CERTIFICATE-----"
     if wanted not in data:
         kind = "private key" if is_secret else "certificate"

@@ -45,7 +45,7 @@ from raftkv.transport.handshake import (
 )
 from raftkv.transport.link import PeerLink
 from raftkv.transport.listener import Listener
-from raftkv.transport.secret import sign
+from raftkv.transport.secret import PeerSecrets, sign
 from raftkv.transport.side_links import SideLinks
 from raftkv.transport.totals import LinkTotals
 from raftkv.types import Member, NodeId
@@ -229,6 +229,7 @@ class PeerMesh:
         self._probe_token = 0
         self._running = False
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._secrets = PeerSecrets((secret,))
         # How many secrets each peer has refused.
         self._secret_turns: dict[NodeId, int] = {}
         self._refusals_told: dict[tuple[NodeId, str], float] = {}
@@ -289,20 +290,24 @@ class PeerMesh:
         if self._running:
             self._dial_members()
 
-    def set_secrets(self, known: Sequence[bytes]) -> None:
-        """Let peers prove themselves by any of these; links that were proven by others end.
-
-        Args:
-            known: What members may know; this node begins with the first.
-        """
-        first, *others = known
-        self._local = self._local._replace(secret=first, other_secrets=tuple(others))
+    def set_secrets(self, known: PeerSecrets) -> None:
+        """Let peers prove themselves by any of these; links that were proven by others end."""
+        self._secrets = known
+        accepted = known.accepted_at(self._local.hello().level_required)
+        self._local = self._local._replace(secret=accepted[0], other_secrets=accepted[1:])
         self._secret_turns.clear()
-        self._renew([link for link in self._up.values() if link.handshake.secret not in known])
+        self._renew([link for link in self._up.values() if link.handshake.secret not in accepted])
+
+    def _follow_cluster_version(self) -> None:
+        """Begin or cease to accept what only version 0.2.0 takes for a secret."""
+        if self._secrets.comments:
+            accepted = self._secrets.accepted_at(self._local.hello().level_required)
+            if accepted[1:] != self._local.other_secrets:
+                self.set_secrets(self._secrets)
 
     def has_signed(self, text: bytes, proof: bytes) -> bool:
         """Whether somebody who knows a secret of the members means a text."""
-        known = filter(None, (self._local.secret, *self._local.other_secrets))
+        known = filter(None, self._secrets.known)
         return any(hmac.compare_digest(sign(secret, text), proof) for secret in known)
 
     def renew_links(self) -> None:
@@ -544,6 +549,7 @@ class PeerMesh:
         return True
 
     def _make_link(self, target: NodeId | None) -> PeerLink:
+        self._follow_cluster_version()
         local = self._local
         turn = 0 if target is None else self._secret_turns.get(target, 0)
         if turn:
@@ -638,6 +644,7 @@ class PeerMesh:
         if not self._running or self._loop is None:
             return
         self._loop.call_later(self._timing.tick_s, self._tick)
+        self._follow_cluster_version()
         self._knock()
         for link in list(self._open):
             link.tick()

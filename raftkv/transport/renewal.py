@@ -47,7 +47,7 @@ class Renewal:
 
     Attributes:
         certificates: None where nothing uses TLS.
-        secrets: What peers may know, the one to begin with first.
+        secrets: What peers may know.
         peers: For `PeerMesh`; None where links are without TLS.
         refusal: Why changed files are not in use; empty while there is no reason.
     """
@@ -68,6 +68,11 @@ class Renewal:
         self.secrets = load_secrets(config.security.peer_secret_file)
         self.certificates = read_certificates(config) if uses_tls(config) else None
         self.peers = self._contexts(self.certificates)
+        self._warn_of_secrets()
+
+    def _warn_of_secrets(self) -> None:
+        for warning in self.secrets.warnings:
+            self._observer.event("secret_file_warning", reason=warning)
 
     def _contexts(self, certificates: Certificates | None) -> TlsContexts | None:
         if certificates is None or certificates.accepting is None or certificates.dialing is None:
@@ -176,6 +181,7 @@ class Renewal:
                 self._mesh.renew_links()
         self.secrets = secrets
         self._observer.event("credentials_changed")
+        self._warn_of_secrets()
 
     def _tell_of_the_end(self) -> None:
         """Say once a day that the certificate ends soon."""

@@ -1,9 +1,7 @@
-"""Reads the file that holds what all members share and nobody else knows.
+"""The peer secret: what its file means, and proofs that somebody knows it.
 
-Owns its format - one line of text, surrounding white space ignored; several lines
-while the secret is changed - and the rule that keeps it secret: a file that others may
-read is refused. Also what proves to a node that somebody knows it who is no node. Does not
-make it (that is `cluster_files`), does not keep it, and never puts it into a message or a log.
+Each line of the file is a secret; there are several while the secret is changed. The file is
+created by `cluster_files` and read by `secret_files`. No secret gets into a message or a log.
 
 Who calls: `transport.renewal`, `transport.mesh`, and `raftkv acl reset`.
 """
@@ -11,11 +9,11 @@ Who calls: `transport.renewal`, `transport.mesh`, and `raftkv acl reset`.
 from __future__ import annotations
 
 import hmac
-import os
-import stat
+from dataclasses import dataclass, field
 from typing import Final
 
-from raftkv.errors import ConfigError
+from raftkv.kv import levels
+from raftkv.secret_files import is_comment, read_node_file
 
 # 128 bits of hexadecimal text: less than that can be guessed off line from one
 # recorded handshake.
@@ -24,58 +22,65 @@ SECRET_BYTES_MAX: Final = 4096
 _SETTING: Final = "security.peer_secret_file"
 
 
-def load_secret(path: str) -> bytes:
-    """Read the peer secret.
+@dataclass(frozen=True, slots=True)
+class PeerSecrets:
+    """What a peer may prove that it knows.
+
+    Attributes:
+        known: The secrets, the one to dial with first; never empty.
+        comments: Lines that version 0.2.0 took for secrets, and that are none.
+        warnings: What the operator should change in the file.
+    """
+
+    known: tuple[bytes, ...] = field(repr=False)
+    comments: tuple[bytes, ...] = field(default=(), repr=False)
+    warnings: tuple[str, ...] = ()
+
+    def accepted_at(self, cluster_version: int) -> tuple[bytes, ...]:
+        """Return what proves a peer: comments only in a cluster at the version of 0.2.0."""
+        return self.known + self.comments if cluster_version == levels.SAID else self.known
+
+
+def load_secrets(path: str) -> PeerSecrets:
+    """Read the peer secrets.
 
     Args:
-        path: As in the config; empty means that there is none.
-
-    Returns:
-        The secret without surrounding white space; empty for an empty path.
+        path: As in the config; empty means that the secret is empty.
 
     Raises:
-        ConfigError: The file is missing, unreadable, too short or too long, not
-            a regular file, or readable by group or others.
+        ConfigError: `read_node_file` refuses the file, or its secret is too short or too long.
     """
     if not path:
-        return b""
-    try:
-        # Nonblocking, so that a pipe in its place does not hang the start.
-        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        with open(descriptor, "rb") as file:
-            status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode):
-                raise _refused(path, "is not a regular file")
-            if os.name == "posix" and status.st_mode & 0o077:
-                mode = stat.S_IMODE(status.st_mode)
-                raise _refused(
-                    path, f"has mode {mode:04o}, so others may use it; run `chmod 600 {path}`"
-                )
-            secret = file.read(SECRET_BYTES_MAX + 1).strip()
-    except OSError as error:
-        raise _refused(path, f"cannot be read: {error.strerror or error}") from error
-    if len(secret) < SECRET_BYTES_MIN:
-        raise _refused(path, f"holds {len(secret)} bytes; a secret has at least {SECRET_BYTES_MIN}")
-    if len(secret) > SECRET_BYTES_MAX:
-        raise _refused(path, f"holds more than {SECRET_BYTES_MAX} bytes")
-    return secret
+        return PeerSecrets((b"",))
+    file = read_node_file(_SETTING, path)
+    known = _secrets_in(b"\n".join(file.lines()))
+    if len(known[-1]) < SECRET_BYTES_MIN:
+        raise file.error(
+            f"holds {len(known[-1])} bytes of secret; a secret has at least {SECRET_BYTES_MIN}"
+        )
+    if len(known[-1]) > SECRET_BYTES_MAX:
+        raise file.error(f"holds more than {SECRET_BYTES_MAX} bytes of secret")
+    # Older nodes read the bytes as they are. The whole file contains the secret, so it is safe.
+    *older_lines, whole = _secrets_in(file.raw)
+    comments = tuple(line for line in older_lines if line not in known)
+    warnings = file.lone_comment_warnings()
+    if comments and any(map(is_comment, file.text.splitlines())):
+        warnings.append(
+            file.message(
+                "has a comment that version 0.2.0 took for a secret. In a cluster of that version, "
+                "peers accept it until all nodes are upgraded; the other lines must be the same "
+                "on every node"
+            )
+        )
+    return PeerSecrets(tuple(dict.fromkeys((*known, whole))), comments, tuple(warnings))
 
 
-def load_secrets(path: str) -> tuple[bytes, ...]:
-    """Read the secrets that peers may know, the one to begin with first; never empty.
-
-    Each line is one. Earlier versions took a text of several lines for a single secret, so
-    the whole is the last of them. With a line that is too short for a secret it is the only
-    one.
-
-    Raises:
-        ConfigError: As `load_secret`.
-    """
-    whole = load_secret(path)
-    lines = [line.strip() for line in whole.splitlines() if line.strip()]
+def _secrets_in(text: bytes) -> list[bytes]:
+    """Return each line and then the whole text; only that, if a line is too short for a secret."""
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
     if len(lines) < 2 or min(map(len, lines)) < SECRET_BYTES_MIN:
-        return (whole,)
-    return tuple(dict.fromkeys((*lines, whole)))
+        return [text.strip()]
+    return [*lines, text.strip()]
 
 
 def sign(secret: bytes, text: bytes) -> bytes:
@@ -89,7 +94,3 @@ def text_of_reset(challenge: bytes, user: bytes, record: bytes) -> bytes:
     No name has a zero byte in it, and no proof of the peers' handshake begins so.
     """
     return b"\0".join((b"raftkv-reset-user", challenge, user, record))
-
-
-def _refused(path: str, why: str) -> ConfigError:
-    return ConfigError([f"{_SETTING}: {path} {why}"])

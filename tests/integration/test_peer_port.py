@@ -37,7 +37,7 @@ from raftkv.transport.handshake import (
     LocalIdentity,
 )
 from raftkv.transport.link import KIND_PING, KIND_PONG
-from raftkv.transport.secret import load_secret
+from raftkv.transport.secret import load_secrets
 from raftkv.types import NodeId
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.stalls import STEADY, is_linked, wait_until_linked
@@ -227,7 +227,7 @@ def local_identity(
     })  # fmt: skip
     return LocalIdentity(
         node_id=NodeId(node_id), incarnation=os.urandom(16), hello=lambda: hello,
-        secret=load_secret(str(cluster.peer_secret)) if secret is None else secret,
+        secret=load_secrets(str(cluster.peer_secret)).known[0] if secret is None else secret,
         is_member=lambda peer: True,
     )  # fmt: skip
 

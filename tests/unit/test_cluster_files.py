@@ -19,9 +19,10 @@ from raftkv.cluster_files import (
 )
 from raftkv.config import ListenConfig
 from raftkv.errors import ConfigError
-from raftkv.server.first_password import load_password
+from raftkv.secret_files import password_of
+from raftkv.server.first_password import read_password_file
 from raftkv.settings import SETTINGS, load_config, parse_config
-from raftkv.transport.secret import load_secret
+from raftkv.transport.secret import load_secrets
 from raftkv.types import Member, NodeId
 
 
@@ -167,9 +168,9 @@ def test_a_local_cluster_gets_its_secret_at_the_first_start(
     monkeypatch.chdir(tmp_path)
     config = load_config(files.configs[0]).config
     assert ensure_local_peer_secret(config) is True
-    secret = load_secret(config.security.peer_secret_file)
+    secret = load_secrets(config.security.peer_secret_file)
     assert ensure_local_peer_secret(config) is False
-    assert load_secret(config.security.peer_secret_file) == secret
+    assert load_secrets(config.security.peer_secret_file) == secret
 
 
 def test_a_cluster_across_machines_never_gets_a_secret_of_its_own(
@@ -210,12 +211,12 @@ def test_files_for_several_machines(tmp_path: Path) -> None:
         assert loaded.config.node.id == f"n{number}"
         assert loaded.config.members == files.members
         assert loaded.config.security.password_file == "/etc/raftkv/password"
-    assert load_secret(str(files.peer_secret))
+    assert load_secrets(str(files.peer_secret)).known[0]
     assert files.password is not None
-    password = load_password(str(files.password))
+    password = password_of(read_password_file(str(files.password)))
     assert len(password) == 64
     write_for_hosts(tmp_path, ["a.example"], overwrite=True)
-    assert load_password(str(files.password)) == password
+    assert password_of(read_password_file(str(files.password))) == password
 
 
 @pytest.mark.parametrize("hosts", [[], ["a", "a"], ["a b"], ["a"] * 16])

@@ -400,7 +400,7 @@ class TestFirstPassword:
         assert again.client().ask("GET a") is None
 
     def test_a_file_that_others_may_read_is_refused(self, file: Path) -> None:
-        file.chmod(0o640)
+        file.chmod(0o644)
         with pytest.raises(ConfigError, match=r"security.password_file: .* `chmod 600 "):
             Node(security=SecurityConfig(password_file=str(file)))
         file.chmod(0o600)

@@ -79,7 +79,7 @@ def test_there_must_be_a_key_before_files_can_be_plain_again(path: str) -> None:
         write_plain(path)
 
 
-@pytest.mark.parametrize("mode", [0o644, 0o640, 0o602, 0o610])
+@pytest.mark.parametrize("mode", [0o644, 0o660, 0o602, 0o610])
 def test_a_file_that_others_may_use_is_refused(path: str, mode: int) -> None:
     add_data_key(path)
     os.chmod(path, mode)

@@ -82,8 +82,8 @@ BROKEN: dict[str, tuple[Callable[[Path], object], str]] = {
         r"tls\.key_file: .* holds no private key in the format PEM",
     ),
     "readable key": (
-        lambda home: (home / "node1-key.pem").chmod(0o640),
-        r"tls\.key_file: .* has mode 0640, so others may use it; run `chmod 600 ",
+        lambda home: (home / "node1-key.pem").chmod(0o644),
+        r"tls\.key_file: .* has mode 0644, so others may use it; run `chmod 600 ",
     ),
     "key of another": (
         lambda home: (home / "node1-key.pem").write_bytes((home / "node2-key.pem").read_bytes()),

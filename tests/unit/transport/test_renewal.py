@@ -11,6 +11,7 @@ import pytest
 from raftkv.cli.certificates import write_certificates
 from raftkv.config import Config, ListenConfig, NodeConfig, SecurityConfig, TlsConfig
 from raftkv.transport.renewal import TLS_METRICS, Renewal
+from raftkv.transport.secret import PeerSecrets
 from raftkv.types import Member, NodeId
 from tests.free_ports import free_port
 from tests.unit.transport.wiring import (
@@ -39,7 +40,7 @@ def test_a_secret_is_changed_node_by_node_in_either_order() -> None:
             await cluster.linked()
             for known in ((SECRET, NEW), (NEW,)):
                 for node in nodes:
-                    node.mesh.set_secrets(known)
+                    node.mesh.set_secrets(PeerSecrets(known))
                     await until(lambda node=node, known=known: proven(node) <= set(known))
                     await cluster.linked()
             assert all(proven(node) == {NEW} for node in nodes)
@@ -52,7 +53,7 @@ def test_a_secret_is_changed_node_by_node_in_either_order() -> None:
 def test_who_knows_the_old_secret_only_is_refused() -> None:
     async def scenario() -> None:
         node, late = Node("n1", free_port()), Node("n2", free_port())
-        node.mesh.set_secrets((NEW,))
+        node.mesh.set_secrets(PeerSecrets((NEW,)))
         async with Cluster(node, late):
             await until(lambda: late.observer.named("peer_link_refused"))
             assert not node.linked()
@@ -137,13 +138,13 @@ def test_what_stays_broken_is_named_once_and_not_used(tmp_path: Path) -> None:
         files.renewal.look()
     (refused,) = files.observer.named("credentials_refused")
     assert "peer.secret holds 5 bytes" in str(refused["reason"])
-    assert files.renewal.secrets == (SECRET,)
+    assert files.renewal.secrets.known == (SECRET,)
     assert files.renewal.certificates is before
     assert "changed files are not in use" in files.renewal.warning
     assert files.renewal.counters()["files_refused"] == 1
     files.secret.write_bytes(SECRET + b"\n" + NEW)
     files.renewal.look()
-    assert files.renewal.secrets[:2] == (SECRET, NEW)
+    assert files.renewal.secrets.known[:2] == (SECRET, NEW)
     assert files.renewal.warning == ""
     assert files.renewal.counters().keys() < TLS_METRICS.keys()
 

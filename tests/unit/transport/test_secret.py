@@ -12,7 +12,6 @@ from raftkv.errors import ConfigError
 from raftkv.transport.secret import (
     SECRET_BYTES_MAX,
     SECRET_BYTES_MIN,
-    load_secret,
     load_secrets,
 )
 
@@ -21,6 +20,10 @@ def write(path: Path, content: bytes, mode: int = 0o600) -> str:
     path.write_bytes(content)
     path.chmod(mode)
     return str(path)
+
+
+def load_secret(path: str) -> bytes:
+    return load_secrets(path).known[0]
 
 
 def test_no_path_is_no_secret() -> None:
@@ -62,7 +65,7 @@ def test_its_length_is_bounded(tmp_path: Path, size: int, accepted: bool) -> Non
 
 
 @pytest.mark.skipif(os.name != "posix", reason="modes are those of POSIX")
-@pytest.mark.parametrize("mode", [0o644, 0o640, 0o660, 0o604, 0o602, 0o610])
+@pytest.mark.parametrize("mode", [0o644, 0o660, 0o604, 0o602, 0o610])
 def test_a_secret_that_others_may_use_is_refused(tmp_path: Path, mode: int) -> None:
     path = write(tmp_path / "secret", b"s" * 64, mode)
     with pytest.raises(ConfigError, match=f"mode {mode:04o}.*chmod 600") as caught:
@@ -86,10 +89,10 @@ def test_a_pipe_in_its_place_does_not_hang_the_start(tmp_path: Path) -> None:
 
 def test_several_lines_are_several_secrets_or_one_of_an_earlier_version(tmp_path: Path) -> None:
     first, second = b"a" * 40, b"b" * 40
-    assert load_secrets(write(tmp_path / "one", first + b"\n")) == (first,)
+    assert load_secrets(write(tmp_path / "one", first + b"\n")).known == (first,)
     both = first + b"\n" + second
-    assert load_secrets(write(tmp_path / "two", both + b"\n")) == (first, second, both)
+    assert load_secrets(write(tmp_path / "two", both + b"\n")).known == (first, second, both)
     # As `openssl rand -base64 64` writes it.
     wrapped = first + b"\n" + b"c" * 24
-    assert load_secrets(write(tmp_path / "wrapped", wrapped)) == (wrapped,)
-    assert load_secrets("") == (b"",)
+    assert load_secrets(write(tmp_path / "wrapped", wrapped)).known == (wrapped,)
+    assert load_secrets("").known == (b"",)

@@ -1,0 +1,55 @@
+"""What `raftkv config check` says about secret files and certificates.
+
+It reads them with the node's own functions, so the two agree. A file that a node would refuse
+is a problem. One that is missing or that this user may not read is only a warning, since a
+config is often checked on another machine or by another user.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+
+from raftkv.cluster_files import makes_its_own_secret
+from raftkv.config import Config
+from raftkv.errors import ConfigError
+from raftkv.server.first_password import first_password_warnings, read_password_file
+from raftkv.storage.data_keys import load_data_keys
+from raftkv.transport.certificates import missing_file, read_certificates, uses_tls
+from raftkv.transport.secret import load_secrets
+
+_CANNOT_START = "a node cannot start here: "
+
+
+def check_secret_files(config: Config) -> tuple[list[str], list[str]]:
+    """Return the warnings and the problems."""
+    warnings: list[str] = []
+    problems: list[str] = []
+
+    def check(path: str, read: Callable[[str], Sequence[str]]) -> None:
+        try:
+            warnings.extend(read(path) if path else ())
+        except ConfigError as error:
+            if os.access(path, os.R_OK):
+                problems.extend(error.problems)
+            else:
+                warnings.append(_CANNOT_START + error.problems[0])
+
+    files = config.security
+    if os.path.exists(files.peer_secret_file) or not makes_its_own_secret(config):
+        check(files.peer_secret_file, lambda path: load_secrets(path).warnings)
+    check(files.password_file, lambda path: first_password_warnings(read_password_file(path)))
+    check(files.data_key_file, _data_key_warnings)
+    if missing := missing_file(config):
+        warnings.append(_CANNOT_START + missing)
+    elif uses_tls(config):
+        try:
+            read_certificates(config)
+        except ConfigError as error:
+            problems.extend(error.problems)
+    return warnings, problems
+
+
+def _data_key_warnings(path: str) -> Sequence[str]:
+    load_data_keys(path)
+    return ()

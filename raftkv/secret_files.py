@@ -1,0 +1,175 @@
+"""The one reader of secret files: peer secret, passwords, data keys and TLS keys.
+
+A node's secret file is a regular file that only its owner may write and that its group may at
+most read, which is how Kubernetes mounts a secret. Text is UTF-8, or UTF-16 or UTF-32 with a
+byte order mark. Blank lines are skipped. A line that begins with `#` is a comment unless it is
+the only line, since a password may begin with that character.
+
+No message contains any part of a file's content.
+"""
+
+from __future__ import annotations
+
+import codecs
+import os
+import stat
+from typing import Final, NamedTuple
+
+from raftkv.errors import ConfigError
+
+PASSWORD_BYTES_MAX: Final = 4096
+FILE_BYTES_MAX: Final = 256 * 1024
+
+_FORBIDDEN_MODES: Final = stat.S_IWGRP | stat.S_IXGRP | stat.S_IRWXO
+# The mark of UTF-32 begins with that of UTF-16.
+_WIDE_ENCODINGS: Final = {
+    "utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
+    "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
+}
+
+
+class SecretFile(NamedTuple):
+    """The content of a secret file.
+
+    Attributes:
+        setting: The setting or option that names the file, for messages.
+        path: As given there.
+        raw: The bytes in the file.
+    """
+
+    setting: str
+    path: str
+    raw: bytes
+
+    def __repr__(self) -> str:
+        """Leave out the content, also in a traceback."""
+        return f"SecretFile({self.path!r})"
+
+    @property
+    def text(self) -> bytes:
+        """The content as UTF-8 without a byte order mark; binary content is left as it is."""
+        for encoding, marks in _WIDE_ENCODINGS.items():
+            if self.raw.startswith(marks):
+                try:
+                    return self.raw.decode(encoding).encode()
+                except UnicodeError:
+                    break
+        return self.raw.removeprefix(codecs.BOM_UTF8)
+
+    def lines(self) -> list[bytes]:
+        """Return the lines that are neither blank nor comments, without their line ends."""
+        lines = [line.rstrip(b"\r") for line in self.text.split(b"\n") if line.strip()]
+        return lines if len(lines) == 1 else [line for line in lines if not is_comment(line)]
+
+    def message(self, text: str) -> str:
+        """Return a sentence about this file that names it and its setting."""
+        return f"{self.setting}: {self.path} {text}"
+
+    def error(self, text: str) -> ConfigError:
+        """Return the error that refuses this file."""
+        return ConfigError([self.message(text)])
+
+    def lone_comment_warnings(self) -> list[str]:
+        """Warn of a template that left a comment and no secret, which is taken as the secret."""
+        if any(line.split()[0] == b"#" for line in self.lines()):
+            return [self.message("has only one line, which is used though it looks like a comment")]
+        return []
+
+
+def is_comment(line: bytes) -> bool:
+    """Whether a line is a comment, in a file of several lines."""
+    return line.lstrip().startswith(b"#")
+
+
+def read_node_file(
+    setting: str, path: str, *, is_secret: bool = True, bytes_max: int = FILE_BYTES_MAX
+) -> SecretFile:
+    """Read a file that a node's config names.
+
+    Args:
+        setting: The setting that names it.
+        path: Its value.
+        is_secret: False for a certificate, which may have any mode.
+        bytes_max: The largest file that is accepted.
+
+    Raises:
+        ConfigError: The file is missing, unreadable, too large, not a regular file, or
+            accessible to others.
+    """
+    empty = SecretFile(setting, path, b"")
+    try:
+        # Nonblocking, so that a pipe in its place does not hang the node.
+        with open(path, "rb", opener=_open_nonblocking) as file:
+            mode = os.fstat(file.fileno()).st_mode
+            if not stat.S_ISREG(mode):
+                raise empty.error("is not a regular file")
+            if is_secret and os.name == "posix" and mode & _FORBIDDEN_MODES:
+                raise empty.error(
+                    f"has mode {stat.S_IMODE(mode):04o}, so others may use it; "
+                    f"run `chmod 600 {path}`, or mount it with mode 0440"
+                )
+            return _bounded(empty, file.read(bytes_max + 1), bytes_max)
+    except OSError as error:
+        raise empty.error(f"cannot be read: {error.strerror or error}") from error
+
+
+def read_option_file(option: str, path: str) -> SecretFile:
+    """Read a file that a command-line option names; it may be a pipe, and have any mode.
+
+    Raises:
+        ConfigError: The file is missing, unreadable or too large.
+    """
+    empty = SecretFile(option, path, b"")
+    try:
+        with open(path, "rb") as file:
+            return _bounded(empty, file.read(FILE_BYTES_MAX + 1), FILE_BYTES_MAX)
+    except OSError as error:
+        raise empty.error(f"cannot be read: {error.strerror or error}") from error
+
+
+def _open_nonblocking(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NONBLOCK)
+
+
+def _bounded(empty: SecretFile, raw: bytes, bytes_max: int) -> SecretFile:
+    if len(raw) > bytes_max:
+        raise empty.error(f"holds more than {bytes_max} bytes")
+    return empty._replace(raw=raw)
+
+
+# ----------------------------------------------------------------- passwords
+
+
+def password_of(file: SecretFile) -> bytes:
+    """Return the password in a file: its first line that is not a comment, spaces included.
+
+    Raises:
+        ConfigError: There is none, or it is too long.
+    """
+    # A password may consist of spaces.
+    lines = file.lines() or [b"" if file.text.strip() else file.text.strip(b"\r\n")]
+    if not 0 < len(lines[0]) <= PASSWORD_BYTES_MAX:
+        raise file.error(f"holds no password of 1 to {PASSWORD_BYTES_MAX} bytes")
+    return lines[0]
+
+
+def older_passwords_of(file: SecretFile) -> list[bytes]:
+    """Return what version 0.2.0 took for the password, where that differs.
+
+    Its nodes took the first line and its command line the whole file, both undecoded.
+    """
+    readings = (file.raw.split(b"\n")[0].rstrip(b"\r"), file.raw.rstrip(b"\r\n"))
+    return [one for one in dict.fromkeys(readings) if one and one != password_of(file)]
+
+
+def password_warnings(file: SecretFile) -> list[str]:
+    """Say where a password file may not mean what its author thinks."""
+    warnings = file.lone_comment_warnings()
+    lines = file.lines()
+    if len(lines) > 1:
+        warnings.append(file.message("has several lines; only the first is the password"))
+    if lines and lines[0] != lines[0].strip():
+        warnings.append(file.message("has spaces around the password, which are part of it"))
+    if lines and b"\0" in lines[0]:
+        warnings.append(file.message("has zero bytes in the password; save it as UTF-8"))
+    return warnings

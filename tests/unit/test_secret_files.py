@@ -1,0 +1,133 @@
+"""Secret files as editors, templates and Kubernetes leave them."""
+
+import codecs
+import dataclasses
+
+import pytest
+
+from raftkv.cluster_files import write_cluster
+from raftkv.errors import ConfigError
+from raftkv.kv import levels
+from raftkv.secret_files import SecretFile, older_passwords_of, password_of, password_warnings
+from raftkv.server.first_password import read_password_file
+from raftkv.storage.data_keys import add_data_key, load_data_keys
+from raftkv.transport.secret import load_secrets, sign
+from tests.free_ports import free_port
+from tests.unit.cli.runner import run_command
+from tests.unit.transport.wiring import HELLO, SECRET, Cluster, Node, run, until
+
+COMMENT = b"# managed by the configuration system, do not edit"
+FORMS = {
+    "comment": lambda text: COMMENT + b"\n" + text + b"\n",
+    "indented comment below": lambda text: text + b"\n  " + COMMENT,
+    "blank lines": lambda text: b"\n \n" + text + b"\n\n",
+    "CRLF": lambda text: COMMENT + b"\r\n" + text + b"\r\n",
+    "UTF-8 mark": lambda text: codecs.BOM_UTF8 + text,
+    "marked comment": lambda text: codecs.BOM_UTF8 + COMMENT + b"\n" + text,
+    "UTF-16": lambda text: (COMMENT + b"\r\n" + text + b"\r\n").decode().encode("utf-16"),
+    "UTF-16 BE": lambda text: codecs.BOM_UTF16_BE + text.decode().encode("utf-16-be"),
+    "UTF-32": lambda text: text.decode().encode("utf-32"),
+}
+
+
+def write(path, content, mode=0o600):
+    path.write_bytes(content)
+    path.chmod(mode)
+    return str(path)
+
+
+def in_memory(raw):
+    return SecretFile("setting", "path", raw)
+
+
+@pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)
+def test_every_kind_of_secret_is_found_in_every_form(tmp_path, form):
+    path = write(tmp_path / "secret", form(SECRET))
+    assert password_of(read_password_file(path)) == SECRET
+    known = load_secrets(path).known
+    assert known[0] == SECRET
+    assert set(known[1:]) <= {form(SECRET).strip()}
+    keys = tmp_path / "keys"
+    name = add_data_key(str(keys))
+    write(keys, form(keys.read_bytes().splitlines()[-1]))
+    assert load_data_keys(str(keys)).newest_id == name
+
+
+@pytest.mark.parametrize("line", [b"#hash", b" padded ", b"\xff\xfe\x00", b"a\rb", b"  "])
+def test_one_line_is_the_password_as_it_is(line):
+    file = in_memory(line + b"\r\n")
+    assert (password_of(file), older_passwords_of(file)) == (line, [])
+
+
+@pytest.mark.parametrize(
+    ("raw", "word"),
+    [(b"pw \n", "spaces"), (b"pw\nmore\n", "several"), (COMMENT, "comment"), (b"p\0w\0", "UTF-8")],
+)
+def test_a_doubtful_password_gets_a_warning(raw, word):
+    (warning,) = password_warnings(in_memory(raw))
+    assert word in warning
+
+
+def test_comments_do_not_make_up_for_a_missing_or_short_secret(tmp_path):
+    with pytest.raises(ConfigError, match="no password"):
+        read_password_file(write(tmp_path / "password", COMMENT + b"\n" + COMMENT))
+    with pytest.raises(ConfigError, match="5 bytes"):
+        load_secrets(write(tmp_path / "secret", COMMENT + b"\nshort\n"))
+
+
+def test_a_peer_proves_itself_by_a_comment_only_until_the_upgrade_is_complete(tmp_path):
+    secrets = load_secrets(write(tmp_path / "secret", COMMENT + b"\n" + SECRET))
+    assert "comment" in secrets.warnings[0]
+    assert COMMENT not in secrets.accepted_at(levels.UNKNOWN)
+
+    async def scenario():
+        hello = dataclasses.replace(HELLO, level=levels.VERSION_4, level_required=levels.SAID)
+        node = Node("n1", free_port(), hello=hello)
+        old = Node("n2", free_port(), secret=COMMENT, hello=hello)
+        node.mesh.set_secrets(secrets)
+        async with Cluster(node, old) as cluster:
+            await cluster.linked()
+            assert node.mesh.has_signed(b"reset", sign(SECRET, b"reset"))
+            assert not node.mesh.has_signed(b"reset", sign(COMMENT, b"reset"))
+            object.__setattr__(hello, "level_required", levels.VERSION_4)
+            await until(lambda: old.observer.named("peer_link_refused"))
+            assert old.observer.named("peer_link_refused")[0]["reason"] == "wrong secret"
+            assert not node.linked()
+
+    run(scenario())
+
+
+@pytest.fixture
+def check(tmp_path, monkeypatch):
+    """Run `config check` on a node that has every kind of secret file."""
+    monkeypatch.chdir(tmp_path)
+    config = write_cluster(tmp_path).configs[0]
+    write(tmp_path / "password", b"pw\n")
+    add_data_key("keys")
+    assert run_command(["certs", "--dir", "."]).exit_code == 0
+    settings = (
+        "security.password_file=password", "security.data_key_file=keys", "tls.peers=required",
+        "tls.cert_file=node1.pem", "tls.key_file=node1-key.pem", "tls.ca_file=ca.pem",
+    )  # fmt: skip
+    return lambda: run_command(["config", "check", str(config), *(f"--set={s}" for s in settings)])
+
+
+@pytest.mark.parametrize("name", ["data/peer.secret", "password", "keys", "node1-key.pem"])
+def test_the_group_may_read_a_secret_and_others_may_not(check, tmp_path, name):
+    (tmp_path / name).chmod(0o440)
+    result = check()
+    assert (result.exit_code, result.stderr) == (0, "")
+    for mode in (0o444, 0o660):
+        (tmp_path / name).chmod(mode)
+        result = check()
+        assert result.exit_code == 2
+        assert f"{name} has mode {mode:04o}" in result.stderr
+
+
+def test_config_check_warns_of_comments_that_were_credentials(check, tmp_path):
+    write(tmp_path / "password", COMMENT + b"\npw\n")
+    write(tmp_path / "data/peer.secret", COMMENT + b"\n" + SECRET)
+    result = check()
+    assert result.exit_code == 0
+    assert "password begins with a comment" in result.stderr
+    assert "peer.secret has a comment" in result.stderr
