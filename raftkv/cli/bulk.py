@@ -18,6 +18,7 @@ import sys
 import time
 import zlib
 from collections.abc import Iterator
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
@@ -26,12 +27,13 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.bulk_progress import shown_progress
 from raftkv.cli.options import Target, target_options
-from raftkv.errors import ConfigError, IndefiniteError, RaftKvError
+from raftkv.errors import CommandError, ConfigError, IndefiniteError, RaftKvError
 from raftkv.file_writing import PRIVATE, create_file, link_target
 from raftkv.kv.databases import DATABASES
 
 if TYPE_CHECKING:
     from raftkv import Client
+    from raftkv.cli.bulk_databases import Clients
     from raftkv.cli.bulk_format import Part
     from raftkv.cli.bulk_import import Importer
     from raftkv.cli.bulk_leases import LeasedKeys
@@ -177,21 +179,29 @@ def _export(
     from raftkv.cli.bulk_format import encode_command, line_of, replay_commands
     from raftkv.cli.bulk_leases import LeasedKeys
 
+    # Databases come in ascending order, so a resumed export at worst repeats a SELECT.
+    selected = 0
+
     def encode(part: Part) -> bytes:
+        nonlocal selected
         if request["format"] == "jsonl":
             return line_of(part)
-        return b"".join(map(encode_command, replay_commands(part)))
+        commands = replay_commands(part)
+        if part.database != selected:
+            selected = part.database
+            commands.insert(0, (b"SELECT", b"%d" % selected))
+        return b"".join(map(encode_command, commands))
 
     match, kind = request["match"], request["type"]
-    with _told_of_files(file), _source(request.get("data_dir"), key_file, target) as client:
+    with _told_of_files(file), _source(request.get("data_dir"), key_file, target) as clients:
         output = _Output(file, request, restart=restart)
         if output.cursor and not target.json:
             click.echo(f"going on behind {_counted(output.keys, 'key')}", err=True)
-        total = None if match or kind else client.dbsize() or None
+        total = None if match or kind else _key_count(clients(0))
         with contextlib.closing(output), shown_progress("export", total, as_bytes=False) as show:
-            leased = LeasedKeys(client)
+            leased = LeasedKeys()
             pages = pages_of(
-                client, cursor=output.cursor, match=match, kind=kind, count=_PAGE_KEYS,
+                clients, cursor=output.cursor, match=match, kind=kind, count=_PAGE_KEYS,
                 leased=leased,
             )  # fmt: skip
             for cursor, parts in pages:
@@ -204,12 +214,22 @@ def _export(
     return output.keys, leased
 
 
+def _key_count(client: Client[bytes]) -> int | None:
+    """Return how many keys there are for the progress bar; None if the user may not ask."""
+    try:
+        return client.dbsize() or None
+    except CommandError:
+        return None
+
+
 @contextlib.contextmanager
-def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Client[bytes]]:
+def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Clients]:
     """Give what the keys are read from: the cluster, or the directory of a stopped node."""
     if data_dir is None:
-        with target.open() as client:
-            yield client
+        from raftkv.cli.bulk_databases import open_clients
+
+        with contextlib.ExitStack() as stack:
+            yield open_clients(target, stack, exactly_once=False)
         return
     from raftkv.cli.stored import StoreClient
     from raftkv.replica.salvage import salvage
@@ -223,7 +243,7 @@ def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Cli
     if found.damage:
         warning = f"the log is damaged, so the newest writes are missing: {found.damage}"
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
-    yield cast("Client[bytes]", StoreClient(found.store))
+    yield cast("Clients", cache(partial(StoreClient, found.store)))
 
 
 @click.command("import")
@@ -272,6 +292,8 @@ def import_(
         except (RaftKvError, KeyboardInterrupt) as error:
             done = _counted(importer.counts.keys, importer.thing)
             again = f"{done} done; go on {advice.format(importer.offset, importer.offset + 1)}"
+            if selected := getattr(importer, "database_to_select", 0):
+                again += f", with SELECT {selected} as the first command"
             unknown = isinstance(error, IndefiniteError | KeyboardInterrupt)
             kind = IndefiniteError if unknown else RaftKvError
             raise kind(f"{str(error) or 'interrupted'}\n{again}") from None

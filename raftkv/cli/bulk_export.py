@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
 from raftkv import Client
+from raftkv.cli.bulk_databases import Clients
 from raftkv.cli.bulk_format import (
     PART_BYTES,
     PART_ELEMENTS,
@@ -26,9 +27,8 @@ from raftkv.cli.bulk_format import (
 )
 from raftkv.cli.bulk_leases import LeasedKeys
 from raftkv.cli.bulk_streams import commands_of
-from raftkv.client.protocol import encode_text
-from raftkv.errors import CommandError, RaftKvError, RequestError
-from raftkv.kv.databases import DATABASES, prefix_of
+from raftkv.errors import CommandError, RaftKvError
+from raftkv.kv.databases import DATABASES
 
 # Limit: what one request may bring of small keys together, estimated.
 _TOGETHER_BYTES = 4 * 1024 * 1024
@@ -62,7 +62,7 @@ _SCANS = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}
 
 
 def pages_of(
-    client: Client[bytes],
+    clients: Clients,
     *,
     cursor: int,
     match: str | None,
@@ -70,10 +70,10 @@ def pages_of(
     count: int,
     leased: LeasedKeys,
 ) -> Iterator[tuple[int, Iterator[Part]]]:
-    """Yield the pages of a scan of all keys, those of other databases by their names in the store.
+    """Yield the pages of a scan of all keys, one database after the other.
 
     Args:
-        client: Of the cluster.
+        clients: Of the cluster.
         cursor: Where to begin; what an earlier page was yielded with.
         match: Only keys like this pattern.
         kind: Only keys with this kind of value.
@@ -86,28 +86,32 @@ def pages_of(
     """
     ours = staging_key(b"")
     database, position = divmod(cursor, _DATABASE)
-    others = _other_databases(client)
+    others = _other_databases(clients(0))
     while True:
-        pattern: str | bytes | None = match
-        if database:
-            pattern = prefix_of(database) + encode_text("*" if match is None else match)
-        position, keys = client.scan(position, match=pattern, count=count, kind=kind)
+        client = clients(database)
+        position, keys = client.scan(position, match=match, count=count, kind=kind)
+        # A page may name a key twice; what an import left unfinished is no key of the user.
+        unique = [key for key in dict.fromkeys(keys) if not key.startswith(ours)]
+        parts = _in_database(database, _parts_of_page(client, unique, leased))
         if position == 0:
             database = next((one for one in others if one > database), 0)
         cursor = database * _DATABASE + position
-        # A page may name a key twice; what an import left unfinished is no key of the user.
-        unique = [key for key in dict.fromkeys(keys) if not key.startswith(ours)]
-        yield cursor, _parts_of_page(client, unique, leased)
+        yield cursor, parts
         if cursor == 0:
             return
 
 
+def _in_database(database: int, parts: Iterator[Part]) -> Iterator[Part]:
+    return (part._replace(database=database) for part in parts)
+
+
 def _other_databases(client: Client[bytes]) -> list[int]:
-    """Return the databases with keys besides 0; none for a server that knows only that."""
+    """Return the databases besides 0 that may have keys."""
     try:
         return [one for one in range(1, DATABASES) if client.execute("KV", "DBSIZE", one)]
-    except RequestError:
-        return []
+    except CommandError as error:
+        # Either the user may not count keys, or the server has only one database.
+        return [*range(1, DATABASES)] if error.code == "NOPERM" else []
 
 
 def _parts_of_page(
@@ -180,7 +184,7 @@ def _read_together(
         # Reads side by side in one pipeline are carried out at one moment.
         pipeline.command(*before, key, *behind).pexpiretime(key)
     results = pipeline.execute(raise_first=False) if keys else []
-    left_out = leased.sort_out(key for key, _ in keys)
+    left_out = leased.sort_out(client, (key for key, _ in keys))
     parts: list[Part] = []
     for (key, kind), value, deadline in zip(keys, results[::2], results[1::2], strict=True):
         _raise_unless_wrong_type(value)
@@ -249,7 +253,7 @@ def _cut(part: Part) -> Iterator[Part]:
 
 def _large(client: Client[bytes], key: bytes, kind: Kind, leased: LeasedKeys) -> Iterator[Part]:
     """Yield the parts of a large collection; begins anew when it changes its type."""
-    if leased.sort_out([key]):
+    if leased.sort_out(client, [key]):
         return
     waiting: Part | None = None
     number = 0
@@ -267,7 +271,7 @@ def _large(client: Client[bytes], key: bytes, kind: Kind, leased: LeasedKeys) ->
         if now or not number:
             yield from now
             return
-    deadline = _GONE if leased.sort_out([key]) else client.pexpiretime(key)
+    deadline = _GONE if leased.sort_out(client, [key]) else client.pexpiretime(key)
     if waiting is not None and (number or deadline != _GONE):
         expires_at_ms = _LONG_AGO_MS if deadline == _GONE else max(deadline, 0)
         yield waiting._replace(number=number, more=False, expires_at_ms=expires_at_ms)

@@ -5,6 +5,7 @@ Owns both formats and the commands that put a key in its place. A key is one
 
     {"key": "user:7", "type": "hash", "value": [["name", "ada"]], "expires_at_ms": 1790000000000}
 
+`db`, the database, is left out for database 0.
 `value` is a text for a string, a list for a list or a set, and a list of pairs
 for a hash (field, value) and a sorted set (member, score). Bytes that are not
 UTF-8 are `{"base64": "..."}`. Where fields of a hash have times to live of their own,
@@ -22,12 +23,13 @@ import hashlib
 import json
 from collections.abc import Sequence
 from math import isnan
-from typing import Any, BinaryIO, Literal, NamedTuple, cast, get_args
+from typing import Annotated, Any, BinaryIO, Literal, NamedTuple, cast, get_args
 
 import msgspec
 
 from raftkv.cli.terminal import as_json
 from raftkv.errors import RaftKvError
+from raftkv.kv.databases import DATABASES
 from raftkv.kv.numbers import parse_double
 
 Kind = Literal["string", "hash", "list", "set", "zset", "stream"]
@@ -64,6 +66,7 @@ class Part(NamedTuple):
         number: 0 for the first part of a key.
         more: Another part of this key follows.
         mortal: Fields of a hash that die by themselves, with the Unix times.
+        database: Of the key.
     """
 
     key: bytes
@@ -73,6 +76,7 @@ class Part(NamedTuple):
     number: int = 0
     more: bool = False
     mortal: tuple[tuple[bytes, int], ...] = ()
+    database: int = 0
 
 
 # ------------------------------------------------------------------ JSON
@@ -94,6 +98,7 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True):
     part: int | None = 0
     more: bool | None = False
     fields_expire_at_ms: list[tuple[str | _Base64, int]] | None = None
+    db: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)] | None = 0
 
 
 # Not strict: they also write numbers as texts, or with a point.
@@ -121,6 +126,8 @@ def line_of(part: Part) -> bytes:
     else:
         value = as_json(items)
     line = {"key": as_json(part.key), "type": part.kind, "value": value}
+    if part.database:
+        line["db"] = part.database
     if part.expires_at_ms:
         line["expires_at_ms"] = part.expires_at_ms
     if part.number:
@@ -157,6 +164,7 @@ def part_of(line: bytes) -> Part:
             read.part or 0,
             bool(read.more),
             tuple((_bytes_of(field), ms) for field, ms in read.fields_expire_at_ms or ()),
+            read.db or 0,
         )
     except (msgspec.MsgspecError, UnicodeDecodeError, ValueError) as error:
         raise RaftKvError(f"not a key: {error}") from None

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import BinaryIO
 
-from raftkv import Client
+from raftkv.cli.bulk_databases import Clients, located_command, located_key
 from raftkv.cli.bulk_format import (
     LINE_BYTES_MAX,
     Command,
@@ -36,6 +36,7 @@ from raftkv.errors import (
     RaftKvError,
     RequestError,
 )
+from raftkv.kv.databases import DATABASES, parse_database
 
 # What is sent together. A batch of the cluster holds a megabyte.
 _BATCH_COMMANDS = 512
@@ -50,9 +51,6 @@ _OF_CONNECTIONS = frozenset(
     {b"MULTI", b"EXEC", b"DISCARD", b"WATCH", b"UNWATCH", b"QUIT", b"MONITOR"}
     | {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"}
 )
-
-# What Redis puts in front of the commands that it appends to a file; changes nothing.
-_FIRST_OF_REDIS = (b"SELECT", b"0")
 
 
 @dataclass
@@ -90,31 +88,39 @@ class Importer:
 
     def __init__(
         self,
-        client: Client[bytes],
+        clients: Clients,
         stream: BinaryIO,
         *,
         keep_existing: bool = False,
         progress: Callable[[int], None] = lambda _offset: None,
         offset: int = 0,
+        database: int = 0,
     ) -> None:
         """Take over a file.
 
         Args:
-            client: Of the cluster; makes sure that its writes take effect once.
+            clients: Of the cluster; they make sure that writes take effect once.
             stream: Stands at `offset`.
             keep_existing: Leave a key alone that exists.
             progress: Called with the bytes done.
             offset: Where a key or command begins.
+            database: The one that the commands before `offset` have selected.
         """
-        self._client = client
+        self._clients = clients
         self._stream = stream
         self._keep_existing = keep_existing
         self._progress = progress
         self.counts = Counts()
         self.offset = offset
+        self._database = database
         self.thing = "key"
         # Of the line at `offset`, in a file of lines.
         self._number = 0 if offset else 1
+
+    @property
+    def database_to_select(self) -> int:
+        """The database at `offset`, if the file cannot be read again to find it; else 0."""
+        return 0 if self._stream.seekable() else self._database
 
     def run(self) -> None:
         """Import to the end of the file, which says itself what it holds.
@@ -177,29 +183,42 @@ class Importer:
 
     def _parts(self, lines: Iterable[Line]) -> Iterator[tuple[Part, Line]]:
         """Yield the parts of the file and the line of each, in a possible order."""
-        expected: tuple[bytes, str, int] | None = None
+        expected: tuple[tuple[bytes, int], str, int] | None = None
         for line in lines:
             try:
                 part = part_of(line.text)
             except RaftKvError as error:
                 raise RaftKvError(f"{line.begin}: {error}") from None
+            place = located_key(part.key, part.database)
+            part = part._replace(key=place[0], database=place[1])
             if part.number or expected is not None:
                 # A key that was replaced while it was read begins anew.
-                anew = expected is not None and part.number == 0 and part.key == expected[0]
-                if not anew and (part.key, part.kind, part.number) != expected:
+                anew = expected is not None and part.number == 0 and place == expected[0]
+                if not anew and (place, part.kind, part.number) != expected:
                     raise RaftKvError(f"{line.begin}: not the next part of a key")
             if part.more and part.kind == "string":
                 raise RaftKvError(f"{line.begin}: a string has one part")
-            expected = (part.key, part.kind, part.number + 1) if part.more else None
+            expected = (place, part.kind, part.number + 1) if part.more else None
             yield part, line
 
     def _send_keys(self, batch: list[tuple[Part, list[Command]]], end: Place) -> None:
-        pipeline = self._client.pipeline()
+        counts = replace(self.counts)
+        for database in sorted({part.database for part, _ in batch}):
+            self._send_to(database, [one for one in batch if one[0].database == database], counts)
+        # Only now: what was counted of a batch that is sent again counts once.
+        self.counts = counts
+        self.offset, self._number = end
+        self._progress(self.offset)
+
+    def _send_to(
+        self, database: int, batch: list[tuple[Part, list[Command]]], counts: Counts
+    ) -> None:
+        client = self._clients(database)
+        pipeline = client.pipeline()
         for _, commands in batch:
             for command in commands:
                 pipeline.command(*command)
         results = iter(pipeline.execute(raise_first=False))
-        counts = replace(self.counts)
         # A later line of the same key counts, whichever way.
         gone: dict[bytes, None] = {}
         for part, commands in batch:
@@ -208,37 +227,42 @@ class Importer:
             elif not part.more:
                 gone.pop(part.key, None)
         if gone and not self._keep_existing:
-            self._client.delete(*gone)
-        # Only now: what was counted of a batch that is sent again counts once.
-        self.counts = counts
-        self.offset, self._number = end
-        self._progress(self.offset)
+            client.delete(*gone)
 
     # ------------------------------------------------------------ commands
 
     def _run_commands(self) -> None:
         batch: list[tuple[Command, int]] = []
-        count = size = 0
+        size = database = 0
         while True:
             try:
                 read = read_command(self._stream)
-                if read is not None:
+                selected = None if read is None else selected_by(read[0])
+                if read is not None and selected is None:
                     _check(read[0])
             except RaftKvError as error:
-                self._send_commands(batch)
+                self._send_commands(batch, database)
                 raise RaftKvError(f"byte {self.offset}: {error}") from None
-            if read is not None:
-                batch.append(read)
-                count += 1
-                size += read[1]
-            if read is None or count >= _BATCH_COMMANDS or size >= _BATCH_BYTES:
-                self._send_commands(batch)
-                batch, count, size = [], 0, 0
             if read is None:
+                self._send_commands(batch, database)
                 return
+            command, wanted = located_command(read[0], self._database)
+            if batch and (selected is not None or wanted != database):
+                self._send_commands(batch, database)
+                batch, size = [], 0
+            if selected is None:
+                batch.append((command, read[1]))
+                size, database = size + read[1], wanted
+            else:
+                self._database = selected
+                self.offset += read[1]
+                self.counts.keys += 1
+            if len(batch) >= _BATCH_COMMANDS or size >= _BATCH_BYTES:
+                self._send_commands(batch, database)
+                batch, size = [], 0
 
-    def _send_commands(self, batch: list[tuple[Command, int]]) -> None:
-        pipeline = self._client.pipeline()
+    def _send_commands(self, batch: list[tuple[Command, int]], database: int) -> None:
+        pipeline = self._clients(database).pipeline()
         for command, _ in batch:
             pipeline.command(*command)
         stopped_by: RaftKvError | None = None
@@ -303,6 +327,20 @@ def _was_there(part: Part, commands: list[Command], replies: list[object]) -> bo
     )
 
 
+def selected_by(command: Command) -> int | None:
+    """Return the database that a SELECT chooses; None for any other command.
+
+    Raises:
+        RaftKvError: There is no such database.
+    """
+    if len(command) != 2 or command[0].upper() != b"SELECT":
+        return None
+    try:
+        return parse_database(command[1])
+    except CommandError:
+        raise RaftKvError(f"SELECT takes a database from 0 to {DATABASES - 1}") from None
+
+
 def _check(command: Command) -> None:
     """Refuse what would change the connection: batches go over several.
 
@@ -310,8 +348,6 @@ def _check(command: Command) -> None:
         RaftKvError: It is such a command.
     """
     name = command[0].upper()
-    if (name, *command[1:]) == _FIRST_OF_REDIS:
-        return
     if name in _OF_CONNECTIONS or request_of(command).stateful:
         text = name.decode(errors="backslashreplace")
         raise RaftKvError(f"{text} changes its connection; an import uses several")

@@ -14,7 +14,9 @@ from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 import click
 
-from raftkv.cli.bulk_import import Importer
+from raftkv.cli.bulk_databases import open_clients
+from raftkv.cli.bulk_format import read_command
+from raftkv.cli.bulk_import import Importer, selected_by
 from raftkv.cli.bulk_lines import encoding_of
 from raftkv.cli.bulk_progress import shown_progress
 from raftkv.cli.import_redis import RedisImporter
@@ -23,6 +25,7 @@ from raftkv.cli.options import Target
 from raftkv.cli.rdb_file import RdbFile, begins_with, is_rdb, peek
 from raftkv.cli.redis_records import Source
 from raftkv.cli.redis_source import RedisSource, parse_address
+from raftkv.errors import RaftKvError
 from raftkv.kv.databases import DATABASES
 
 # How a file begins that was packed with gzip, as backups often are.
@@ -76,10 +79,10 @@ def open_redis(
     if source.is_part:
         warning = f"{parsed.place} is one node of a Redis Cluster: import each of its masters"
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
-    client = stack.enter_context(target.open(exactly_once=True))
+    clients = open_clients(target, stack, exactly_once=True)
     show = stack.enter_context(shown_progress("import", source.key_count, as_bytes=False))
     importer = RedisImporter(
-        client, source, keep_existing=choices.keep_existing, into=choices.into,
+        clients, source, keep_existing=choices.keep_existing, into=choices.into,
         offset=choices.offset, progress=lambda _place, keys: show(keys),
     )  # fmt: skip
     return Opened(importer, "with --offset {}")
@@ -99,17 +102,48 @@ def open_file(
         # Places are those of the bytes that were packed, of which nobody knows the number.
         stream, total = _with_head(cast(BinaryIO, GzipFile(fileobj=stream))), None
     source = _source_in(stream, choices, total)
-    client = stack.enter_context(target.open(exactly_once=True))
+    clients = open_clients(target, stack, exactly_once=True)
     show = stack.enter_context(shown_progress("import", total, as_bytes=True))
     if source is None:
-        plain = Importer(client, stream, keep_existing=keep_existing, progress=show, offset=offset)
+        plain = Importer(
+            clients, stream, keep_existing=keep_existing, progress=show, offset=offset,
+            database=_selected_at(offset, stream),
+        )  # fmt: skip
         advice = "with --offset {}" if can_seek else "behind the first {} bytes (tail -c +{})"
         return Opened(plain, advice)
     importer = RedisImporter(
-        client, source, keep_existing=keep_existing, into=choices.into, offset=offset,
+        clients, source, keep_existing=keep_existing, into=choices.into, offset=offset,
         progress=lambda place, _keys: show(place),
     )  # fmt: skip
     return Opened(importer, "with --offset {}" if can_seek else "with a file and --offset {}")
+
+
+def _selected_at(offset: int, stream: BinaryIO) -> int:
+    """Return the database that the commands before an offset have selected; stay there."""
+    if not offset or not peek(stream, _HEAD_BYTES).lstrip().startswith(b"*"):
+        return 0
+    stream.seek(0)
+    position = len(encoding_of(peek(stream, _HEAD_BYTES))[1])
+    if is_rdb(stream):
+        for place, _ in RdbFile(stream, offset=offset).groups():
+            position = place
+    stream.seek(position)
+    database = 0
+    while position < offset:
+        try:
+            read = read_command(stream)
+        except RaftKvError:
+            # The offset skips a damaged command; what comes before it counts.
+            break
+        if read is None:
+            break
+        # So does one that skips a SELECT of a database that there is not.
+        with contextlib.suppress(RaftKvError):
+            selected = selected_by(read[0])
+            database = database if selected is None else selected
+        position += read[1]
+    stream.seek(offset)
+    return database
 
 
 def _source_in(stream: BinaryIO, choices: Choices, size: int | None) -> Source | None:

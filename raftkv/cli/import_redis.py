@@ -12,17 +12,19 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from re import compile as regex
 from typing import Any, Final
 
-from raftkv import Client
+from raftkv.cli.bulk_databases import Clients
 from raftkv.cli.bulk_format import Command, import_commands, staging_key
 from raftkv.cli.bulk_import import TRIES, Counts, is_unsettled
 from raftkv.cli.redis_parts import parts_of
 from raftkv.cli.redis_records import UNREADABLE, Record, Source, kind_of
 from raftkv.cli.terminal import printable
 from raftkv.errors import CommandError, ProtocolError, RaftKvError, RequestError
-from raftkv.kv.databases import bare, prefix_of
+from raftkv.kv.databases import RESERVED_NAME
 from raftkv.kv.dumps import BAD_DATA, BUSY_KEY, VERSION_MAX, seal
 from raftkv.kv.generic import NO_SUCH_KEY
 from raftkv.kv.redis_format import STRING, TOO_LARGE, TOO_MANY, Reader, read_string
@@ -38,6 +40,7 @@ _TOO_LONG: Final = "strings longer than limits.value_bytes_max of the cluster"
 _REASONS: Final = {
     BAD_DATA: UNREADABLE,
     "ERR key exceeds": "keys longer than limits.key_bytes_max of the cluster",
+    RESERVED_NAME: "keys of database 0 whose names begin with bytes that raftkv reserves",
     "ERR string exceeds": _TOO_LONG,
     "ERR Protocol error": _TOO_LONG,
     TOO_MANY: "streams with more consumers than limits.request_arguments_max lets in",
@@ -62,7 +65,7 @@ class RedisImporter:
 
     def __init__(
         self,
-        client: Client[bytes],
+        clients: Clients,
         source: Source,
         *,
         keep_existing: bool = False,
@@ -73,14 +76,16 @@ class RedisImporter:
         """Take over a source.
 
         Args:
-            client: Of the cluster; makes sure that its writes take effect once.
+            clients: Of the cluster; they make sure that writes take effect once.
             source: Stands at `offset`.
             keep_existing: Leave a key alone that exists.
             into: The database for all keys; None for those that they come from.
             progress: Called with the place behind what is done, and the keys before it.
             offset: What the source was told.
         """
-        self._client = client
+        self._clients = clients
+        # Of the database that is being filled.
+        self._client = clients(0)
         self._source = source
         self._keep_existing = keep_existing
         self._into = into
@@ -99,7 +104,9 @@ class RedisImporter:
             RaftKvError: The source ends, or the cluster refuses more than a value.
         """
         for place, records in self._source.groups():
-            self._send([self._named(record) for record in records])
+            for database, some in groupby(records, attrgetter("database")):
+                self._client = self._clients(database if self._into is None else self._into)
+                self._send(list(some))
             self.offset = place
             self._seen += len(records)
             self._progress(place, self._seen)
@@ -107,11 +114,6 @@ class RedisImporter:
             self.left_out.functions = len(self._source.libraries)
         else:
             self._send_libraries()
-
-    def _named(self, record: Record) -> Record:
-        """Call a key what it is called in the store, to which we are a client of database 0."""
-        database = record.database if self._into is None else self._into
-        return record._replace(key=prefix_of(database) + record.key)
 
     def _send_libraries(self) -> None:
         """Add the libraries of functions, of which one has its own name only."""
@@ -223,8 +225,8 @@ class RedisImporter:
             reasons = (why for begin, why in _REASONS.items() if text.startswith(begin))
             reason = next(reasons, None)
             if reason is None:
-                raise RaftKvError(f"the key {bare(record.key)!r:.200}: {reply}")
-            self.left_out.add(bare(record.key), reason)
+                raise RaftKvError(f"the key {record.key!r:.200}: {reply}")
+            self.left_out.add(record.key, reason)
 
 
 def _is_over(record: Record, now_ms: int) -> bool:

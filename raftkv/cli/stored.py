@@ -18,7 +18,9 @@ from raftkv.client.protocol import ReplyReader
 from raftkv.config import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.codec import encode_batch
+from raftkv.kv.result_keys import client_result
 from raftkv.kv.store import KvStore
+from raftkv.kv.stored_requests import qualify
 from raftkv.resp.values import encode
 from raftkv.server.command_set import standard_commands
 
@@ -26,11 +28,12 @@ T = TypeVar("T")
 
 
 class StoreClient(Methods[bytes]):
-    """Asks one store."""
+    """Asks one database of a store."""
 
     decode = False
 
-    def __init__(self, store: KvStore) -> None:
+    def __init__(self, store: KvStore, database: int = 0) -> None:
+        self._database = database
         self._store = store
         self._commands = standard_commands()
         self._limits = Limits()
@@ -52,8 +55,8 @@ class StoreClient(Methods[bytes]):
         return [self._ask(request) for request in requests]
 
     def _ask(self, request: Request) -> Any:
-        words = list(request.arguments)
         try:
+            words = qualify(list(request.arguments), self._database)
             command = self._commands.resolve(words).parse(words, self._limits)
         except CommandError as error:
             return error
@@ -61,5 +64,5 @@ class StoreClient(Methods[bytes]):
         (result,) = self._store.apply(self._store.applied_index + 1, payload)
         # Over the bytes of the protocol, so that nothing is told otherwise than by a node.
         reader = ReplyReader()
-        reader.feed(encode(result, 3))
+        reader.feed(encode(client_result(words, result, self._database), 3))
         return reader.next_reply()

@@ -197,7 +197,7 @@ WRONG_FILES = [
     ),
     (b"*1\r\n$4\r\nPING\r\n*1\r\nrest", "byte 14: not a command"),
     (b"*1\r\n$5\r\nMULTI\r\n", "MULTI changes its connection"),
-    (b"*2\r\n$6\r\nSELECT\r\n$1\r\n1\r\n", "SELECT changes its connection"),
+    (b"*2\r\n$6\r\nSELECT\r\n$2\r\n16\r\n", "SELECT takes a database from 0 to 15"),
 ]  # fmt: skip
 
 
