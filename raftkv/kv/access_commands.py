@@ -13,12 +13,14 @@ from typing import Final
 
 from raftkv.config import Limits
 from raftkv.errors import CommandError
+from raftkv.kv import levels
 from raftkv.kv.access.judge import Judge
-from raftkv.kv.access.requests import name_of
+from raftkv.kv.access.level_3 import Level3Judge
 from raftkv.kv.access.selectors import Selector
 from raftkv.kv.arguments import Parser
 from raftkv.kv.catalog import ROWS
 from raftkv.kv.commands import Command, Opcode
+from raftkv.kv.key_places import name_of
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.strings import Handler
 from raftkv.kv.syntax import shape_of
@@ -113,7 +115,8 @@ def try_request(keyspace: Keyspace, command: Command) -> object:
     if len(words) != arity if arity > 0 else len(words) < -arity:
         known = name_of(words).lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
-    refusal = Judge(user).refusal(words)
+    judge = Judge(user) if keyspace.level >= levels.VERSION_4 else Level3Judge(user)
+    refusal = judge.refusal(words)
     return "OK" if refusal is None else refusal.explanation
 
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from raftkv.kv.access.requests import branches_of, name_of
 from raftkv.kv.catalog import ROWS
+from raftkv.kv.key_places import CONDITION_WORDS, name_of, transaction_parts
 
 ACTS: Final = frozenset(
     row.name.encode()
@@ -55,9 +55,13 @@ def acts_inside(words: Sequence[bytes]) -> list[ActInside]:
     """Return the acts in a KV EXEC or KV TXN as a client writes it."""
     if not any(len(word) <= _WORD_BYTES_MAX and word.upper() in _WORDS for word in words):
         return []
+    name = name_of(words)
+    if name not in CONDITION_WORDS:
+        return []
+    branches = transaction_parts(name, words).branches
     return [
-        ActInside(inner, branch)
-        for branch, requests in branches_of(words)
-        for inner in requests
-        if name_of(inner) in ACTS
+        ActInside(words[command], branch)
+        for branch, commands in zip((1, 0) if len(branches) > 1 else (None,), branches, strict=True)
+        for command in commands
+        if name_of(words[command]) in ACTS
     ]

@@ -303,6 +303,7 @@ class RangeReadFlag(enum.IntFlag):
 
     KEYS_ONLY = 1
     COUNT = 2  # answer with the number of keys
+    ONE_DATABASE = 4  # only keys of the database that the range starts in
 
 
 class ValueCondition(enum.IntEnum):

@@ -1,17 +1,17 @@
-"""Databases 0 to 15, of which each has keys of its own: what a key is called in the store.
+"""Databases 0 to 15: the names under which their keys are stored.
 
-A key of database 0 has its own name. In any other one the name begins with a mark that no
-client would think of, and the number. So revisions, watches, leases and the history tell
-databases apart without knowing of them, and old data is that of database 0. `qualify` gives
-the names of a request their marks, and `bare` takes one away.
+A key of database 0 is stored under its own name. In any other database the name gets a prefix:
+`MARK` and the number. So revisions, watches, leases and the history keep databases apart without
+knowing of them. `stored_requests` adds the prefix to requests, and `result_keys` removes it from
+results.
 
-Pure. Used by the server for what clients have selected, and by `scripting`.
+Pure.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.numbers import parse_integer
@@ -22,11 +22,18 @@ MARK: Final = b"\xfe\x00db\x00\xfe\x9d\x8e"
 _FIRST_NUMBER: Final = 0x80
 PREFIX_BYTES: Final = len(MARK) + 1
 OUT_OF_RANGE: Final = "ERR DB index is out of range"
+RESERVED_NAME: Final = (
+    "ERR in database 0, key names must not begin with the bytes fe 00 64 62 00 fe 9d 8e, which "
+    "are reserved for other databases; use SELECT"
+)
 
-_NUMBERS: Final = b"[\x80-\x8f]"
-_MARKED: Final = re.escape(MARK) + _NUMBERS
-_IN_REPLY: Final = re.compile(rb"\$(\d+)\r\n" + _MARKED, re.DOTALL)
-_ANYWHERE: Final = re.compile(_MARKED, re.DOTALL)
+_PREFIXES: Final = frozenset(
+    MARK + bytes((_FIRST_NUMBER + database,)) for database in range(1, DATABASES)
+)
+# All keys of databases 1 to 15 sort from the first of these names up to the second.
+PREFIXES_START: Final = min(_PREFIXES)
+PREFIXES_END: Final = MARK + bytes((_FIRST_NUMBER + DATABASES,))
+_ANYWHERE: Final = re.compile(re.escape(MARK) + b"[\x80-\x8f]", re.DOTALL)
 
 
 def prefix_of(database: int) -> bytes:
@@ -41,26 +48,20 @@ def database_of(name: bytes) -> int:
     return name[len(MARK)] - _FIRST_NUMBER
 
 
+def prefix_in(name: bytes) -> bytes:
+    """Return the database prefix of a stored name; empty in database 0."""
+    prefix = name[:PREFIX_BYTES]
+    return prefix if prefix in _PREFIXES else b""
+
+
+def client_name(name: bytes) -> bytes:
+    """Return a stored name as the clients of its database write it."""
+    return name[PREFIX_BYTES:] if name[:PREFIX_BYTES] in _PREFIXES else name
+
+
 def bare(name: bytes) -> bytes:
-    """Return a key as its clients call it."""
+    """Do as `client_name`, but cut whatever follows `MARK`, as entries below level 4 need."""
     return name[PREFIX_BYTES:] if name.startswith(MARK) else name
-
-
-def bare_all(result: Any) -> Any:
-    """Return the result of a command with the keys in it as clients call them."""
-    if type(result) is bytes:
-        return bare(result)
-    if isinstance(result, list):
-        return type(result)(map(bare_all, result))
-    return result
-
-
-def without_marks(reply: bytes) -> bytes:
-    """Return encoded replies with the keys in them as clients call them."""
-    if MARK not in reply:
-        return reply
-    reply = _IN_REPLY.sub(lambda found: b"$%d\r\n" % (int(found[1]) - PREFIX_BYTES), reply)
-    return remove_prefixes(reply)
 
 
 def remove_prefixes(text: bytes) -> bytes:

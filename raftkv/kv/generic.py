@@ -24,10 +24,14 @@ from raftkv.kv.arguments import (
 from raftkv.kv.commands import OK, Command, CopyFlag, Opcode
 from raftkv.kv.databases import (
     DATABASES,
+    MARK,
     OUT_OF_RANGE,
+    RESERVED_NAME,
     bare,
+    client_name,
     database_of,
     parse_database,
+    prefix_in,
     prefix_of,
 )
 from raftkv.kv.dataset import bytes_of
@@ -156,9 +160,21 @@ def parse_move(arguments: list[bytes], limits: Limits) -> Command:
     key = arguments[1]
     check_key(key, limits)
     database = parse_database(arguments[2])
-    if database == database_of(key):
+    if prefix_of(database) == prefix_in(key):
         raise CommandError(SAME_OBJECTS)
-    return (int(Opcode.MOVE), key, prefix_of(database) + bare(key))
+    return (int(Opcode.MOVE), key, _name_in(database, key))
+
+
+def _name_in(database: int, key: bytes) -> bytes:
+    """Return the stored name that a key would have in another database.
+
+    Raises:
+        CommandError: Its name is reserved there.
+    """
+    name = client_name(key)
+    if not database and name.startswith(MARK):
+        raise CommandError(RESERVED_NAME)
+    return prefix_of(database) + name
 
 
 def move(keyspace: Keyspace, command: Command) -> object:
@@ -192,6 +208,9 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     living = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
     if sum(map(len, living)) > SWAPPED_MAX:
         raise CommandError(TOO_MANY_TO_SWAP)
+    if keyspace.level >= levels.VERSION_4 and 0 in databases:
+        if any(client_name(key).startswith(MARK) for keys in living for key in keys):
+            raise CommandError(RESERVED_NAME)
     revision = keyspace.revision
     moved = []
     for keys, database in zip(living, (second, first), strict=True):
@@ -222,7 +241,7 @@ def parse_copy(arguments: list[bytes], limits: Limits) -> Command:
         if option == b"REPLACE":
             flags |= CopyFlag.REPLACE
         elif option == b"DB" and position + 1 < len(arguments):
-            target = prefix_of(_database(arguments[position + 1])) + bare(target)
+            target = _name_in(_database(arguments[position + 1]), target)
             position += 1
         else:
             raise CommandError(SYNTAX_ERROR)
@@ -230,7 +249,7 @@ def parse_copy(arguments: list[bytes], limits: Limits) -> Command:
     if source == target:
         raise CommandError(SAME_OBJECTS)
     # One that older members do not know, as they know no other database.
-    opcode = Opcode.COPY if database_of(source) == database_of(target) else Opcode.COPY_TO
+    opcode = Opcode.COPY if prefix_in(source) == prefix_in(target) else Opcode.COPY_TO
     return (int(opcode), source, target, int(flags))
 
 

@@ -1,205 +1,217 @@
-"""Where in a request the names of keys are, and the same request in another database.
+"""Where the keys of a request are.
 
-For most commands that follows from their syntax in the catalogue; those whose keys have no
-fixed place have a rule of their own here.
+`key_places` is the one answer for ACL, databases, tracking, redirects and COMMAND GETKEYS. For
+most commands it follows from the syntax in the catalogue; the others have a rule here, which
+reads options as their parser does. Requests need not be valid: the parser reports their errors.
 
-Pure. Used for what clients have selected.
+Pure. Tests: tests/unit/kv/test_key_places.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from itertools import islice
-from typing import Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from raftkv.kv.catalog import ROWS
-from raftkv.kv.databases import prefix_of
+from raftkv.kv.numbers import parse_integer
 from raftkv.kv.syntax import Shape, shape_of
 
-Words = list[bytes]
+# Words of KV ONCE before the command that it wraps.
+ONCE_WORDS: Final = 5
+# Words of each watched key or comparison, by the name of the transaction.
+CONDITION_WORDS: Final = {b"KV|EXEC": 2, b"KV|TXN": 4}
 
-# Groups whose words are channels, or names of something else than keys.
-_WITHOUT_KEYS: Final = frozenset(("pubsub", "cluster", "sentinel", "raft", "connection"))
+_CONTAINERS: Final = frozenset(row.name.encode() for row in ROWS if row.is_container)
 _SHAPES: Final[dict[bytes, Shape]] = {
     row.name.encode(): shape_of(row)
     for row in ROWS
-    if row.group not in _WITHOUT_KEYS and not row.is_container
+    if "not_key" not in row.key_flags and any(shape_of(row)[1:])
 }
-# Words that an option of XREAD and XREADGROUP takes, with its name.
-_READ_OPTIONS: Final = {b"GROUP": 3, b"COUNT": 2, b"BLOCK": 2}
-# What asks about a whole database, and what runs in one.
-_WHOLE: Final = {b"DBSIZE", b"RANDOMKEY", b"FLUSHDB"}
-# Words of KV ONCE in front of the request that it holds.
-_ONCE_HEAD: Final = 5
-# What holds counted requests: words of each watch or compare in front of them.
-_COUNTED: Final = {b"EXEC": 2, b"TXN": 4}
-_SCRIPTS: Final = {
-    **dict.fromkeys((b"EVAL", b"EVALSHA", b"FCALL"), b"EVAL"),
-    **dict.fromkeys((b"EVAL_RO", b"EVALSHA_RO", b"FCALL_RO"), b"EVAL_RO"),
-}
+# Options that take arguments, and how many.
+_STREAM_OPTIONS: Final = {b"GROUP": 2, b"COUNT": 1, b"BLOCK": 1, b"STREAMS": 1}
+_SORT_OPTIONS: Final = {b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
+_RADIUS_OPTIONS: Final = {b"COUNT": 1, b"STORE": 1, b"STOREDIST": 1}
+
+
+def name_of(words: Sequence[bytes]) -> bytes:
+    """Return the name of a command in capitals; a subcommand is `CONTAINER|SUBCOMMAND`."""
+    name = words[0].upper()
+    if name in _CONTAINERS and len(words) > 1:
+        return b"%b|%b" % (name, words[1].upper())
+    return name
 
 
 def key_places(words: Sequence[bytes]) -> list[int]:
-    """Return the positions of the keys that a request names; none for one that is wrong."""
-    name = words[0].upper()
+    """Return the positions of the keys of a request, including those of commands it wraps.
+
+    Patterns, prefixes and the bounds of ranges are not keys.
+    """
+    name = name_of(words)
     rule = _RULES.get(name)
     if rule is not None:
         return rule(words)
     shape = _SHAPES.get(name)
-    if shape is None and len(words) > 1:
-        shape = _SHAPES.get(b"%b|%b" % (name, words[1].upper()))
     return [] if shape is None else _by_shape(shape, words)
 
 
-def has_one_key(name: bytes) -> bool:
-    """Whether a command names one key, its first argument, whatever else is in the request.
+def takes_keys(name: bytes) -> bool:
+    """Whether some form of a command has keys; `name` is as `name_of` returns it."""
+    return name in _RULES or name in _SHAPES
 
-    Args:
-        name: In capitals.
-    """
+
+def has_one_key(name: bytes) -> bool:
+    """Whether a command's only key is its first argument; `name` is as `name_of` returns it."""
     shape = None if name in _RULES else _SHAPES.get(name)
     return shape is not None and shape[1:] == (1, 1, 1, 0)
+
+
+def options_of(
+    words: Sequence[bytes], first: int, arguments: Mapping[bytes, int]
+) -> Iterator[tuple[bytes, int]]:
+    """Yield each option that takes arguments, in capitals, and the position of the first one.
+
+    Arguments are skipped, so a key named `store` is never mistaken for an option.
+
+    Args:
+        words: The request.
+        first: Position of the first option.
+        arguments: How many each option takes; none where it is missing.
+    """
+    position = first
+    while position < len(words) - 1:
+        option = words[position].upper()
+        count = arguments.get(option, 0)
+        if count:
+            yield option, position + 1
+        position += 1 + count
+
+
+def sort_patterns(words: Sequence[bytes]) -> list[int]:
+    """Return the positions of the BY and GET patterns with which SORT looks up other keys."""
+    return [
+        place
+        for option, place in options_of(words, 2, _SORT_OPTIONS)
+        if option in (b"BY", b"GET") and b"*" in words[place]
+    ]
+
+
+class TransactionParts(NamedTuple):
+    """Where the parts of a KV EXEC or KV TXN are.
+
+    Attributes:
+        conditions: Positions of the watched or compared keys.
+        branches: The words of each command. KV EXEC has one branch; KV TXN has the one for
+            when all comparisons hold, then the other.
+    """
+
+    conditions: range
+    branches: list[list[slice]]
+
+
+def transaction_parts(name: bytes, words: Sequence[bytes]) -> TransactionParts:
+    """Take a KV EXEC or KV TXN apart, as far as its counts are valid."""
+    width, end = CONDITION_WORDS[name], len(words)
+    position = min(3 + width * _count(words, 2), end)
+    parts = TransactionParts(range(3, position, width), [])
+    for _ in range(2 if name == b"KV|TXN" else 1):
+        commands: list[slice] = []
+        count = _count(words, position)
+        position += 1
+        for _ in range(count):
+            size = _count(words, position)
+            position += 1
+            if not size or position >= end:
+                break
+            commands.append(slice(position, min(position + size, end)))
+            position += size
+        parts.branches.append(commands)
+    return parts
+
+
+def _count(words: Sequence[bytes], position: int) -> int:
+    """Read a count; 0 if it is missing or invalid."""
+    number = parse_integer(words[position]) if position < len(words) else None
+    return max(number or 0, 0)
 
 
 def _by_shape(shape: Shape, words: Sequence[bytes]) -> list[int]:
     _, first, last, step, count_at = shape
     if count_at:
-        places = [first] if first else []
         number = words[count_at] if count_at < len(words) else b""
         count = int(number) if number.isdigit() and len(number) < 10 else 0
+        places = [first] if 0 < first < len(words) else []
         return [*places, *range(count_at + 1, min(count_at + 1 + count, len(words)))]
-    if not first:
-        return []
     end = last if last >= 0 else len(words) + last
     return [*range(first, min(end + 1, len(words)), step)]
 
 
 def _of_streams(words: Sequence[bytes]) -> list[int]:
-    """XREAD and XREADGROUP: the first half of what is behind STREAMS."""
-    position = 1
-    while position < len(words) and (option := words[position].upper()) != b"STREAMS":
-        position += _READ_OPTIONS.get(option, 1)
-    count = (len(words) - position - 1) // 2
-    return [*range(position + 1, position + 1 + count)]
+    """XREAD and XREADGROUP: the first half of the words after STREAMS."""
+    for option, place in options_of(words, 1, _STREAM_OPTIONS):
+        if option == b"STREAMS":
+            return [*range(place, place + (len(words) - place) // 2)]
+    return []
 
 
 def _of_sort(words: Sequence[bytes]) -> list[int]:
-    """SORT: the key, the patterns that lead to others, and where the result goes."""
-    places = [1]
-    for position in range(2, len(words) - 1):
-        option, word = words[position].upper(), words[position + 1]
-        if option == b"STORE" or (option in (b"BY", b"GET") and word != b"#" and b"*" in word):
-            places.append(position + 1)
-    return places
+    """SORT: the key, and the last STORE destination."""
+    stores = [place for option, place in options_of(words, 2, _SORT_OPTIONS) if option == b"STORE"]
+    return [1, *stores[-1:]] if len(words) > 1 else []
 
 
 def _of_radius(words: Sequence[bytes]) -> list[int]:
-    """GEORADIUS and GEORADIUSBYMEMBER: the key, and where the result goes."""
-    stores = [
-        position + 1
-        for position in range(4, len(words) - 1)
-        if words[position].upper() in (b"STORE", b"STOREDIST")
-    ]
-    return [1, *stores]
+    """GEORADIUS and GEORADIUSBYMEMBER: the key, and the STORE and STOREDIST destinations."""
+    options = options_of(words, 6 if words[0].upper() == b"GEORADIUS" else 5, _RADIUS_OPTIONS)
+    stores = [place for option, place in options if option != b"COUNT"]
+    return [1, *stores] if len(words) > 1 else []
 
 
-def _of_kv(words: Sequence[bytes]) -> list[int]:
-    """KV, but for those that hold other requests."""
-    subcommand = words[1].upper() if len(words) > 1 else b""
-    if subcommand == b"LEASE":
-        binds = len(words) > 4 and words[2].upper() in (b"ATTACH", b"DETACH")
-        # DETACH has keys only, ATTACH the lease in front of them.
-        first = 4 if binds and words[2].upper() == b"ATTACH" else 3
-        return [*range(first, len(words))] if binds or words[2:3] == [b"DETACH"] else []
-    if subcommand == b"RANGE":
-        return _of_range(words)
-    if subcommand == b"WATCH":
-        return [3]
-    return [*range(2, len(words))] if subcommand == b"REVISIONS" else [2][: subcommand in _ONE_KEY]
+def _of_lease(words: Sequence[bytes]) -> list[int]:
+    """KV LEASE ATTACH id key ... | DETACH key ..."""
+    action = words[2].upper() if len(words) > 2 else b""
+    return [*range({b"ATTACH": 4, b"DETACH": 3}.get(action, len(words)), len(words))]
 
 
-_ONE_KEY: Final = (b"GET", b"SET")
+def _of_watch(words: Sequence[bytes]) -> list[int]:
+    """KV WATCH KEY key"""
+    return [3] if len(words) > 3 and words[2].upper() == b"KEY" else []
 
 
-def _of_range(words: Sequence[bytes]) -> list[int]:
-    """KV RANGE: both ends, and where to go on."""
-    places = [3] if words[2:3] and words[2].upper() == b"PREFIX" else [2, 3]
-    places += [
-        position + 1 for position in range(4, len(words) - 1) if words[position].upper() == b"FROM"
-    ]
+def _of_once(words: Sequence[bytes]) -> list[int]:
+    return _inside(words, slice(ONCE_WORDS, None))
+
+
+def _of_transaction(words: Sequence[bytes]) -> list[int]:
+    conditions, branches = transaction_parts(name_of(words), words)
+    places = [*conditions]
+    for branch in branches:
+        for command in branch:
+            places += _inside(words, command)
     return places
+
+
+def _inside(words: Sequence[bytes], command: slice) -> list[int]:
+    """Return the key positions of a wrapped command, counted from the start of the request."""
+    inner = words[command]
+    if not inner or not may_wrap(name_of(words), name_of(inner)):
+        return []
+    return [command.start + place for place in key_places(inner)]
+
+
+def may_wrap(outer: bytes, inner: bytes) -> bool:
+    """Whether the parser lets one wrapper hold a command; this bounds the depth of nesting."""
+    return inner != b"KV|ONCE" and (outer == b"KV|ONCE" or inner not in CONDITION_WORDS)
 
 
 _RULES: Final[dict[bytes, Callable[[Sequence[bytes]], list[int]]]] = {
     b"XREAD": _of_streams,
     b"XREADGROUP": _of_streams,
     b"SORT": _of_sort,
-    b"SORT_RO": _of_sort,
     b"GEORADIUS": _of_radius,
     b"GEORADIUSBYMEMBER": _of_radius,
-    b"KV": _of_kv,
+    b"KV|LEASE": _of_lease,
+    b"KV|WATCH": _of_watch,
+    b"KV|ONCE": _of_once,
+    b"KV|EXEC": _of_transaction,
+    b"KV|TXN": _of_transaction,
 }
-
-
-def qualify(words: Words, database: int) -> Words:
-    """Return a request of a client that has selected a database other than 0."""
-    name = words[0].upper()
-    number = b"%d" % database
-    if name in _WHOLE:
-        return [b"KV", name, number, *words[1:]]
-    if name in _SCRIPTS:
-        return [b"KV", _SCRIPTS[name], number, name, *words[1:]]
-    if name == b"KV" and len(words) > _ONCE_HEAD:
-        subcommand = words[1].upper()
-        if subcommand == b"ONCE":
-            return words[:_ONCE_HEAD] + qualify(words[_ONCE_HEAD:], database)
-        if subcommand in _COUNTED:
-            return _transaction_in(words, _COUNTED[subcommand], database)
-    prefix = prefix_of(database)
-    if name == b"KEYS":
-        return [words[0], *(prefix + word for word in words[1:])]
-    if name == b"SCAN":
-        return _scan_in(words, prefix)
-    qualified = list(words)
-    for place in key_places(words):
-        qualified[place] = prefix + words[place]
-    if name == b"KV" and words[1:2] and words[1].upper() == b"RANGE":
-        _end_range(qualified, words, database)
-    return qualified
-
-
-def _transaction_in(words: Words, width: int, database: int) -> Words:
-    """Qualify counted watches or compares, and the counted commands behind them."""
-    qualified, rest = words[:3], iter(words[3:])
-    prefix = prefix_of(database)
-    try:
-        for _ in range(int(words[2])):
-            qualified.append(prefix + next(rest))
-            qualified += islice(rest, width - 1)
-        for count in rest:
-            qualified.append(count)
-            for _ in range(int(count)):
-                inner = [*islice(rest, int(next(rest)))]
-                inner = qualify(inner, database) if inner else inner
-                qualified += (b"%d" % len(inner), *inner)
-    except (ValueError, StopIteration):
-        # The parser says what is wrong with it.
-        return words
-    return qualified
-
-
-def _scan_in(words: Words, prefix: bytes) -> Words:
-    """SCAN finds the keys of one database by a pattern."""
-    qualified = list(words)
-    for position in range(2, len(words) - 1, 2):
-        if words[position].upper() == b"MATCH":
-            qualified[position + 1] = prefix + words[position + 1]
-            return qualified
-    return [*qualified, b"MATCH", prefix + b"*"]
-
-
-def _end_range(qualified: Words, words: Words, database: int) -> None:
-    """Let a range without an end stop behind the last key of its database."""
-    if words[2].upper() != b"PREFIX" and len(words) > 3 and not words[3]:
-        prefix = prefix_of(database)
-        qualified[3] = prefix[:-1] + bytes((prefix[-1] + 1,))

@@ -13,14 +13,16 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Generator, Iterator
 from heapq import heapify, heappop, heapreplace
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, TypeAlias
 
 from raftkv.kv.commands import Command, Opcode, RangeReadFlag
+from raftkv.kv.databases import PREFIXES_END, PREFIXES_START, prefix_in
 from raftkv.kv.entries import Entry, value_bytes
 from raftkv.kv.history import Chunk
 from raftkv.kv.key_order import follow
 from raftkv.kv.keyspace import BUCKET_COUNT, Keyspace
+from raftkv.kv.prefixes import prefix_end
 from raftkv.kv.revisions import check_revision, shown
 from raftkv.kv.scan import SlicedHandler
 from raftkv.types import Pairs
@@ -37,6 +39,8 @@ SLICE_CHANGES: Final = 1024
 # it walks the range.
 DEAD_KEYS_MAX: Final = 4096
 
+# A first key, and the one after the last or nothing.
+_Span: TypeAlias = tuple[bytes, bytes]
 _Found: TypeAlias = list[tuple[bytes, Entry]]
 
 
@@ -44,6 +48,7 @@ class _Past:
     """What the store had at a revision where it has something else by now.
 
     Attributes:
+        spans: Start and end of each stretch of the range that lies in its database.
         revision: The one in question.
         seen: The revision up to which changes are taken back.
         entries: What each key had that has changed since.
@@ -53,11 +58,10 @@ class _Past:
         lost: Keys that are dead for their lease.
     """
 
-    def __init__(self, keyspace: Keyspace, wanted: int | None, start: bytes, end: bytes) -> None:
+    def __init__(self, keyspace: Keyspace, wanted: int | None, spans: list[_Span]) -> None:
         revision = keyspace.revision if wanted is None else wanted
         self._keyspace = keyspace
-        self.start = start
-        self.end = end
+        self.spans = spans
         self.revision = revision
         self.seen = revision
         self.entries: dict[bytes, Entry | None] = {}
@@ -66,6 +70,10 @@ class _Past:
         # At present a key that waits for its removal is dead to everybody.
         self.now_ms = keyspace.log_time_ms if wanted is None else 0
         self.lost = keyspace.lost_keys() if wanted is None else frozenset()
+
+    def covers(self, key: bytes) -> bool:
+        """Whether a key is in the range."""
+        return any(start <= key and (not end or key < end) for start, end in self.spans)
 
     def has(self, key: bytes, entry: Entry) -> bool:
         """Whether a key that has, or had, this entry is not dead."""
@@ -96,10 +104,10 @@ class _Past:
             yield
 
     def _take_back(self, changes: Chunk) -> None:
-        start, end, entries = self.start, self.end, self.entries
+        entries = self.entries
         gone: list[bytes] = []
         for _, _, key, before, after in changes:
-            if key < start or (end and key >= end):
+            if not self.covers(key):
                 continue
             self.count += (before is not None) - (after is not None)
             if key not in entries:
@@ -108,6 +116,24 @@ class _Past:
                     gone.append(key)
         if gone:
             self.gone.append(sorted(gone))
+
+
+def _spans(start: bytes, end: bytes, flags: int) -> list[_Span]:
+    """Cut a range down to the database in which it starts; an empty end means none.
+
+    The keys of database 0 lie on both sides of those of the others.
+    """
+    prefix = prefix_in(start)
+    if not flags & RangeReadFlag.ONE_DATABASE:
+        spans = [(start, end)]
+    elif prefix:
+        spans = [(start, min(end or PREFIXES_END, prefix_end(prefix)))]
+    else:
+        spans = [
+            (start, min(end or PREFIXES_START, PREFIXES_START)),
+            (max(start, PREFIXES_END), end),
+        ]
+    return [(low, high) for low, high in spans if not high or low < high]
 
 
 def key_range(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
@@ -125,7 +151,7 @@ def key_range(keyspace: Keyspace, command: Command) -> Generator[None, None, obj
     if wanted is not None:
         check_revision(keyspace, wanted)
     yield from follow(keyspace)
-    past = _Past(keyspace, wanted, start, end)
+    past = _Past(keyspace, wanted, _spans(start, end, flags))
     if flags & RangeReadFlag.COUNT:
         return (yield from _count(keyspace, past))
     return (yield from _page(keyspace, past, min(limit, RANGE_KEYS_MAX), flags))
@@ -135,7 +161,7 @@ def _page(keyspace: Keyspace, past: _Past, limit: int, flags: int) -> Generator[
     """Read one page."""
     items: list[object] = []
     size = 0
-    position: bytes | None = past.start
+    position: bytes | None = b""
     following: bytes | None = None
     while position is not None and following is None:
         lists = yield from _lists(keyspace, past)
@@ -168,17 +194,15 @@ def _count(keyspace: Keyspace, past: _Past) -> Generator[None, None, int]:
     """Count the keys of a range, from the order where that is all it takes."""
     lists = yield from _lists(keyspace, past)
     dead = keyspace.deadlines.bisect_left((past.now_ms + 1, b"")) if past.now_ms else 0
-    start, end = past.start, past.end
-    if end and end <= start:
-        return 0
     if dead <= DEAD_KEYS_MAX and not past.lost:
         count = past.count
         for keys in lists[:BUCKET_COUNT]:
-            count += (bisect_left(keys, end) if end else len(keys)) - bisect_left(keys, start)
+            for start, end in past.spans:
+                count += (bisect_left(keys, end) if end else len(keys)) - bisect_left(keys, start)
         due = [one[1] for one in islice(keyspace.deadlines, dead) if len(one) == 2]
-        return count - sum(key >= start and (not end or key < end) for key in due)
+        return count - sum(map(past.covers, due))
     count = 0
-    position: bytes | None = start
+    position: bytes | None = b""
     while position is not None:
         found, position = _walk(keyspace, past, lists, position, SLICE_KEYS)
         count += len(found)
@@ -224,7 +248,7 @@ def _walk(
         Keys that there were, in order; and the next one to look at, if there is one.
     """
     found: _Found = []
-    keys = _merged(lists, start, past.end)
+    keys = chain.from_iterable(_merged(lists, max(start, low), high) for low, high in past.spans)
     entries = past.entries
     for key in islice(keys, count):
         entry = entries[key] if key in entries else keyspace.held(key)

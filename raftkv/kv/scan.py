@@ -38,7 +38,7 @@ from raftkv.kv.database_counts import (
     has_others,
     key_counts,
 )
-from raftkv.kv.databases import MARK, database_of
+from raftkv.kv.databases import DATABASES, MARK, database_of, prefix_in, prefix_of
 from raftkv.kv.generic import type_name
 from raftkv.kv.keyspace import BUCKET_COUNT, SLOT_SHIFT, Keyspace
 from raftkv.kv.patterns import compile_pattern
@@ -65,6 +65,11 @@ _random_key_seeds: Final = count(1)
 _HASH_BITS: Final = 32
 _HASH_MASK: Final = (1 << _HASH_BITS) - 1
 _RANDOM_TRIES: Final = 100
+# RANDOMKEY chooses among this many keys of a database, or among those that it has found after
+# looking at this many more of any database.
+_SAMPLE_KEYS: Final = 32
+_SAMPLE_LOOKED_AT: Final = 8192
+_OTHER_DATABASES: Final = tuple(map(prefix_of, range(1, DATABASES)))
 
 
 def parse_scan(arguments: list[bytes], _limits: Limits) -> Command:
@@ -102,7 +107,7 @@ def scan(keyspace: Keyspace, command: Command) -> object:
     """
     _, cursor, pattern, count, wanted_type, *shown = command
     matches = None if pattern is None else compile_pattern(pattern)
-    hides = _hides(keyspace, pattern)
+    hidden = _hidden(keyspace, pattern)
     number, first_hash = cursor >> _HASH_BITS, cursor & _HASH_MASK
     now_ms = keyspace.log_time_ms
     has_lost = keyspace.leases.has_dead(keyspace.lease_time_ms)
@@ -127,7 +132,7 @@ def scan(keyspace: Keyspace, command: Command) -> object:
                 if not 0 < bucket[key][1] <= now_ms
                 and not (has_lost and keyspace.find(key) is None)
                 and (matches is None or matches(key))
-                and not (hides and key.startswith(MARK))
+                and not (hidden and key.startswith(hidden))
                 and (wanted_type is None or type_name(bucket[key][0]).encode() == wanted_type)
                 and (not shown or shown[0](key))
             ]
@@ -139,9 +144,16 @@ def scan(keyspace: Keyspace, command: Command) -> object:
     return [b"%d" % position, found]
 
 
-def _hides(keyspace: Keyspace, pattern: bytes | None) -> bool:
-    """Whether names with a mark are those of other databases than the one that is asked about."""
-    return keyspace.has_databases and not (pattern or b"").startswith(MARK)
+def _hidden(keyspace: Keyspace, pattern: bytes | None) -> tuple[bytes, ...]:
+    """Return the beginnings of the names that a pattern must not find.
+
+    One with a database prefix stays in that database by itself. A reserved name that an earlier
+    release stored in database 0 is found only by a pattern that begins with `MARK`.
+    """
+    pattern = pattern or b""
+    if not keyspace.has_databases or prefix_in(pattern):
+        return ()
+    return _OTHER_DATABASES if pattern.startswith(MARK) else (MARK,)
 
 
 def _order_of(keyspace: Keyspace, number: int) -> tuple[list[int], list[bytes]]:
@@ -170,7 +182,7 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
     try:
         yield
         matches = compile_pattern(command[1])
-        hides = _hides(keyspace, command[1])
+        hidden = _hidden(keyspace, command[1])
         shown = command[2:]
         now_ms = view.log_time_ms
         for _ in range(BUCKET_COUNT):
@@ -180,7 +192,7 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
                 for key, entry in bucket.items()
                 if not 0 < entry[1] <= now_ms
                 and matches(key)
-                and not (hides and key.startswith(MARK))
+                and not (hidden and key.startswith(hidden))
                 and (not shown or shown[0](key))
             ]
             looked_at += len(bucket)
@@ -226,7 +238,8 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
     """(seed of 64 bits, database; 0 where it is missing)"""
     state, *rest = command[1:]
     if rest or has_others(keyspace):
-        return _random_key_of(keyspace, state, rest[0] if rest else 0)
+        choose = _sampled_key if keyspace.level >= levels.VERSION_4 else _random_key_of
+        return choose(keyspace, state, rest[0] if rest else 0)
     total = keyspace.entry_count()
     if not keyspace.key_count():
         return None
@@ -243,8 +256,28 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
     return None
 
 
+def _sampled_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
+    """Return a random key of one database, out of those in some buckets from a random one on."""
+    state, first = next_random(seed)
+    prefix = prefix_of(database)
+    found: list[bytes] = []
+    looked_at = 0
+    for step in range(BUCKET_COUNT):
+        bucket = keyspace.buckets[(first + step) % BUCKET_COUNT]
+        if database:
+            keys = [key for key in bucket if key.startswith(prefix)]
+        else:
+            keys = [key for key in bucket if not key.startswith(MARK)]
+        found += [key for key in keys if keyspace.find(key) is not None]
+        if found:
+            looked_at += len(bucket)
+            if len(found) >= _SAMPLE_KEYS or looked_at >= _SAMPLE_LOOKED_AT:
+                break
+    return sorted(found)[next_random(state)[1] % len(found)] if found else None
+
+
 def _random_key_of(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
-    """Return a key of one database, from a bucket that chance names or the next that has one."""
+    """Return a key of one database as entries below level 4 do; close seeds give the same."""
     first = seed % BUCKET_COUNT
     for number in (*range(first, BUCKET_COUNT), *range(first)):
         keys = [key for key in keyspace.buckets[number] if database_of(key) == database]

@@ -14,9 +14,10 @@ from typing import Final
 
 from raftkv.config import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import sequences, tries
+from raftkv.kv import levels, sequences, tries
 from raftkv.kv.arguments import SYNTAX_ERROR, Parser, check_key, check_value, integer_argument
 from raftkv.kv.commands import Command, Opcode, SortFlag
+from raftkv.kv.databases import prefix_in
 from raftkv.kv.hashes import Hash
 from raftkv.kv.keyspace import Entry, Keyspace
 from raftkv.kv.lists import List
@@ -179,7 +180,10 @@ def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
     if not star:
         return None
     postfix, _, field = rest.partition(b"->")
-    entry = keyspace.find(prefix + element + (postfix if field else rest))
+    key = prefix + element + (postfix if field else rest)
+    if prefix_in(key) != prefix_in(prefix) and keyspace.level >= levels.VERSION_4:
+        return None  # In database 0, the element has spelled the prefix of another one.
+    entry = keyspace.find(key)
     if entry is None:
         return None
     value = entry[0]

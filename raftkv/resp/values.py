@@ -14,8 +14,9 @@ Callers: server.replies, client.protocol.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from operator import length_hint
+from typing import Any
 
 from raftkv.types import Couples, Decimals, Members, NoList, Pairs, Table
 
@@ -158,11 +159,13 @@ def encode_into(value: object, protocol: int, parts: list[bytes]) -> None:
         _encode_rare_into(value, protocol, parts)
 
 
-def encode_slices(elements: list[object], protocol: int) -> Iterator[bytes]:
+def encode_slices(
+    elements: list[object], protocol: int, convert: Callable[[Any], object] | None = None
+) -> Iterator[bytes]:
     """Yield an array in pieces, of about a millisecond's work each.
 
     Takes the list apart on the way: letting go of a million elements at once would
-    take as long as ten pieces.
+    take as long as ten pieces. `convert` is applied to each element first.
     """
     yield b"*%d\r\n" % len(elements)
     elements.reverse()
@@ -170,7 +173,7 @@ def encode_slices(elements: list[object], protocol: int) -> Iterator[bytes]:
         piece = elements[: -SLICE_ELEMENTS - 1 : -1]
         del elements[-SLICE_ELEMENTS:]
         parts: list[bytes] = []
-        for element in piece:
+        for element in piece if convert is None else map(convert, piece):
             encode_into(element, protocol, parts)
         yield b"".join(parts)
 

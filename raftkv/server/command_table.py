@@ -21,14 +21,13 @@ from raftkv.kv.acts import acts_inside
 from raftkv.kv.arguments import Parser, RunParser
 from raftkv.kv.catalog import ROWS, Row
 from raftkv.kv.categories import categories_of
+from raftkv.kv.key_places import ONCE_WORDS
 from raftkv.kv.syntax import shape_of
 
 # Takes the client's connection and the words of the request.
 Handler = Callable[[Any, list[bytes]], object]
 
 _ARGUMENTS_MAX = 1 << 62
-# KV ONCE session number lowest command ...
-_ONCE_WORDS = 5
 _TRANSACTIONS = frozenset(("kv|exec", "kv|txn"))
 # Limit: Redis shows this much of an unknown command and of its arguments.
 _SHOWN_BYTES_MAX = 128
@@ -165,28 +164,6 @@ class CommandSpec:
         self.long_form: CommandSpec | None = None
         self.once_form: CommandSpec | None = None
         self.audited_form: CommandSpec | None = None
-
-    def keys(self, arguments: list[bytes]) -> list[bytes]:
-        """Return the keys among the words of a request, in order.
-
-        Raises:
-            CommandError: The request does not say how many keys it has.
-        """
-        if self.key_count_at:
-            return self._counted_keys(arguments)
-        if not self.first_key:
-            return []
-        last = self.last_key if self.last_key >= 0 else len(arguments) + self.last_key
-        return arguments[self.first_key : last + 1 : self.key_step]
-
-    def _counted_keys(self, arguments: list[bytes]) -> list[bytes]:
-        position = self.key_count_at + 1
-        fixed = arguments[self.first_key : self.first_key + 1] if self.first_key else []
-        words = arguments[position - 1 : position]
-        count = int(words[0]) if words and words[0].isdigit() and len(words[0]) < 10 else 0
-        if not 0 < count <= len(arguments) - position:
-            raise CommandError("ERR Invalid arguments specified for command")
-        return fixed + arguments[position : position + count]
 
     @property
     def total_calls(self) -> int:
@@ -341,13 +318,13 @@ class CommandTable:
 
     def _once_form(self, once: CommandSpec, arguments: list[bytes]) -> CommandSpec:
         """Return the row of `KV ONCE` that counts for the command inside."""
-        inner = self.by_word.get(arguments[_ONCE_WORDS])
+        inner = self.by_word.get(arguments[ONCE_WORDS])
         if inner is None or inner.subcommands:
-            inner = self.find(arguments[_ONCE_WORDS:])
+            inner = self.find(arguments[ONCE_WORDS:])
             if inner is None:
                 return once
             if inner.name in _TRANSACTIONS:
-                inner = _audited_form(inner, arguments[_ONCE_WORDS:])
+                inner = _audited_form(inner, arguments[ONCE_WORDS:])
         if inner.once_form is None:
             inner.once_form = copy(once)
             inner.once_form.calls = 0

@@ -23,6 +23,7 @@ import socket
 from collections.abc import Sequence
 from typing import TypeAlias, cast
 
+from raftkv.kv.databases import MARK
 from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser
 from raftkv.resp.values import encode_error
 from raftkv.server.client_line import Buffers, describe
@@ -30,7 +31,7 @@ from raftkv.server.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.mailbox import Mailbox
 from raftkv.server.metering import Quota
 from raftkv.server.request_stages import Place, Stage, StagedParser, with_stage
-from raftkv.server.selected import SelectedDatabase, with_own_names
+from raftkv.server.selected import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.service import Service
 from raftkv.server.session import Session
 from raftkv.server.traces import Trace
@@ -57,6 +58,9 @@ _HIGH_WATER_BYTES = 64 * 1024
 STALLED_MS = 5000
 # Above this, parts are handed over one by one instead of being joined.
 _JOINED_BYTES_MAX = 128 * 1024
+# Input without either byte starts no reserved name; single bytes are the fastest to search for.
+_MARK_START = MARK[0]
+_BACKSLASH = ord("\\")
 
 
 def _keep_alive(opened: socket.socket, idle_seconds: int) -> None:
@@ -111,6 +115,7 @@ class ClientConnection(asyncio.Protocol):
         "_output_max",
         "_parser",
         "_reading",
+        "_seam",
         "_stalled_bytes",
         "_stalled_ms",
         "_transport",
@@ -154,6 +159,7 @@ class ClientConnection(asyncio.Protocol):
         # mark; so much more needs no look at its buffer.
         self._unchecked_max = self._output_max - _HIGH_WATER_BYTES
         self._transport: asyncio.Transport | None = None
+        self._seam = b""  # the end of the last input that was searched
         self._reading = True
         self.writable = True
         self.resting = self.is_paused = self._is_delayed = False
@@ -226,6 +232,8 @@ class ClientConnection(asyncio.Protocol):
         if stream.is_stopped and stream.waits_long:
             self._held_bytes += size
         try:
+            if _MARK_START in data or _BACKSLASH in data or self._parser.carried:
+                self._look_for_prefix(data)
             requests = self._parser.parse(data)
             if self.quotas:
                 requests = self.service.quotas.admit(self, requests, size)
@@ -244,6 +252,16 @@ class ClientConnection(asyncio.Protocol):
             self.update_reading()
         if self._parser.carried:
             self._keep_rest()
+
+    def _look_for_prefix(self, data: bytes) -> None:
+        """Begin to check key names once the input could hold a reserved one."""
+        if self.session.selected is None and (
+            may_hold_prefix(data) or may_hold_prefix(self._seam + data[:SEAM_BYTES])
+        ):
+            backlog = self.stream.backlog
+            # A SELECT may be waiting there.
+            backlog[:] = self.translate_keys().rename(backlog)
+        self._seam = (self._seam + data[-SEAM_BYTES:])[-SEAM_BYTES:]
 
     def take(self, requests: list[Request]) -> None:
         """Carry out requests that were read earlier, and held back."""
@@ -402,8 +420,6 @@ class ClientConnection(asyncio.Protocol):
         transport = self._transport
         if transport is None:
             return
-        if self.session.selected is not None:
-            parts = with_own_names(parts)
         if len(parts) == 1:
             data = parts[0]
             size = len(data)
@@ -433,9 +449,17 @@ class ClientConnection(asyncio.Protocol):
         """Let the keys of the requests from now on be those of a database."""
         session = self.session
         session.database = database
-        if database and session.selected is None:
-            session.selected = SelectedDatabase(database)
+        if database:
+            session.removes_prefixes = True
+            self.translate_keys()
+
+    def translate_keys(self) -> SelectedDatabase:
+        """Translate the key names of all requests that are read from now on."""
+        session = self.session
+        if session.selected is None:
+            session.selected = SelectedDatabase(session.database)
             self.set_stage(Place.DATABASE, session.selected.rename)
+        return session.selected
 
     def rename(self, name: bytes) -> None:
         """Take a name, which may be as long as a request."""

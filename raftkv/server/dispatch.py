@@ -19,7 +19,10 @@ from raftkv.config import OVERHEAD_BYTES
 from raftkv.errors import CommandError
 from raftkv.kv.access_commands import UnpreparedError
 from raftkv.kv.commands import OUT_OF_MEMORY, Command, InfoKind, Opcode
+from raftkv.kv.databases import client_name
+from raftkv.kv.key_places import key_places
 from raftkv.kv.rehearsal import as_user, has_script
+from raftkv.kv.result_keys import client_result
 from raftkv.kv.slots import key_slot
 from raftkv.resp.values import encode, encode_error
 from raftkv.server.allowance import OVERLOADED
@@ -36,7 +39,7 @@ from raftkv.server.parting import Parting
 from raftkv.server.replies import NO_LEADER_REPLY, NOT_LEADER_REPLY
 from raftkv.server.router import Way, looks, route
 from raftkv.server.runs import JudgedRun, Later, Run, SlicedRun
-from raftkv.server.stream import RequestStream
+from raftkv.server.stream import KV_GROUPS, RequestStream
 from raftkv.server.topology import redis_address
 from raftkv.server.transactions import (
     ABORTED,
@@ -191,6 +194,8 @@ class RequestDispatcher:
             )
         if spec.kind == _LOCAL:
             return spec, ()
+        if spec.group in KV_GROUPS:
+            stream.note_kv_request()
         command = spec.parse(arguments, self._limits)
         judge = session.judge
         if judge is None:
@@ -272,7 +277,7 @@ class RequestDispatcher:
 
     def _look(self, stream: RequestStream, single: Single) -> int:
         """Read this node's store as it is, unless it is too old for the client."""
-        _, _, spec, command = single
+        requests, position, spec, command = single
         spec.calls += 1
         session, replica = stream.session, self._replica
         is_bound = session.bound_ms is not None or session.floor_index > 0
@@ -287,6 +292,8 @@ class RequestDispatcher:
             value = replica.read_local(command, session.bound_ms, session.floor_index)
         else:
             value = replica.read_stale(command)
+        if session.removes_prefixes:
+            value = client_result(requests[position], value, session.database)
         stream.replies.add(encode(value, session.protocol), slow=spec.kind == _ALONE)
         return 1
 
@@ -309,17 +316,15 @@ class RequestDispatcher:
     # ------------------------------------------------------------ elsewhere
 
     def _redirect(self, stream: RequestStream, single: Single) -> int:
-        requests, position, spec, _ = single
+        requests, position, _, _ = single
         leader = self._replica.leader
         assert leader is not None
-        self._answer_moved(stream, spec, requests[position], leader)
+        self._answer_moved(stream, requests[position], leader)
         return 1
 
-    def _answer_moved(
-        self, stream: RequestStream, spec: CommandSpec, arguments: list[bytes], leader: Member
-    ) -> None:
-        position = spec.first_key or (spec.key_count_at and spec.key_count_at + 1)
-        slot = key_slot(arguments[position]) if 0 < position < len(arguments) else 0
+    def _answer_moved(self, stream: RequestStream, arguments: list[bytes], leader: Member) -> None:
+        places = key_places(arguments)
+        slot = key_slot(client_name(arguments[places[0]])) if places else 0
         address = self._situation.addresses.of(leader, tls=stream.session.is_tls)
         stream.replies.add(encode_error(f"MOVED {slot} {redis_address(address)}"))
         if self._situation.is_settling and not stream.session.readonly:
@@ -482,7 +487,7 @@ class RequestDispatcher:
             raise CommandError(OUT_OF_MEMORY)
         if spec.kind != _LOCAL and (leader := self._redirects_to(stream)) is not None:
             transaction.has_failed = True
-            self._answer_moved(stream, spec, arguments, leader)
+            self._answer_moved(stream, arguments, leader)
             return
         transaction.enqueue(arguments)
         stream.replies.add(_QUEUED)
@@ -504,7 +509,7 @@ class RequestDispatcher:
             stream.replies.add(_NOTHING)
         elif (leader := self._redirects_to(stream)) is not None:
             first = queue[0] if queue else [b"WATCH", *watched]
-            self._answer_moved(stream, self._table.resolve(first), first, leader)
+            self._answer_moved(stream, first, leader)
         else:
             self._table.count(queue)
             noted = [words for words in queue if self._table.resolve(words).is_audited]

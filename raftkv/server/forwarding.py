@@ -24,6 +24,7 @@ from functools import partial
 from raftkv.config import ARGUMENT_OVERHEAD_BYTES
 from raftkv.kv import levels
 from raftkv.kv.access.users import DEFAULT
+from raftkv.kv.databases import DATABASES
 from raftkv.kv.marks import name_of
 from raftkv.resp.parser import RequestParser
 from raftkv.resp.values import encode_error
@@ -42,9 +43,9 @@ from raftkv.types import NodeId
 PEER_FORWARD = 16
 PEER_FORWARD_REPLY = 17
 
-# Body of a forward: version, RESP version of the replies, two zero bytes, forward
-# number; then the requests as RESP arrays of bulk strings.
-_FORWARD = struct.Struct("<BBxxQ")
+# Body of a forward: version, RESP version of the replies, the client's database plus 1 or 0
+# (see `_head`), a zero byte, forward number; then the requests as RESP arrays of bulk strings.
+_FORWARD = struct.Struct("<BBBxQ")
 # In front of the requests in version 2: the number of their user, or `_NOBODY` where none has
 # logged in, and the term in which they may be carried out.
 _ORIGIN = struct.Struct("<QQ")
@@ -164,12 +165,17 @@ class Forwarder:
 
         Members of versions that know no users take the first form only. While there are some,
         there is one user, and the node of the client alone judges him.
+
+        From level 4 on, the leader is told the database, and removes prefixes from the results.
+        Before that it may be unable to, so this node does.
         """
         if self._has_older():
-            return [_FORWARD.pack(_VERSION, run.protocol, self._number)]
+            return [_FORWARD.pack(_VERSION, run.protocol, 0, self._number)]
         session = run.asker.session
         user = session.user_number if session.is_logged_in else _NOBODY
-        head = _FORWARD.pack(_WITH_ORIGIN, run.protocol, self._number)
+        run.has_stored_names = self._context.replica.store.level < levels.VERSION_4
+        database = run.database + 1 if session.removes_prefixes and not run.has_stored_names else 0
+        head = _FORWARD.pack(_WITH_ORIGIN, run.protocol, database, self._number)
         return [head, _ORIGIN.pack(user, self._context.replica.term)]
 
     def _has_older(self) -> bool:
@@ -187,7 +193,7 @@ class Forwarder:
         """Tell the leader that nobody waits any longer for what a run would pop."""
         for number, forward in self._forwards.items():
             if forward.run is run:
-                body = _FORWARD.pack(_VERSION, run.protocol, number)
+                body = _FORWARD.pack(_VERSION, run.protocol, 0, number)
                 self._network.send(forward.node, PEER_FORWARD, body)
                 self._network.flush()
                 break
@@ -307,15 +313,19 @@ class Forwarder:
         if self._context.situation.is_catching_up and self._context.replica.is_leader:
             self._early.append((node, body))
             return
-        version, protocol, number = _FORWARD.unpack_from(body)
+        version, protocol, database, number = _FORWARD.unpack_from(body)
         if version not in (_VERSION, _WITH_ORIGIN) or protocol not in (2, 3):
             raise ValueError(f"version {version} of a forward, protocol {protocol}")
+        if database > DATABASES:
+            raise ValueError(f"database {database - 1} in a forward")
         if len(body) == _FORWARD.size:
             self._cancelled(node, number)
             return
         start = _FORWARD.size
         config = self._context.config
         session = relayed_session(config, protocol)
+        if database:
+            session.database, session.removes_prefixes = database - 1, True
         accounts = self._context.accounts
         user_number, term, mark = _NOBODY, 0, b""
         if version == _WITH_ORIGIN:

@@ -7,6 +7,8 @@ shows hints from COMMAND DOCS. The shapes are those of Redis 7.
 from __future__ import annotations
 
 from raftkv.errors import CommandError
+from raftkv.kv.key_places import key_places, name_of, takes_keys
+from raftkv.kv.numbers import parse_integer
 from raftkv.kv.patterns import compile_pattern
 from raftkv.kv.syntax import Argument, arguments_of
 from raftkv.resp.values import NULL_ARRAY
@@ -28,6 +30,8 @@ GETKEYS <full-command>
     Return the keys from a full command.
 HELP
     Print this help."""
+# Groups of commands that have keys only in some forms.
+_KEYS_OPTIONAL = ("kv", "sessions")
 
 
 def _key_specs(spec: CommandSpec) -> list[object]:
@@ -149,11 +153,19 @@ def handle_getkeys(connection: ClientConnection, arguments: list[bytes]) -> obje
     spec = connection.service.table.find(words)
     if spec is None or (spec.subcommands and len(words) > 1):
         raise CommandError("ERR Invalid command specified")
-    if not spec.first_key and not spec.key_count_at:
+    if not takes_keys(name_of(words)):
         raise CommandError("ERR The command has no key arguments")
     if not spec.low <= len(words) <= spec.high:
         raise CommandError("ERR Invalid number of arguments specified for command")
-    return spec.keys(words)
+    keys = [words[place] for place in key_places(words)]
+    if spec.key_count_at:
+        # Only some of the announced keys are there, or the count is invalid.
+        count = len(keys) - bool(spec.first_key)
+        if not count or count != parse_integer(words[spec.key_count_at]):
+            keys = []
+    if not keys and "no_mandatory_keys" not in spec.flags and spec.group not in _KEYS_OPTIONAL:
+        raise CommandError("ERR Invalid arguments specified for command")
+    return keys
 
 
 def handle_list(connection: ClientConnection, arguments: list[bytes]) -> object:

@@ -293,7 +293,7 @@ def _parse_range(words: list[bytes], limits: Limits) -> Command:
     if start.upper() == b"PREFIX":
         start, end = end, prefix_end(end)
     rest = iter(words[2:])
-    position, limit, flags = start, _RANGE_LIMIT, RangeReadFlag(0)
+    position, limit, flags = start, _RANGE_LIMIT, RangeReadFlag.ONE_DATABASE
     revision: int | None = None
     for word in rest:
         option = word.upper()

@@ -15,14 +15,14 @@ from raftkv.config import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.arguments import NOT_AN_INTEGER, SYNTAX_ERROR
 from raftkv.kv.commands import ONCE_OPCODES, Command, Opcode
+from raftkv.kv.key_places import ONCE_WORDS
 from raftkv.kv.numbers import parse_integer
 from raftkv.kv.sessions import TTL_MS_DEFAULT, TTL_MS_MAX, TTL_MS_MIN
 from raftkv.server.command_table import CommandTable, Kind
 
-_COMMAND_AT: Final = 5
 _ONCE: Final = int(Opcode.ONCE)
 _WRITE: Final = int(Kind.WRITE)
-_OF_USERS: Final = ("acl|setuser", "acl|deluser")
+_NEVER_WRAPPED: Final = ("acl|setuser", "acl|deluser", "kv|once")
 NOT_ONCE: Final = "ERR Command cannot be executed once"
 _BY_ID: Final = {
     b"KEEPALIVE": Opcode.SESSION_KEEPALIVE,
@@ -38,11 +38,11 @@ def parse_once(table: CommandTable, words: list[bytes], limits: Limits) -> Comma
     lowest = _number(words[4])
     if lowest > number:
         raise CommandError("ERR the lowest unfinished number is above that of the command")
-    inner = words[_COMMAND_AT:]
+    inner = words[ONCE_WORDS:]
     spec = table.by_word.get(inner[0])
     if spec is None or not spec.low <= len(inner) <= spec.high:
         spec = table.resolve(inner)
-    if spec.kind != _WRITE or spec.name in _OF_USERS:
+    if spec.kind != _WRITE or spec.name in _NEVER_WRAPPED:
         raise CommandError(NOT_ONCE)
     command = spec.parse(inner, limits)
     if command[0] not in ONCE_OPCODES:

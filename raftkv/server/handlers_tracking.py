@@ -37,6 +37,8 @@ def handle_tracking(connection: ClientConnection, arguments: list[bytes]) -> obj
         raise CommandError(SYNTAX_ERROR)
     client = tracking.of(connection)
     _check(client, modes, prefixes)
+    # Reads that arrive together with a SELECT have to be registered by their stored names.
+    connection.translate_keys()
     return Later(partial(tracking.begin, connection, modes, prefixes))
 
 

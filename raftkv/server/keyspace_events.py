@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.databases import bare, database_of
+from raftkv.kv.databases import client_name, database_of, prefix_in
 from raftkv.kv.generic import type_name
 from raftkv.kv.history import DELETE, EXPIRE, Change
 from raftkv.kv.streams import Stream
@@ -85,11 +85,11 @@ class KeyspaceEvents:
                     self._publish(change[2], event)
 
     def _publish(self, key: bytes, event: bytes) -> None:
-        database, key = database_of(key), bare(key)
+        database, name = database_of(prefix_in(key)), client_name(key)
         if "K" in self.flags:
-            self._subscriptions.deliver(b"__keyspace@%d__:%b" % (database, key), event, key=key)
+            self._subscriptions.deliver(b"__keyspace@%d__:%b" % (database, name), event, key=key)
         if "E" in self.flags:
-            self._subscriptions.deliver(b"__keyevent@%d__:%b" % (database, event), key, key=key)
+            self._subscriptions.deliver(b"__keyevent@%d__:%b" % (database, event), name, key=key)
 
 
 def events_of(change: Change) -> list[tuple[str, bytes]]:

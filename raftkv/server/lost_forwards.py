@@ -12,7 +12,6 @@ unknown. Owner: `forwarding`. Tests: tests/unit/server/test_forwarding.py.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
 
 from raftkv.kv.commands import Command, ErrorReply, Opcode
 from raftkv.kv.marks import NOT_KEPT, PART, name_of
@@ -20,9 +19,6 @@ from raftkv.seams import DISCARDED, NOT_LEADER, Failure, Slot
 from raftkv.server.ports import Replica
 from raftkv.server.runs import Run
 from raftkv.types import Term
-
-# What stands in front of the names of keys in other databases may be in other results.
-_PLAIN: Final = (int, str, type(None), float, bool)
 
 
 class MarkedSlot:
@@ -169,7 +165,6 @@ class LostForwards:
         assert results is not None
         if len(results) < run.end - run.first:
             return False  # They were in several entries, or are not in the log.
-        if any(type(one) is ErrorReply and one.message == NOT_KEPT.message for one in results):
-            return False
-        is_first = run.asker.session.database == 0
-        return is_first or all(isinstance(result, _PLAIN) for result in results)
+        return not any(
+            type(one) is ErrorReply and one.message == NOT_KEPT.message for one in results
+        )

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
 from raftkv.errors import CommandError
+from raftkv.kv.databases import client_name
 from raftkv.resp.values import SLICE_ELEMENTS, encode_slices
 from raftkv.seams import READ_TIMEOUT, TIMEOUT, Clock, Failure, Slot
 from raftkv.server.session import Session
@@ -56,9 +57,11 @@ class Run:
         asker: The stream that they came from.
         requests: The chunk; shared, never changed.
         protocol: RESP version at the time of the requests.
+        database: The one that was selected then.
         logged: Goes through the log.
         exclusive: Nothing after it is started before it is answered.
         forwarded: It left for another node.
+        has_stored_names: The other node leaves database prefixes in its replies.
         is_noted: It was slow, and is in the log of such.
         arrived_ms: Clock time from which its deadline counts: that of its making, or
             that at which its requests had to wait for a leader first.
@@ -73,6 +76,7 @@ class Run:
     logged = False
     exclusive = False
     forwarded = False
+    has_stored_names = False
     is_noted = False
     results: Sequence[object] | None = None
     replies: list[bytes] | None = None
@@ -86,6 +90,7 @@ class Run:
         self.first = first
         self.end = end
         self.protocol = asker.session.protocol
+        self.database = asker.session.database
         self.arrived_ms = asker.waiting_since_ms or asker.clock.now_ms()
 
     @property
@@ -136,7 +141,9 @@ class SlicedRun(Run):
         """Take the one result; a long list is encoded as the answer is written."""
         (result,) = results
         if type(result) is list and len(result) > SLICE_ELEMENTS:
-            self.slices = encode_slices(result, self.protocol)
+            # Only KEYS has such a result.
+            shown = client_name if self.database else None
+            self.slices = encode_slices(result, self.protocol, shown)
             self.relay([])
         else:
             super().resolve(results)

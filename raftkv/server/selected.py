@@ -1,56 +1,69 @@
-"""The database that a client has selected: its requests get the names that its keys have there.
+"""Translates one client's requests for the database that it has selected.
 
-A request is renamed when it is read, so SELECT counts for what was read behind it. That is right
-because a SELECT that fails ends its connection: no client may go on in another database than it
-believes. What goes back to the client has its own names again (`ClientConnection.send`).
+A request is translated when it is read, so SELECT counts for everything read after it. That is
+safe because a SELECT that fails ends its connection. `reply_keys` translates the results back.
 
-Owner: the connection, from its first SELECT of another database than 0 on.
+Owner: the connection. Most have none: it is made at the first SELECT of another database than 0,
+when tracking is turned on, or when the input could hold a reserved name.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.databases import MARK, parse_database, without_marks
-from raftkv.kv.key_places import qualify
+from raftkv.kv.databases import MARK, parse_database
+from raftkv.kv.stored_requests import qualify
 from raftkv.resp.parser import Request
+from raftkv.server.command_table import RefusedRequest
+
+# How much of a reserved name can be in one read, with the rest in the next.
+SEAM_BYTES: Final = len(MARK) - 1
+
+
+def may_hold_prefix(data: bytes) -> bool:
+    """Whether input holds the start of a reserved name, or an inline escape that may spell it."""
+    return MARK in data or b"\\x" in data
 
 
 class SelectedDatabase:
-    """Renames the keys in the requests of one client."""
+    """Gives the keys in the requests of one client their stored names."""
 
     __slots__ = ("_database",)
 
     def __init__(self, database: int) -> None:
-        """Begin behind a SELECT."""
+        """Begin in a database."""
         self._database = database
 
     def rename(self, requests: list[Request]) -> list[Request]:
-        """Return requests as the store understands them."""
+        """Return requests as the store understands them, or refusals in their place."""
         renamed: list[Request] = []
         for words in requests:
-            name = words[0].upper()
-            if name == b"SELECT":
-                self._select(words)
-            elif name == b"RESET":
-                self._database = 0
-            elif self._database and name:  # Without a name it is no command, but a refusal.
-                words = qualify(words, self._database)
+            database = database_chosen_by(words)
+            if database is not None:
+                self._database = database
+            elif self._database or any(word.startswith(MARK) for word in words):
+                words = self._qualified(words)
             renamed.append(words)
         return renamed
 
-    def _select(self, words: Request) -> None:
+    def _qualified(self, words: Request) -> Request:
+        if type(words) is not list:
+            return words  # The server has made it.
         try:
-            self._database = parse_database(words[1]) if len(words) == 2 else self._database
-        except CommandError:
-            # The connection ends when it is carried out.
-            return
+            return qualify(words, self._database)
+        except CommandError as error:
+            return RefusedRequest(error.message)
 
 
-def with_own_names(parts: Sequence[bytes]) -> Sequence[bytes]:
-    """Return encoded replies with the keys as their client calls them."""
-    if not any(MARK in part for part in parts):
-        return parts
-    # The length of a long key is in the part before it.
-    return [without_marks(b"".join(parts))]
+def database_chosen_by(words: Request) -> int | None:
+    """Return the database that a valid SELECT or RESET switches to; None for other requests."""
+    name = words[0].upper()
+    if name == b"RESET" and len(words) == 1:
+        return 0
+    if name != b"SELECT" or len(words) != 2:
+        return None
+    try:
+        return parse_database(words[1])
+    except CommandError:
+        return None

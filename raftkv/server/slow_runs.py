@@ -15,6 +15,7 @@ Owns the thresholds; `slow_log` and `spikes` keep what is found. Owner: service.
 
 from __future__ import annotations
 
+from raftkv.kv.stored_requests import without_prefixes
 from raftkv.seams import NOT_LEADER, Clock
 from raftkv.server.agenda import Writer
 from raftkv.server.blocking import BlockedRun
@@ -111,6 +112,8 @@ class SlowRuns:
         wall_seconds = self._clock.wall_ms() // 1000
         if 0 <= self._log_slower_than_us <= taken_ms * 1000:
             requests = run.requests[run.first : run.end]
+            if run.database:
+                requests = [without_prefixes(requests[0], run.database), *requests[1:]]
             self.log.add(wall_seconds, taken_ms * 1000, requests, address, session.name)
         if 0 < self._spike_ms <= taken_ms:
             self.spikes.note("command", wall_seconds, taken_ms)

@@ -30,6 +30,7 @@ from raftkv.server.client import Client, GoneClient
 from raftkv.server.command_table import WRONG, CommandSpec, Kind
 from raftkv.server.context import Context
 from raftkv.server.replies import Replies
+from raftkv.server.reply_keys import remove_prefixes
 from raftkv.server.runs import Run
 from raftkv.server.session import Session
 from raftkv.server.transactions import Announcements, AuditedRequest, Transaction
@@ -42,6 +43,8 @@ _WRITE = int(Kind.WRITE)
 # The words of a stream of which no request may be in a run.
 _NO_WORDS: Final[dict[bytes, CommandSpec]] = {}
 
+# The groups of the KV commands.
+KV_GROUPS: Final = frozenset(("kv", "sessions"))
 _HOLDERS: Final = frozenset(("kv|exec", "kv|once", "kv|eval", "kv|eval_ro"))
 
 # Reads in front of a write that arrived in the same chunk go through the log
@@ -290,9 +293,16 @@ class RequestStream:
             spec = self.context.table.resolve(arguments)
         except CommandError:
             return WRONG
+        if spec.group in KV_GROUPS:
+            self.note_kv_request()
         return WRONG if spec.is_audited or type(arguments) is AuditedRequest else spec
 
     # ------------------------------------------------------------ for the dispatcher
+
+    def note_kv_request(self) -> None:
+        """Look at results from now on: KV commands can return keys of other databases."""
+        if not self.session.is_relayed:
+            self.session.removes_prefixes = True
 
     def begin(self, run: Run) -> Slot:
         """Keep the place of a run among the replies; return the slot for the replica."""
@@ -334,6 +344,10 @@ class RequestStream:
         if spec is not None:
             spec.rejected += 1
         self.reply_error(error)
+        if spec is not None and spec.name == "select" and self.session.selected is not None:
+            # The requests after it may have been translated for that database already.
+            self.quit()
+            return False
         return True
 
     def reply_error(self, error: CommandError) -> None:
@@ -412,6 +426,8 @@ class RequestStream:
 
     def run_finished(self, run: Run) -> None:
         """Take note that a run has its results or a failure; `flush` writes them."""
+        if self.session.removes_prefixes:
+            remove_prefixes(run, self._replica.store.level)
         if self.announcements is not None:
             self.announcements.run_finished(run)
         replies = self.replies

@@ -10,12 +10,16 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from raftkv.errors import CommandError
+from raftkv.kv.databases import client_name, parse_database, prefix_in, prefix_of
+from raftkv.kv.key_places import CONDITION_WORDS, key_places, name_of, transaction_parts
+from raftkv.kv.stored_requests import SCRIPTS_IN_DATABASE
 from raftkv.resp.parser import Request
-from raftkv.server.command_table import CommandSpec, CommandTable
+from raftkv.server.command_table import CommandTable
 from raftkv.server.invalidations import Interjection, Invalidation
 from raftkv.server.mailbox import Mailbox
 from raftkv.server.muted_replies import MutedReplies
 from raftkv.server.request_stages import Place, Stage
+from raftkv.server.selected import database_chosen_by
 from raftkv.server.session import Session
 from raftkv.server.stream import RequestStream
 from raftkv.server.transactions import Transaction
@@ -88,6 +92,7 @@ class TrackedClient:
         self.connection = connection
         self.modes = Modes()
         self.prefixes: list[bytes] = []
+        self._database_prefixes = {prefix_of(connection.session.database)}
         self.caching = False
         self.has_read = True
         self.is_redirect_broken = self.has_ended = False
@@ -101,10 +106,16 @@ class TrackedClient:
     def see(self, requests: list[Request]) -> list[Request]:
         """Look at requests that are about to be carried out."""
         self.has_read = True
-        if not self.modes.broadcasts:
-            for words in requests:
+        for words in requests:
+            if not self.modes.broadcasts:
                 self._see(words)
+            elif (database := database_chosen_by(words)) is not None:
+                self._database_prefixes.add(prefix_of(database))
         return requests
+
+    def has_selected(self, key: bytes) -> bool:
+        """Whether it has been in the database of a key since broadcasting began."""
+        return prefix_in(key) in self._database_prefixes
 
     def _see(self, words: Request) -> None:
         name = words[0].lower()
@@ -116,8 +127,8 @@ class TrackedClient:
         self._in_multi = _IN_MULTI.get(name, self._in_multi)
         modes = self.modes
         counts = self.caching if modes.opts_in else not (modes.opts_out and self.caching)
-        if counts and (spec := self._table.find(words)) is not None:
-            for key in _keys_read(spec, words):
+        if counts:
+            for key in _keys_read(self._table, words):
                 self._register(key, self)
         if not self._in_multi:
             self.caching = False
@@ -142,7 +153,7 @@ class TrackedClient:
         """
         judge = self.connection.session.judge
         if judge is None or judge.may_read(key):
-            self._due.add(key)
+            self._due.add(client_name(key))
 
     def note_all(self) -> None:
         """Let it forget everything."""
@@ -179,15 +190,26 @@ class TrackedClient:
         return mark
 
 
-def _keys_read(spec: CommandSpec, words: Request) -> list[bytes]:
-    """Return the keys whose values a request may be answered with, and the client keep."""
-    if "readonly" not in spec.flags and spec.group != "scripting":
+def _keys_read(table: CommandTable, words: Request) -> list[bytes]:
+    """Return the stored names of the keys whose values a client may cache after a request."""
+    name = name_of(words)
+    if name not in CONDITION_WORDS:
+        return _keys_of_command(table, words)
+    branches = transaction_parts(name, words).branches
+    commands = (words[command] for branch in branches for command in branch)
+    return [key for inner in commands for key in _keys_of_command(table, inner)]
+
+
+def _keys_of_command(table: CommandTable, words: Request) -> list[bytes]:
+    spec = table.find(words)
+    if spec is None or len(words) < spec.low:
         return []
-    if spec.name == "xread":
-        upper = [word.upper() for word in words]
-        first = upper.index(b"STREAMS") + 1 if b"STREAMS" in upper else len(words)
-        return words[first : (first + len(words)) // 2]
-    try:
-        return spec.keys(words)
-    except CommandError:
+    prefix = b""
+    if name_of(words) in SCRIPTS_IN_DATABASE:
+        try:
+            prefix = prefix_of(parse_database(words[2]))
+        except CommandError:
+            return []
+    elif "readonly" not in spec.flags and spec.group != "scripting":
         return []
+    return [prefix + words[place] for place in key_places(words)]

@@ -20,6 +20,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from raftkv.errors import CommandError
+from raftkv.kv.databases import client_name
 from raftkv.kv.history import Change
 from raftkv.resp.values import Push, encode
 from raftkv.seams import Slot
@@ -167,8 +168,10 @@ class Tracking:
         if key in self._readers:
             self._tell_readers(key)
         if self._broadcasts:
-            for watch in self._prefixes.matching(key):
-                self._note(self._broadcasts[watch], key)
+            for watch in self._prefixes.matching(client_name(key)):
+                client = self._broadcasts[watch]
+                if client.has_selected(key):
+                    self._note(client, key)
 
     def _tell_readers(self, key: bytes) -> None:
         readers = self._readers[key]

@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Protocol
 
+from raftkv.kv.databases import prefix_in
+
 
 class Watcher(Protocol):
     """A client, as far as watches are concerned."""
@@ -91,7 +93,10 @@ class Watch:
 
     def matches(self, key: bytes) -> bool:
         """Whether changes of a key are for it."""
-        return key.startswith(self.key) if self.is_prefix else key == self.key
+        if not self.is_prefix:
+            return key == self.key
+        # A prefix that is shorter than that of the key's database is one of database 0.
+        return key.startswith(self.key) and len(self.key) >= len(prefix_in(key))
 
 
 _Watches = dict[Watch, None]

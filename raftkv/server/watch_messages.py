@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.kv.databases import client_name
 from raftkv.kv.entries import Value
 from raftkv.kv.generic import type_name
 from raftkv.kv.history import Change
@@ -104,7 +105,7 @@ def _values_bytes(changes: list[Change], *, previous: bool) -> int:
 def _encode_event(change: Change, protocol: int, *, values: bool, previous: bool) -> bytes:
     _, kind, key, before, after = change
     null = NULL_3 if protocol == 3 else NULL_2
-    parts = [b"*8\r\n", _WORDS[kind], encode_bulk(key)]
+    parts = [b"*8\r\n", _WORDS[kind], encode_bulk(client_name(key))]
     if after is None:
         parts += (null, null, b":0\r\n:0\r\n:0\r\n")
     else:

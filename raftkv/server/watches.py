@@ -222,7 +222,7 @@ class WatchHub:
     def _find(self, change: Change, revision: int, found: dict[Watch, list[Change]]) -> None:
         """Add a change to those of the watches that it is for."""
         for watch in self._live.matching(change[2]):
-            if watch.position < revision:
+            if watch.position < revision and watch.matches(change[2]):
                 found.setdefault(watch, []).append(change)
 
     def _tell(

@@ -12,7 +12,7 @@ import pytest
 from raftkv.config import Limits
 from raftkv.kv import levels
 from raftkv.kv.commands import ErrorReply
-from raftkv.kv.key_places import qualify
+from raftkv.kv.stored_requests import qualify
 from raftkv.server.command_set import standard_commands
 from tests.cases import first_short
 from tests.sim.cluster import Cluster, SimSlot

@@ -15,21 +15,22 @@ tests/differential/test_access.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from raftkv.kv.access.key_uses import USES_OF_ONE_KEY, key_uses
+from raftkv.kv.access.key_uses import USES_OF_ONE_KEY, KeyUse, key_uses
 from raftkv.kv.access.requests import (
     CHANNELS,
+    MALFORMED,
     PATTERNS,
     WITHOUT_LOGIN,
-    name_of,
     requests_in,
     wide_reads,
 )
 from raftkv.kv.access.selectors import Selector, Use
 from raftkv.kv.access.users import User
-from raftkv.kv.databases import bare
+from raftkv.kv.databases import MARK, client_name
+from raftkv.kv.key_places import name_of
 from raftkv.kv.patterns import Matcher, compile_pattern
 from raftkv.kv.prefixes import prefix_end
 
@@ -80,6 +81,23 @@ class Refusal(NamedTuple):
             return b"This user has no permissions to run the '%b' command" % self.subject
         kind = self.reason.encode()
         return b"This user has no permissions to access the '%b' %b" % (self.subject, kind)
+
+
+class KeyRules(NamedTuple):
+    """How a judge finds the keys of a command.
+
+    Attributes:
+        uses: See `key_uses`.
+        ranges: See `wide_reads`.
+        name: Gives the name by which a stored key is matched against patterns.
+    """
+
+    uses: Callable[[bytes, Sequence[bytes]], Iterable[KeyUse]]
+    ranges: Callable[[bytes, Sequence[bytes]], Iterable[tuple[bytes, bytes]]]
+    name: Callable[[bytes], bytes]
+
+
+_KEY_RULES: Final = KeyRules(key_uses, wide_reads, client_name)
 
 
 class _Found(NamedTuple):
@@ -142,7 +160,12 @@ class _Rights:
         """Return what keys may begin with for all of that, as far as it is so simple."""
         if self.has_all_keys:
             return [b""]
-        return [one for one, allowed in self._beginnings if one and allowed & uses == uses]
+        # Requests hold stored names, and a database prefix must not pass for a match.
+        return [
+            one
+            for one, allowed in self._beginnings
+            if allowed & uses == uses and not MARK.startswith(one[: len(MARK)])
+        ]
 
     def allows_range(self, start: bytes, end: bytes) -> bool:
         """Whether every key may be read from one up to another, or to the last if it is empty."""
@@ -186,10 +209,11 @@ class Judge:
             may begin with. A request that fits is allowed; all others need `refusal`.
     """
 
-    __slots__ = ("_plain", "_rights", "beginnings", "is_free")
+    __slots__ = ("_key_rules", "_plain", "_rights", "beginnings", "is_free")
 
-    def __init__(self, user: User) -> None:
+    def __init__(self, user: User, key_rules: KeyRules = _KEY_RULES) -> None:
         """Make the tables of a user."""
+        self._key_rules = key_rules
         own = user.selectors[0]
         self.is_free = own.commands == (b"+@all",) and own.has_all_keys and own.has_all_channels
         self._rights = [_Rights(selector) for selector in user.selectors]
@@ -221,9 +245,11 @@ class Judge:
         return None
 
     def _refusal_of(self, name: bytes, words: Sequence[bytes]) -> Refusal | None:
+        if name == MALFORMED:
+            return None
         worst = None
         for rights in self._rights:
-            found = _stopped_by(rights, name, words)
+            found = _stopped_by(rights, self._key_rules, name, words)
             if found is None:
                 return None
             if worst is None or found[:2] > worst[:2]:
@@ -242,11 +268,11 @@ class Judge:
         if name not in FILTERED or name in self._plain:
             return None
         rights = [one for one in self._rights if name in one.commands]
-        return lambda key: any(one.allows_key(bare(key), Use.READ) for one in rights)
+        return lambda key: any(one.allows_key(client_name(key), Use.READ) for one in rights)
 
     def may_read(self, key: bytes) -> bool:
-        """Whether a key may be read by some command."""
-        return any(one.allows_key(bare(key), Use.READ) for one in self._rights)
+        """Whether a key, given by its stored name, may be read by some command."""
+        return any(one.allows_key(client_name(key), Use.READ) for one in self._rights)
 
     def may_hear(self, name: bytes, channel: bytes) -> bool:
         """Whether a subscription, made by this command, is allowed."""
@@ -267,18 +293,20 @@ class Stranger(Judge):
         return None if name_of(words) in WITHOUT_LOGIN else Refusal(AUTH, b"")
 
 
-def _stopped_by(rights: _Rights, name: bytes, words: Sequence[bytes]) -> _Found | None:
+def _stopped_by(
+    rights: _Rights, rules: KeyRules, name: bytes, words: Sequence[bytes]
+) -> _Found | None:
     """Return where a selector refuses a request."""
     if not rights.allows_command(name, words):
         return _Found(0, 0, Refusal(COMMAND, name.lower()))
     if not rights.has_all_keys:
-        for place, uses in key_uses(name, words):
+        for place, uses in rules.uses(name, words):
             if place >= len(words):
                 break  # Too few words: the parser says so.
-            key = bare(words[place])
+            key = rules.name(words[place])
             if not rights.allows_key(key, uses):
                 return _Found(_ORDER.index(KEY), place, Refusal(KEY, key))
-        for start, end in wide_reads(name, words):
+        for start, end in rules.ranges(name, words):
             if not rights.allows_range(start, end):
                 return _Found(_ORDER.index(KEY), 0, Refusal(KEY, start or b"*"))
         if name in _SORTS and not rights.allows_range(b"", b""):

@@ -19,8 +19,6 @@ from raftkv.kv.key_places import has_one_key, key_places
 _READS: Final = frozenset(("access",))
 _WRITES: Final = frozenset(("insert", "delete", "update"))
 _KEY_WORD: Final = re.compile(r"\b(?:key|source|destination|[a-z]+-key)\b")
-# Options behind which stands where the result goes.
-_STORES: Final = (b"STORE", b"STOREDIST")
 
 
 class KeyUse(NamedTuple):
@@ -95,21 +93,14 @@ def _with_store(words: Sequence[bytes], places: list[int]) -> Iterator[KeyUse]:
 
     The patterns of SORT are no keys: `judge` asks for the right to read all.
     """
-    yield KeyUse(1, int(Use.READ))
-    for place in places[1:]:
-        if words[place - 1].upper() in _STORES:
-            yield KeyUse(place, int(Use.WRITE))
+    for place in places:
+        yield KeyUse(place, int(Use.READ if place == 1 else Use.WRITE))
 
 
 def _of_watch(words: Sequence[bytes], places: list[int]) -> Iterator[KeyUse]:
     """KV WATCH is told the values of a key; of a prefix, `judge` looks at all its keys."""
-    if b"KEY" in map(bytes.upper, words[2:3]):
-        yield KeyUse(3, int(Use.READ))
-
-
-def _no_keys(_words: Sequence[bytes], _places: list[int]) -> Iterator[KeyUse]:
-    """KV RANGE names the ends of a range, of which `judge` looks at all keys."""
-    return iter(())
+    for place in places:
+        yield KeyUse(place, int(Use.READ))
 
 
 def _of_leases(words: Sequence[bytes], places: list[int]) -> Iterator[KeyUse]:
@@ -128,7 +119,6 @@ _SPECIAL: Final[dict[bytes, Callable[[Sequence[bytes], list[int]], Iterator[KeyU
     b"GEORADIUS": _with_store,
     b"GEORADIUSBYMEMBER": _with_store,
     b"KV|LEASE": _of_leases,
-    b"KV|RANGE": _no_keys,
     b"KV|WATCH": _of_watch,
 }
 # Some of what is special is no more than reading and writing one key.

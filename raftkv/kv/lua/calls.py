@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.config import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import levels
+from raftkv.kv import levels, result_keys, stored_requests
 from raftkv.kv.access.judge import CHANNEL, COMMAND, KEY, Judge
 from raftkv.kv.access.judges import Judges
 from raftkv.kv.acts import ACTS, ScriptAct
@@ -24,11 +24,11 @@ from raftkv.kv.commands import (
     OUT_OF_MEMORY,
     WRITE_OPCODES,
     Command,
+    ErrorReply,
     Opcode,
 )
-from raftkv.kv.databases import bare_all, parse_database
+from raftkv.kv.databases import MARK, parse_database
 from raftkv.kv.families import HANDLERS, PARSERS, SLICED_HANDLERS
-from raftkv.kv.key_places import qualify
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.known_scripts import digest_of
 from raftkv.kv.lua.replies import error_table, format_number, to_lua
@@ -277,32 +277,40 @@ class Calls:
         word = _find(words)
         keyspace = self._keyspace
         assert keyspace is not None
-        if self._judge is not None:
-            return self._carry_out_judged(keyspace, self._judge, word, words)
-        if word.is_plain and not self.database:
-            assert word.parse is not None
-            return self._take(keyspace, word.parse(words, self._limits))
-        if word.name in _OWN:
-            return self._do_own(keyspace, word.name, words)
-        result = self._take(keyspace, self._parse(word, words))
-        self._note_act(word, words)
-        return bare_all(result) if self.database else result
+        if not self.database:
+            for one in words:
+                if one.startswith(MARK):
+                    stored_requests.check_unprefixed(words)
+                    break
+            if word.is_plain and self._judge is None:
+                assert word.parse is not None
+                return self._take(keyspace, word.parse(words, self._limits))
+        return self._carry_out_in_full(keyspace, word, words)
 
-    def _carry_out_judged(
-        self, keyspace: Keyspace, judge: Judge, word: Word, words: list[bytes]
-    ) -> object:
-        """Carry out a command for a user who may not do everything."""
-        refusal = judge.refusal(words)
-        if refusal is not None:
+    def _carry_out_in_full(self, keyspace: Keyspace, word: Word, words: list[bytes]) -> object:
+        """Carry out any command, in any database and for any user."""
+        database, judge = self.database, self._judge
+        stored = (
+            stored_requests.qualify(words, database)
+            if database and word.name not in _WHOLE
+            else words
+        )
+        if judge is not None and (refusal := judge.refusal(stored)) is not None:
             keyspace.note_denied(self._user, refusal)
             raise CommandError(_DENIED[refusal.reason])
         if word.name in _OWN:
             return self._do_own(keyspace, word.name, words)
-        command = self._parse(word, words)
-        shown = judge.shown_keys(word.name)
-        result = self._take(keyspace, command if shown is None else (*command, shown))
+        command = self._parse(word, stored)
+        shown = None if judge is None else judge.shown_keys(word.name)
+        try:
+            result = self._take(keyspace, command if shown is None else (*command, shown))
+        except CommandError as error:
+            if not database:
+                raise
+            reply = result_keys.client_result(stored, ErrorReply(error.message), database)
+            raise CommandError(reply.message) from None
         self._note_act(word, words)
-        return bare_all(result) if self.database else result
+        return result_keys.client_result(stored, result, database) if database else result
 
     def _note_act(self, word: Word, words: list[bytes]) -> None:
         """Let the audit trail tell of a command, once the script has taken effect."""
@@ -310,17 +318,15 @@ class Calls:
             self.messages.append(ScriptAct(words, self.asker))
 
     def _parse(self, word: Word, words: list[bytes]) -> Command:
-        """Return a command for the database of the script."""
+        """Return a command for the database of the script, from words with stored names."""
         if word.parse is None:
             raise CommandError(_NOT_ALLOWED)
         if word.name in _BLOCKING_PERHAPS and b"BLOCK" in map(bytes.upper, words):
             raise CommandError(_BLOCKS.format(word.name.decode()))
-        if not self.database:
-            return word.parse(words, self._limits)
-        if word.name in _WHOLE:
-            head = word.parse(words, self._limits)[: _WHOLE[word.name]]
-            return (*head, self.database)
-        return word.parse(qualify(words, self.database), self._limits)
+        command = word.parse(words, self._limits)
+        if self.database and word.name in _WHOLE:
+            return (*command[: _WHOLE[word.name]], self.database)
+        return command
 
     def _take(self, keyspace: Keyspace, command: Command) -> object:
         """Carry out a command and note what it has changed."""
@@ -380,7 +386,10 @@ class Calls:
             word = _find(_words_of(given))
         except CommandError as error:
             return None if error.message == _UNKNOWN else True
-        if self._judge is not None and self._judge.refusal(_words_of(given)) is not None:
+        words = _words_of(given)
+        if self._judge is not None and self._judge.refusal(
+            stored_requests.qualify(words, self.database) if self.database else words
+        ):
             return False
         return word.parse is not None or word.name in _OWN
 

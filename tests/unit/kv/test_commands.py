@@ -94,7 +94,7 @@ def test_flag_bits_never_change() -> None:
     assert [kind.value for kind in commands.AnswerKind] == [0, 1, 2]
     assert [target.value for target in commands.CompareTarget] == [0, 1, 2, 3, 4]
     assert [kind.value for kind in commands.Comparison] == [0, 1, 2, 3]
-    assert [flag.value for flag in commands.RangeReadFlag] == [1, 2]
+    assert [flag.value for flag in commands.RangeReadFlag] == [1, 2, 4]
     assert [kind.value for kind in commands.ValueCondition] == [0, 1, 2]
 
 

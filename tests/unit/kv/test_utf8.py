@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.config import Limits
 from raftkv.kv.commands import Opcode
-from raftkv.kv.databases import prefix_of
+from raftkv.kv.databases import client_name, database_of, prefix_of
 from raftkv.kv.families import PARSERS
 from raftkv.kv.once import RESULT_TOO_LARGE
 from raftkv.kv.sessions import RESULT_BYTES_MAX, size_of
@@ -93,8 +93,10 @@ def test_a_retry_is_the_same_on_a_node_that_loaded_a_snapshot(wrap, name, shown)
 @pytest.mark.parametrize(("name", "shown"), NAMES)
 @pytest.mark.parametrize("wrap", [once, transaction])
 def test_the_logged_result_of_a_script_shows_the_name(wrap, name, shown):
-    script = b"return {redis.pcall('XPENDING', KEYS[1], 'g'), redis.status_reply(KEYS[1])}"
-    command = PARSERS[b"EVAL"]([b"EVAL", script, b"1", name], Limits())
+    script = b"""redis.call('SELECT', ARGV[1])
+        return {redis.pcall('XPENDING', KEYS[1], 'g'), redis.status_reply(KEYS[1])}"""
+    request = [b"EVAL", script, b"1", client_name(name), b"%d" % database_of(name)]
+    command = PARSERS[b"EVAL"](request, Limits())
     (result,) = apply_scripts(filled(), scripting(), (0, 0, 0), [wrap(command)])
     error, status = result if wrap is once else result[0]
     assert error.message == f"NOGROUP No such key '{shown}' or consumer group 'g'"

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from raftkv.kv.databases import MARK, prefix_of
-from raftkv.kv.key_places import qualify
+from raftkv.kv.key_places import key_places
+from raftkv.kv.stored_requests import qualify
 from raftkv.server.command_table import CommandSpec
 from tests.unit.kv.driver import check_invariants, reload
 from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
@@ -96,7 +97,8 @@ def test_every_key_of_a_request_is_renamed(spec: CommandSpec) -> None:
         if renamed[:2] == [b"KV", b"EVAL"] or renamed[:2] == [b"KV", b"EVAL_RO"]:
             continue
         prefix = prefix_of(3)
-        assert [prefix + key for key in spec.keys(words)] == spec.keys(renamed)
+        keys = [prefix + words[place] for place in key_places(words)]
+        assert keys == [renamed[place] for place in key_places(renamed)]
 
 
 NAMES = [

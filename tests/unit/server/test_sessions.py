@@ -290,9 +290,10 @@ def test_a_pipeline_of_them_is_one_run_of_the_log() -> None:
 class TestWays:
     def test_a_follower_redirects(self) -> None:
         client = Cluster()["n2"].client()
-        for line in ("KV ONCE 1 1 1 INCR n", "KV OUTCOME 1 1", "KV SESSION OPEN"):
+        slots = {"KV ONCE 1 1 1 INCR n": 3432, "KV OUTCOME 1 1": 0, "KV SESSION OPEN": 0}
+        for line, slot in slots.items():
             client.send(line)
-            assert client.replies() == ["MOVED 0 127.0.0.1:7001"]
+            assert client.replies() == [f"MOVED {slot} 127.0.0.1:7001"]
 
     def test_a_follower_forwards_in_proxy_routing(self) -> None:
         cluster = Cluster(on_follower="proxy")

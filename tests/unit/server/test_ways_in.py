@@ -11,7 +11,8 @@ from typing import Any, Final
 import pytest
 
 from raftkv.kv.access.key_uses import key_uses
-from raftkv.kv.access.requests import CHANNELS, WITHOUT_LOGIN, name_of, wide_reads
+from raftkv.kv.access.requests import CHANNELS, WITHOUT_LOGIN, wide_reads
+from raftkv.kv.key_places import name_of
 from raftkv.server.command_table import CommandSpec, Kind
 from tests.unit.server.admin_port import ELSEWHERE, AdminPort, run
 from tests.unit.server.harness import Cluster, Node, encode
