@@ -57,8 +57,16 @@ def run(call: Call[T]) -> Steps[T]:
     return result
 
 
-def repeat(call: Call[T], *, end_s: float, outside: Outside) -> Steps[T]:
+def repeat(
+    call: Call[T], *, end_s: float, outside: Outside, doubts: list[IndefiniteError] | None = None
+) -> Steps[T]:
     """Run a call that may be executed twice, until its outcome is known.
+
+    Args:
+        call: What to run.
+        end_s: When to give up, on the clock.
+        outside: Clock and chance.
+        doubts: Receives the errors of attempts that may have been executed.
 
     Raises:
         IndefiniteError: It is not known at the end.
@@ -72,6 +80,8 @@ def repeat(call: Call[T], *, end_s: float, outside: Outside) -> Steps[T]:
             return result
         except RequestError as error:
             unknown = still_unknown(unknown, error)
+            if doubts is not None:
+                doubts.append(unknown)
             if outside.clock() >= end_s:
                 raise unknown from None
         pauses += 1

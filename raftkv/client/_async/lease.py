@@ -2,14 +2,15 @@
 
 Owns the task and the event; what may be believed when is decided by client.leases.
 `remaining` looks at the clock itself, so that it is right also when the task has not run
-for a while.
+for a while. After each renewal the task also verifies the keys that recipes hold by the lease.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from types import TracebackType
-from typing import Self
+from typing import NamedTuple, Self
 
 from raftkv.client._async.driver import AsyncAsker, drive
 from raftkv.client._async.waiting import Bell, Event, Worker
@@ -17,8 +18,17 @@ from raftkv.client.commands import Text
 from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
 from raftkv.client.leases import Tenure, grant, ttl_to_ms
 from raftkv.client.outside import OUTSIDE, boot_s, new_lease_id
+from raftkv.client.recipes.claims import Claim, verify_claims
 from raftkv.client.steps import repeat
 from raftkv.errors import LeaseLostError, RequestError
+
+
+class _HeldKey(NamedTuple):
+    """A recipe's key; its client may use another database or user than the lease's."""
+
+    client: AsyncAsker
+    claim: Claim
+    on_lost: Callable[[], object]
 
 
 class AsyncLease:
@@ -45,6 +55,8 @@ class AsyncLease:
         self._tenure = tenure
         self._told: dict[object, Callable[[AsyncLease], object]] = {}
         self.tell(self, on_lost)
+        self._held: dict[Claim, _HeldKey] = {}
+        self._verified_s = tenure.renewed_s
         self._bell = Bell()
         self.lost = Event()
         try:
@@ -106,6 +118,14 @@ class AsyncLease:
         else:
             self._told[who] = on_lost
 
+    def watch_claim(self, client: AsyncAsker, claim: Claim, on_lost: Callable[[], object]) -> None:
+        """Verify a recipe's key after each renewal, and call a function once if it is lost."""
+        self._held[claim] = _HeldKey(client, claim, on_lost)
+
+    def unwatch_claim(self, claim: Claim) -> None:
+        """Stop verifying a key."""
+        self._held.pop(claim, None)
+
     def stop(self) -> None:
         """Stop renewing: the lease ends within its time to live, unless it is revoked before."""
         self._tenure.ended = True
@@ -145,10 +165,30 @@ class AsyncLease:
         if was_lost and kind is None:
             raise LeaseLostError(f"lease {self.id} was lost")
 
+    async def _between_renewals(self, seconds: float) -> None:
+        end_s = boot_s() + seconds
+        if self._verified_s != self._tenure.renewed_s:
+            self._verified_s = self._tenure.renewed_s
+            await self._verify_keys(end_s)
+        if self.remaining():
+            await self._bell.wait(end_s - boot_s())
+
+    async def _verify_keys(self, end_s: float) -> None:
+        by_client: dict[AsyncAsker, list[_HeldKey]] = {}
+        for held in tuple(self._held.values()):
+            by_client.setdefault(held.client, []).append(held)
+        for client, keys in by_client.items():
+            steps = verify_claims([held.claim for held in keys], end_s=end_s, outside=OUTSIDE)
+            with suppress(RequestError):
+                await drive(client.in_background(), steps)
+            for held in keys:
+                if held.claim.is_lost and self._held.pop(held.claim, None) is not None:
+                    held.on_lost()
+
     async def _keep(self) -> None:
         try:
             steps = self._tenure.keep(OUTSIDE)
-            await drive(self._client.in_background(), steps, self._bell.wait)
+            await drive(self._client.in_background(), steps, self._between_renewals)
         finally:
             self._tenure.ended = True
             if not self._bell.is_stopping:

@@ -23,7 +23,7 @@ from raftkv.client.commands import Text, build_delete, build_get, build_incrby, 
 from raftkv.client.leases import ttl_to_ms
 from raftkv.client.outside import OUTSIDE, boot_s, new_lease_id, new_mark
 from raftkv.client.protocol import Argument, encode_arguments
-from raftkv.client.recipes.claims import Claim, Holding, marked, read_holding, unmarked
+from raftkv.client.recipes.claims import Claim, Holding, read_holding, unmarked
 from raftkv.client.recipes.conditions import until_gone, until_held_anew
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.client.replies import decoded
@@ -61,6 +61,7 @@ class _Holder:
         self._claim: Claim | None = None
         self._lease: Lease | None = None
         self._farewell: Worker | None = None
+        self._notice: Worker | None = None
         self.wait_s = wait_s
 
     def _drive(self, steps: Steps[T]) -> T:
@@ -97,17 +98,31 @@ class _Holder:
 
     def _abandon(self, claim: Claim) -> None:
         """Give back beside the calls what an interrupted caller may hold without knowing it."""
+        if self._shared is not None:
+            self._shared.unwatch_claim(claim)
         self._claim = self._lease = None
         work = partial(_give_back, self._client.in_background(), claim)
         self._farewell = Worker(work, "raftkv farewell")
 
     def _hold(self, claim: Claim) -> None:
         self._claim = claim
-        self._lease = self._shared
+        lease = self._shared
+        if lease is None:
+            assert claim.tenure is not None
+            lease = Lease(self._client, claim.tenure, self._on_lost)
+        else:
+            lease.tell(self, self._on_lost)
+        self._lease = lease
+        lease.watch_claim(self._client, claim, partial(self._key_lost, claim, lease))
+
+    def _key_lost(self, claim: Claim, lease: Lease) -> None:
+        """End a lease of its own; a shared one goes on for its other keys."""
         if claim.tenure is not None:
-            self._lease = Lease(self._client, claim.tenure, self._on_lost)
-        elif self._shared is not None and self._on_lost is not None:
-            self._shared.tell(self, self._on_lost)
+            claim.tenure.ended = True
+        elif self._on_lost is not None and self._claim is claim:
+            lease.tell(self, None)
+            # Apart from the renewals, which a slow or failing callback must not stop.
+            self._notice = Worker(partial(_notify, self._on_lost, lease), "raftkv lost key")
 
     def _new_claim(self, value: bytes) -> Claim:
         shared_id = None if self._shared is None else self._shared.id
@@ -124,21 +139,21 @@ class _Holder:
         claim, lease = self._claim, self._lease
         if claim is None or lease is None:
             raise RuntimeError("not held")
-        was_held = lease.remaining() > 0
+        was_held = self.is_held
         try:
             self._claim = self._lease = None
+            lease.unwatch_claim(claim)
             steps = claim.give_back(end_s=self._end_of_request_s, outside=OUTSIDE)
             if lease is self._shared:
                 lease.tell(self, None)
-                return was_held and self._drive(steps)
+                return lease.remaining() > 0 and self._drive(steps) and was_held
             lease.stop()
             return self._drive(steps) and was_held
         except RequestError:
             if lease is self._shared:
                 raise
-            # The cluster cannot be told, and the lease ends by itself. Or it is gone: by
-            # a request whose answer was lost, as a lease that was lost is noticed.
-            return was_held
+            # The cluster cannot be told, and the lease ends by itself.
+            return was_held and not claim.is_lost
         except RaftKvError:
             raise
         except BaseException:
@@ -154,12 +169,13 @@ class _Holder:
 
     @property
     def is_held(self) -> bool:
-        """Whether it is certainly held at this moment."""
-        return self._lease is not None and self._lease.remaining() > 0
+        """Whether it is held at this moment; a deleted key is noticed at the next renewal."""
+        return self.remaining() > 0
 
     def remaining(self) -> float:
         """Return for how many seconds from now it is certainly held; see `Lease.remaining`."""
-        return 0.0 if self._lease is None else self._lease.remaining()
+        claim, lease = self._claim, self._lease
+        return 0.0 if claim is None or lease is None or claim.is_lost else lease.remaining()
 
     def check(self) -> int:
         """Return the fencing token, for a request to what is protected.
@@ -244,7 +260,7 @@ class Lock(_Guard):
             wait_s: Seconds to wait for other holders; 0 to try once, None for ever.
             lease: One to share with other recipes, instead of one of its own; `ttl_s` is
                 then that of the lease.
-            on_lost: Called in the thread of the lease when that is lost while the lock is held.
+            on_lost: Called in a background thread when the lease or the key is lost while held.
         """
         super().__init__(client, [name], ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
         self._reentrant = reentrant
@@ -338,7 +354,7 @@ class Election(_Holder, Generic[V]):
         """
         self.check()
         assert self._claim is not None
-        if not self._drive(self._claim.change(marked(value, new_mark()))):
+        if not self._drive(self._claim.change(value, outside=OUTSIDE)):
             raise LeaseLostError(f"{_shown(self._keys[0])} is not held")
 
     def resign(self) -> bool:
@@ -518,7 +534,11 @@ class Recipes(Generic[V]):
 def _give_back(client: Asker, claim: Claim) -> None:
     """Give back what may be held; if that fails it ends with its lease."""
     with suppress(RaftKvError):
-        drive(client, claim.abandon())
+        drive(client, claim.abandon(OUTSIDE))
+
+
+def _notify(on_lost: OnLost, lease: Lease) -> None:
+    on_lost(lease)
 
 
 def _shown(key: Text) -> str:

@@ -124,7 +124,7 @@ class QueueSteps:
         """
         find: list[Argument] = ["LPOS", self._list_key, taken.element]
         call = decide(
-            [(taken.claim_key, "CREATE", "=", taken.token)],
+            [(taken.claim_key, "MODIFY", "=", taken.token)],
             [["LREM", self._list_key, 0, taken.element], ["DEL", taken.claim_key]],
             [find],
         )
@@ -145,7 +145,7 @@ class QueueSteps:
 
     def put_back(self, taken: Taken[Any]) -> Steps[bool]:
         """Let others take an item, if this worker still holds it."""
-        compares = [(taken.claim_key, "CREATE", "=", taken.token)]
+        compares = [(taken.claim_key, "MODIFY", "=", taken.token)]
         decided = yield from self._repeat(decide(compares, [["DEL", taken.claim_key]]))
         return bool(decided.holds)
 

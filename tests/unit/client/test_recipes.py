@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.client.leases import Tenure
-from raftkv.client.recipes.claims import MARK_BYTES, Claim, marked, read_holding, unmarked
+from raftkv.client.recipes.claims import MARK_BYTES, Claim, read_holding, unmarked
 from raftkv.client.recipes.conditions import until_gone, until_held_anew
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.errors import CommandError
@@ -32,7 +32,7 @@ class Contender:
         lease_id = self.world.random.randrange(1, 2**53)
         claim = Claim(
             self.keys,
-            marked("", b"%032d" % lease_id),
+            b"%032d" % lease_id,
             lease_id,
             own_ttl_ms=int(TTL_S * 1000),
             request_s_max=3.0,
@@ -156,12 +156,12 @@ def test_a_claim_that_is_refused_says_so() -> None:
 def test_a_leader_says_something_else_and_keeps_token_and_lease() -> None:
     world = World()
     mark = b"m" * MARK_BYTES
-    claim = Claim(["e"], marked("first", mark), 7, own_ttl_ms=2000, request_s_max=3.0)
+    claim = Claim(["e"], mark + b"first", 7, own_ttl_ms=2000, request_s_max=3.0)
     assert world.drive(claim.take(end_s=None, outside=world.outside))
     first = world.drive(until_held_anew("e", None, end_s=None, outside=world.outside))
     assert first is not None
     assert unmarked(first).value == b"first"
-    assert world.drive(claim.change(marked("second", mark)))
+    assert world.drive(claim.change("second", outside=world.outside))
     second = world.drive(until_held_anew("e", first, end_s=None, outside=world.outside))
     assert second is not None
     assert (unmarked(second).value, second.token) == (b"second", first.token)
@@ -169,7 +169,7 @@ def test_a_leader_says_something_else_and_keeps_token_and_lease() -> None:
     assert world.drive(nothing) is None
     world.run(2.5)
     assert world.execute("EXISTS", "e") == 0
-    assert not world.drive(claim.change(marked("third", mark)))
+    assert not world.drive(claim.change("third", outside=world.outside))
 
 
 def test_a_barrier_opens_when_its_key_is_gone() -> None:
