@@ -213,6 +213,16 @@ class TimingConfig:
             "give up and may send again.",
         ),
     ] = 4000
+    script_timeout_ms: Annotated[
+        int,
+        Number(
+            1,
+            60_000,
+            "ms",
+            "How long a Lua script may run before it fails without effect; the scripts of one "
+            "transaction may take three times as long together. Other clients wait meanwhile.",
+        ),
+    ] = 3000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -32,6 +32,9 @@ error vocabulary of Maelstrom's protocol.
 
 from __future__ import annotations
 
+# Limit: calls in a logged traceback, which must fit one field of a line.
+_TRACEBACK_CALLS_MAX = 14
+
 
 class RaftKvError(Exception):
     """Base of all errors of this package."""
@@ -188,3 +191,17 @@ class LockTimeoutError(RaftKvError):
 
 class IdentityRefusedError(RaftKvError):
     """The cluster refuses this node: removed, another disk, or another cluster."""
+
+
+def format_traceback(error: BaseException) -> str:
+    """Return the innermost calls that led to an exception, for one line of the log.
+
+    The exception's message is left out, because it may quote a user's data.
+    """
+    calls = []
+    trace = error.__traceback__
+    while trace is not None:
+        frame = trace.tb_frame
+        calls.append(f"{frame.f_globals.get('__name__')}:{trace.tb_lineno} {frame.f_code.co_name}")
+        trace = trace.tb_next
+    return " > ".join([*calls[-_TRACEBACK_CALLS_MAX:], type(error).__name__])

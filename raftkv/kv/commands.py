@@ -37,6 +37,8 @@ class ErrorReply(msgspec.Struct, frozen=True, gc=False):
 
 
 INTERNAL_ERROR: Final = ErrorReply("ERR internal error")
+# Answers a command whose change stays, but whose result could not be hashed or encoded.
+RESULT_LOST: Final = ErrorReply("UNKNOWN the command was executed, but its result is lost")
 OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 
 # An error of the machine, or of the log itself, says nothing about the command: the

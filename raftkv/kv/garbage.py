@@ -4,7 +4,8 @@ A flush leaves all dicts of the store behind at once, a value may have a million
 and thousands of changes leave the history together: freed at once, each would hold up the
 node. So they are kept here, and `free_slice` takes a bounded part of them apart at a time.
 
-Invariant: a husk is freed only when nothing else holds it, and none while a view is open.
+Invariant: a husk is freed only when nothing else holds it, and by `free_slice` none while a
+view is open.
 
 Pure. Owned by `keyspace`. Tests: tests/unit/kv/test_garbage.py, test_slice_costs.py.
 """
@@ -35,6 +36,7 @@ _LAST_ENTRY: Final = 160
 # a hundred of writing. What came at once, as by a flush, has time.
 _BACKLOG_CHANGES: Final = 512
 _SLICE_FACTOR_MAX: Final = 32
+_NO_LIMIT: Final = 1 << 62
 FREE_SLICE_DEADLINES: Final = 1024
 FREE_SLICE_PARTS: Final = 8
 # Limit: a value with more elements than this is freed by `free_slice`.
@@ -145,6 +147,24 @@ class Garbage:
             return True
         more = self.flushed or self.unread or self.small or dropped or dropped_plain
         return bool(more or (not is_viewed and (self.husks or self.withheld)))
+
+    def free_now(
+        self, dropped: list[Chunk], dropped_plain: list[Chunk], *, everything: bool
+    ) -> None:
+        """Free without a bound; memory matters more than the delay, or than an open view.
+
+        Args:
+            dropped: As in `free_slice`.
+            dropped_plain: Likewise.
+            everything: Also large collections and flushed keys.
+        """
+        self._free_changes(dropped, dropped_plain, _NO_LIMIT)
+        while everything and self.free_slice(dropped, dropped_plain, is_viewed=False):
+            pass
+
+    def free_husks(self) -> None:
+        """Free all parts of values that nothing else holds."""
+        self._free_husks(0, _NO_LIMIT)
 
     def _free_changes(self, dropped: list[Chunk], dropped_plain: list[Chunk], limit: int) -> int:
         """Free changes that have left the history; return how much was freed."""

@@ -126,12 +126,15 @@ class History:
             and then calls `extended`.
         dropped: Chunks that are out of the history; the keyspace frees them in slices.
         dropped_plain: Such chunks in which no entry before a change is a collection.
+        dropped_bytes: What has left the history, or was flushed, since memory was last freed;
+            no part of the state.
     """
 
     __slots__ = (
         "_chunk_bytes",
         "_chunk_is_plain",
         "_chunks",
+        "_is_cut_back",
         "_recent_bytes",
         "_recent_is_plain",
         "byte_count",
@@ -139,6 +142,7 @@ class History:
         "change_count",
         "compacted",
         "dropped",
+        "dropped_bytes",
         "dropped_plain",
         "recent",
         "revision",
@@ -155,6 +159,8 @@ class History:
         self.recent: Chunk = []
         self.dropped: list[Chunk] = []
         self.dropped_plain: list[Chunk] = []
+        self.dropped_bytes = 0
+        self._is_cut_back = False
         # Sealed, oldest first, none empty; what each counts for; and whether it is plain.
         self._chunks: list[Chunk] = []
         self._chunk_bytes: list[int] = []
@@ -318,12 +324,22 @@ class History:
 
     def enforce(self) -> None:
         """Cut back to the bounds what has outgrown them far, whatever the leader does."""
+        is_cut_back, self._is_cut_back = self._is_cut_back, False
         if (
-            self.revision - self.compacted
+            is_cut_back
+            or self.revision - self.compacted
             > HARD_BOUND_FACTOR * self.revisions_kept + HARD_BOUND_REVISIONS
             or self.byte_count > HARD_BOUND_FACTOR * self.bytes_kept
         ):
             self.compact(self.target(self.revisions_kept, self.bytes_kept))
+
+    def enforce_early(self) -> None:
+        """Cut back to the bounds in the middle of an entry.
+
+        `enforce` then leaves at the end of the entry what it would have left without this call.
+        """
+        self.compact(self.target(self.revisions_kept, self.bytes_kept))
+        self._is_cut_back = True
 
     def compact(self, revision: int) -> None:
         """Drop the changes up to `revision`, that included; harmless when repeated."""
@@ -354,10 +370,12 @@ class History:
         (self.dropped_plain if is_plain else self.dropped).append(chunk)
         self.change_count -= len(chunk)
         self.byte_count -= size
+        self.dropped_bytes += size
 
     def cut(self, revision: int) -> None:
         """Drop everything, as `revision` has changed more than a history can tell."""
         self.revision = revision
+        self._is_cut_back = False
         self.compact(revision)
 
 

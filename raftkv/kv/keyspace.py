@@ -39,6 +39,7 @@ from raftkv.kv.history import DELETE, EXPIRE, PUT, Chunk, History
 from raftkv.kv.known_scripts import KnownScripts
 from raftkv.kv.leases import Leases, LeaseView, Lost
 from raftkv.kv.sessions import Sessions, SessionsView
+from raftkv.kv.usage import FLUSH_BYTES, OVERSHOOT_BYTES_MAX, SMALL_BYTES, Usage
 
 BUCKET_COUNT: Final = 1024
 # The 16384 slots of Redis Cluster divided by 1024 buckets.
@@ -53,6 +54,10 @@ WITHHELD_CHANGES_MAX: Final = 4096
 
 # Limit: refusals that wait for the server.
 DENIED_MAX: Final = 100
+# After this many bytes of new values, `undo` lets go of the versions that it does not need.
+_UNDO_INTERVAL_BYTES: Final = 16 * 1024 * 1024
+# About what a new version of a collection does not share with the one before it.
+_UNSHARED_BYTES: Final = 2048
 # Deadlines that the average of all is estimated from.
 _TTL_SAMPLES: Final = 16
 # How to take one change back: (key, entry before, revision of its own if it was removed
@@ -210,6 +215,8 @@ class Keyspace:
             `database_commands`.
         copied_bytes: Bytes of values copied into results since the batch, or the
             run of reads, began.
+        usage: What the batch has written and returned.
+        undo_intervals: How often `undo` was due to be shortened; no part of the state.
         at_checkpoint: The batch has asked all nodes to compare their images behind it.
         awaited: Keys that clients of this node wait for; kept by them.
         ready: Those of them that have got a collection, until somebody takes note.
@@ -233,6 +240,7 @@ class Keyspace:
     """
 
     __slots__ = (
+        "_undo_room",
         "at_checkpoint",
         "awaited",
         "buckets",
@@ -267,6 +275,8 @@ class Keyspace:
         "scripts",
         "sessions",
         "undo",
+        "undo_intervals",
+        "usage",
         "users",
         "views",
     )
@@ -290,6 +300,9 @@ class Keyspace:
         self.has_databases = False
         self.database_counts: tuple[int, dict[int, int]] | None = None
         self.copied_bytes = 0
+        self.usage = Usage()
+        self.undo_intervals = 0
+        self._undo_room = _UNDO_INTERVAL_BYTES
         self.at_checkpoint = False
         self.undo: list[_Undo] = []
         self.history = History()
@@ -444,6 +457,8 @@ class Keyspace:
         bucket = self.buckets[number]
         old = bucket.get(key)
         size = bytes_of(key, value, deadline_ms)
+        if size > SMALL_BYTES:
+            self._note_large(size, shares=shares)
         if self.views:
             self.note(number, key, old)
         self.undo.append((key, old, 0))
@@ -470,6 +485,42 @@ class Keyspace:
                     self.deadlines.remove((old[1], key))
                 if deadline_ms:
                     self.deadlines.add((deadline_ms, key))
+
+    def _note_large(self, size: int, *, shares: bool) -> None:
+        """Count a large value that is about to be stored."""
+        if shares:
+            size = _UNSHARED_BYTES
+        else:
+            self.usage.written += size
+        self._undo_room -= size
+        if self._undo_room < 0:
+            self._undo_room = _UNDO_INTERVAL_BYTES
+            self.undo_intervals += 1
+            self.drop_intermediate(self.undo)
+
+    def drop_intermediate(self, undo: list[_Undo]) -> None:
+        """Remove from undo records the versions that a key had between its first and its last.
+
+        Neither `roll_back` nor `record` needs them, and each may be a copy of a long string.
+        """
+        seen: set[bytes] = set()
+        kept: list[_Undo] = []
+        for change in undo:
+            key = change[0]
+            if key is None:
+                seen.clear()
+            elif not change[2]:
+                if key in seen:
+                    continue
+                seen.add(key)
+            kept.append(change)
+        if len(kept) < len(undo):
+            undo[:] = kept
+            self.garbage.free_husks()
+
+    def overshoot_limit(self) -> int:
+        """Return the size that a transaction or script which begins now may give the dataset."""
+        return max(self.dataset_bound + OVERSHOOT_BYTES_MAX, self.dataset_bytes)
 
     def bind(self, key: bytes, lease_id: int) -> None:
         """Bind a live key to a lease that lives, instead of any other."""
@@ -507,6 +558,7 @@ class Keyspace:
         """
         count = self.entry_count()
         if count:
+            self.usage.note_flush()
             fields = self.field_deadlines, self.mortal_hashes
             before = (self.buckets, self.deadlines, self.dataset_bytes, *fields)
             self.undo.append((None, before, 0))
@@ -522,6 +574,7 @@ class Keyspace:
 
     def flush_where(self, goes: Callable[[bytes], bool]) -> None:
         """Remove the keys for which that holds at once, as `flush` does all."""
+        self.usage.note_flush()
         fields = self.field_deadlines, self.mortal_hashes
         before = (self.buckets, self.deadlines, self.dataset_bytes, *fields)
         self.undo.append((None, before, 0))
@@ -688,14 +741,20 @@ class Keyspace:
             # The usual case, and what the rest would come to.
             undo.clear()
             after = self.buckets[crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK].get(key)
-            kind = DELETE if after is None else PUT
-            history.add((revision, kind, key, before, after))
+            if after is not None:
+                history.add((revision, PUT, key, before, after))
+            elif before is not None:
+                history.add((revision, DELETE, key, before, None))
+            else:
+                # Created and removed by one transaction; see `drop_intermediate`.
+                history.revision = revision
             return
         own: dict[bytes, Entry | None] = {}
         flushed = False
         for key, before, expiry_revision in undo:
             if key is None:
                 flushed = True
+                history.dropped_bytes += max(0, before[2] - self.dataset_bytes) + FLUSH_BYTES
             elif isinstance(expiry_revision, tuple):
                 history.add((expiry_revision[0], PUT, key, before, expiry_revision[1]))
             elif expiry_revision:
@@ -771,6 +830,18 @@ class Keyspace:
         # Else what it holds would count as held elsewhere.
         del order
         history = self.history
+        history.dropped_bytes = 0
         return self.garbage.free_slice(
             history.dropped, history.dropped_plain, is_viewed=bool(self.views)
         )
+
+    def free_now(self, *, everything: bool) -> None:
+        """Free what has left the history without waiting for the end of the turn.
+
+        Args:
+            everything: Also large collections and flushed keys, which takes longer.
+        """
+        history = self.history
+        self.garbage.free_now(history.dropped, history.dropped_plain, everything=everything)
+        if everything:
+            history.dropped_bytes = 0

@@ -29,6 +29,7 @@ from raftkv.kv.families import HANDLERS as FAMILIES
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.sessions import FENCED, RESULT_BYTES_MAX, Session, size_of
 from raftkv.kv.strings import Handler
+from raftkv.kv.usage import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.utf8 import utf8_result
 from raftkv.types import NoList, Pairs
 
@@ -75,6 +76,11 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
             if keyspace.dataset_bytes > keyspace.dataset_bound and inner[0] in GROWING_OPCODES:
                 raise CommandError(OUT_OF_MEMORY)
             result = handler(keyspace, inner)
+            if keyspace.usage.written > WRITTEN_BYTES_FREE:
+                transactions.charge_result(keyspace, inner, result)
+        except AbortError as error:
+            keyspace.roll_back(revision)
+            result = ErrorReply(error.message)
         except CommandError as error:
             result = ErrorReply(error.message)
         size_bytes = size_of(result)

@@ -7,6 +7,9 @@ the state that it would meet there. Then all is taken back, and the entry holds 
 each script in the place of it. Between a rehearsal and its entry the log gets nothing else
 (`engine.ready.Proposal.behind`), so each node that applies the entry has that very state.
 
+A rehearsal expires fewer keys than its entry may, so it can only be stricter about memory. What
+it refuses is therefore logged as that refusal: apply might accept it, behind a script's back.
+
 Nobody may look at the store before `close`. Tests:
 tests/unit/kv/test_scripting.py, tests/sim.
 """
@@ -19,19 +22,32 @@ from typing import Any, Final
 import msgspec
 
 from raftkv.errors import CommandError
-from raftkv.kv.commands import GROWING_OPCODES, INTERNAL_ERROR, MACHINE_ERRORS, Command, Opcode
+from raftkv.kv import levels
+from raftkv.kv.commands import (
+    GROWING_OPCODES,
+    INTERNAL_ERROR,
+    MACHINE_ERRORS,
+    OUT_OF_MEMORY,
+    Command,
+    ErrorReply,
+    Opcode,
+)
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.marks import ANSWER_BYTES_MAX, NOT_KEPT
 from raftkv.kv.once import ONCE_HEAD
-from raftkv.kv.scripting import NOTHING_DONE, Done, Scripting
+from raftkv.kv.scripting import NOTHING_DONE, TOO_LARGE_FOR_ENTRY, Done, Scripting
 from raftkv.kv.scripts import with_user
 from raftkv.kv.sessions import RESULT_BYTES_MAX, pack_result, size_of
 from raftkv.kv.strings import Handler
-from raftkv.kv.transactions import commands_inside
+from raftkv.kv.transactions import ABORTED_PREFIX, charge_result, commands_inside
+from raftkv.kv.usage import TOO_MUCH_RETURNED, WRITTEN_BYTES_FREE, AbortError, Usage
 
 _COMPACT: Final = int(Opcode.COMPACT)
 _EXEC: Final = int(Opcode.EXEC)
 _ONCE: Final = int(Opcode.ONCE)
+_SCRIPTED: Final = int(Opcode.SCRIPTED)
+_WHOLE: Final = int(Opcode.WHOLE)
+_FILLS_ENTRY: Final = 1 << 40
 _SCRIPTS: Final = frozenset(map(int, (Opcode.EVAL, Opcode.EVAL_RO)))
 # Commands of which one may be a script, or hold it.
 SCRIPTING_OPCODES: Final = _SCRIPTS | {_EXEC, _ONCE}
@@ -50,8 +66,14 @@ _FIELDS: Final = (
     "random_state",
     "ready",
     "scripts",
+    "usage",
     "users",
 )
+# How the errors begin by which a command is refused for the memory or the time that it needs.
+_REFUSALS: Final = (OUT_OF_MEMORY, TOO_MUCH_RETURNED, ABORTED_PREFIX, TOO_LARGE_FOR_ENTRY)
+_NO_ANSWER: Final = msgspec.msgpack.encode(None)
+# What a word counts for in an entry, besides its bytes.
+_WORD_BYTES: Final = 5
 _PACK: Final = msgspec.msgpack.Encoder()
 
 
@@ -129,11 +151,15 @@ class Rehearsal:
         self._saved = tuple(getattr(keyspace, name) for name in _FIELDS)
         self._saved_sessions = keyspace.sessions.save()
         self._revision = keyspace.revision
+        self._level = level
+        self._intervals = keyspace.undo_intervals
         self._undo: list[Any] = []
         self._lease_undo: list[Any] = []
         keyspace.log_time_ms = max(log_time_ms, keyspace.log_time_ms)
         keyspace.lease_time_ms = max(lease_time_ms, keyspace.lease_time_ms)
         keyspace.random_state = seed
+        keyspace.copied_bytes = 0
+        keyspace.usage = Usage()
         keyspace.ready = {}
         keyspace.expired = []
         keyspace.run_script = scripting.run
@@ -144,9 +170,14 @@ class Rehearsal:
         self._keyspace.expire_due(keys_max)
         self._keep_undo()
 
-    def answer_to(self, asker: object) -> None:
-        """Say who waits for the answers to the next commands."""
-        self._scripting.asker = asker
+    @property
+    def reply_bytes(self) -> int:
+        """What the replies of scripts count for that the last asker is owed."""
+        return self._scripting.reply_bytes
+
+    def answer_to(self, asker: object, reply_bytes: int = 0) -> None:
+        """Say who waits for the answers to the next commands, and is already owed so much."""
+        self._scripting.asker, self._scripting.reply_bytes = asker, reply_bytes
 
     def perform(self, command: Command, *, keeps_answer: bool = False) -> Rehearsed:
         """Carry out the next command of the entry.
@@ -156,26 +187,54 @@ class Rehearsal:
             keeps_answer: The log is to have the reply of a script, too.
         """
         opcode = command[0]
-        scripting = self._scripting
-        if opcode in _SCRIPTS:
-            scripting.expect(0)
-            result = self._carry_out(command)
-            self._keep_undo()
-            done = scripting.done[0] if scripting.done else NOTHING_DONE
-            if keeps_answer:
-                return _answered(done, result)
-            return Rehearsed(_repeating(done.effects), True, result, done.size)
         if opcode == _COMPACT:
             # It forgets changes for good, and no script can see them.
             return Rehearsed(command)
+        keyspace, scripting = self._keyspace, self._scripting
+        is_script = opcode in _SCRIPTS
+        holds_scripts = not is_script and opcode in SCRIPTING_OPCODES and has_script(command)
         # What is in a command is kept with it in the log, and by sessions.
-        scripting.expect(RESULT_BYTES_MAX)
-        self._carry_out(command)
+        scripting.expect(
+            0 if is_script else RESULT_BYTES_MAX, _bytes_beside(command) if holds_scripts else 0
+        )
+        copied, usage = keyspace.copied_bytes, keyspace.usage.save()
+        published, random_state = len(scripting.messages), keyspace.random_state
+        result = self._carry_out(command)
         self._keep_undo()
-        if opcode not in SCRIPTING_OPCODES or not has_script(command):
+        if is_script:
+            return self._logged_script(result, keeps_answer=keeps_answer)
+        if type(result) is ErrorReply and self._must_pin(command, result):
+            if opcode == _WHOLE:
+                # Its parts must be consumed, so nothing may follow it in this entry instead.
+                return Rehearsed(command, size=_FILLS_ENTRY)
+            keyspace.copied_bytes, keyspace.random_state = copied, random_state
+            keyspace.usage.restore(usage)
+            del scripting.messages[published:]
+            return Rehearsed(_refused(command, result))
+        if not holds_scripts:
             return Rehearsed(command)
-        size = sum(one.size for one in scripting.done)
+        size = _bytes_beside(command) + sum(one.size for one in scripting.done)
         return Rehearsed(_without_scripts(command, iter(scripting.done)), size=size)
+
+    def _logged_script(self, result: object, *, keeps_answer: bool) -> Rehearsed:
+        """Return what the log gets for a script that is in no other command."""
+        done = self._scripting.done[0] if self._scripting.done else NOTHING_DONE
+        if keeps_answer:
+            return _answered(done, result)
+        if self._keyspace.level < levels.VERSION_4:
+            return Rehearsed(_repeating(done.effects), True, result, done.size)
+        return Rehearsed((_SCRIPTED, _NO_ANSWER, *_counted(done.effects)), True, result, done.size)
+
+    def _must_pin(self, command: Command, result: ErrorReply) -> bool:
+        """Whether apply might not answer a command with this error, as the rehearsal did."""
+        if self._level < levels.SAID:
+            return False
+        if command[0] == _ONCE and command[ONCE_HEAD] in _SCRIPTS and self._scripting.done:
+            # The script's own reply, which may be any error.
+            return False
+        if result == INTERNAL_ERROR:
+            return has_script(command)
+        return result.message.startswith(_REFUSALS)
 
     def close(self) -> None:
         """Take everything back."""
@@ -194,16 +253,22 @@ class Rehearsal:
         revision = keyspace.revision
         try:
             if keyspace.dataset_bytes > keyspace.dataset_bound and command[0] in GROWING_OPCODES:
-                return None
-            return self._handlers[command[0]](keyspace, command)
-        except CommandError:
-            return None
+                return ErrorReply(OUT_OF_MEMORY)
+            result = self._handlers[command[0]](keyspace, command)
+            if keyspace.usage.written > WRITTEN_BYTES_FREE:
+                charge_result(keyspace, command, result)
+        except AbortError as error:
+            keyspace.roll_back(revision)
+            return ErrorReply(error.message)
+        except CommandError as error:
+            return ErrorReply(error.message)
         except MACHINE_ERRORS:
             raise
         except Exception as error:
             keyspace.roll_back(revision)
             self._report(command, error)
             return INTERNAL_ERROR
+        return result
 
     def _keep_undo(self) -> None:
         """Put away how to take a command back, which itself may take back only its own."""
@@ -211,9 +276,33 @@ class Rehearsal:
         if undo:
             self._undo += undo
             undo.clear()
+            if self._keyspace.undo_intervals != self._intervals:
+                self._intervals = self._keyspace.undo_intervals
+                self._keyspace.drop_intermediate(self._undo)
         if lease_undo:
             self._lease_undo += lease_undo
             lease_undo.clear()
+
+
+def _bytes_beside(command: Command) -> int:
+    """Return about how much of an entry a command with scripts takes without them."""
+    if command[0] == _ONCE:
+        return _bytes_beside(command[ONCE_HEAD:])
+    if command[0] != _EXEC:
+        return 0
+    watched = command[: _EXEC_HEAD + 2 * command[1]]
+    others = [one for one in commands_inside(command) if one[0] not in _SCRIPTS]
+    return sum(
+        _WORD_BYTES + (len(word) if type(word) is bytes else 0)
+        for one in (watched, *others)
+        for word in one
+    )
+
+
+def _refused(command: Command, error: ErrorReply) -> Command:
+    """Return a command that changes nothing and answers with an error; a session keeps it."""
+    refusal = (_SCRIPTED, _PACK.encode(pack_result(error)), 0)
+    return command[:ONCE_HEAD] + refusal if command[0] == _ONCE else refusal
 
 
 def _repeating(effects: tuple[Command, ...]) -> Command:
@@ -227,7 +316,7 @@ def _answered(done: Done, result: object) -> Rehearsed:
     """Return a script whose reply is in the log, unless that is large."""
     kept = result if size_of(result) <= ANSWER_BYTES_MAX else NOT_KEPT
     answer = _PACK.encode(pack_result(kept))
-    command = (int(Opcode.SCRIPTED), answer, *_counted(done.effects))
+    command = (_SCRIPTED, answer, *_counted(done.effects))
     return Rehearsed(command, True, result, done.size + len(answer))
 
 
@@ -247,7 +336,7 @@ def _without_scripts(command: Command, done: Iterator[Done]) -> Command:
     opcode = command[0]
     if opcode in _SCRIPTS:
         one = next(done, NOTHING_DONE)
-        return (int(Opcode.SCRIPTED), _PACK.encode(pack_result(one.result)), *_counted(one.effects))
+        return (_SCRIPTED, _PACK.encode(pack_result(one.result)), *_counted(one.effects))
     if opcode == _ONCE:
         return command[:ONCE_HEAD] + _without_scripts(command[ONCE_HEAD:], done)
     if opcode == _EXEC:

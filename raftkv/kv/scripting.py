@@ -3,7 +3,7 @@
 A script runs on the leader alone, in a rehearsal (`rehearsal`): the writes in it that changed
 something are what the log gets, so that no node ever has to run it again. Those that only read
 run on the node that answers. While one runs, everything waits for it; so it is ended when its
-time is up, long before the followers would miss the leader, and all that it did is taken back.
+time is up, and all that it did is taken back.
 
 Lua itself, and what scripts may call, is in `lua`, which is loaded at the first script. Owner:
 one for each `KvStore`. Tests: tests/unit/kv/test_scripting.py,
@@ -19,16 +19,28 @@ import msgspec
 
 from raftkv.config import Limits
 from raftkv.errors import CommandError
+from raftkv.kv import levels
 from raftkv.kv.commands import Command, ErrorReply, Opcode
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.once import RESULT_TOO_LARGE
-from raftkv.kv.scripts import UndoneError
+from raftkv.kv.scripts import Budget, UndoneError
 from raftkv.kv.sessions import size_of
+from raftkv.kv.usage import AbortError
 
 if TYPE_CHECKING:
     from raftkv.kv.lua.runner import Runner
 
+TOO_LARGE_FOR_ENTRY: Final = (
+    "ERR the changes and replies of scripts exceed limits.request_bytes_max"
+)
+
 _EVAL: Final = int(Opcode.EVAL)
+# Limit: how many times the time of one script those of a transaction may take together.
+TRANSACTION_TIME_FACTOR: Final = 3
+# What a script counts for in an entry besides its effects and its result.
+_SCRIPT_BYTES: Final = 32
+# A reply of this size is never refused because of those before it.
+_SMALL_REPLY_BYTES: Final = 16 * 1024
 
 
 class Done(msgspec.Struct, frozen=True):
@@ -54,10 +66,12 @@ class Clockwork(NamedTuple):
     Attributes:
         now_ms: A clock that only goes forward.
         limit_ms: After which a script is ended.
+        old_limit_ms: A lower limit before level 4, whose members may depose a busy leader.
     """
 
     now_ms: Callable[[], int]
     limit_ms: int
+    old_limit_ms: int | None = None
 
 
 class Scripting:
@@ -68,6 +82,7 @@ class Scripting:
         messages: What they published since `begin`: the words of PUBLISH or SPUBLISH, and what
             the audit trail tells of.
         asker: Who waits for the answer of the next one.
+        reply_bytes: What the replies of scripts count for that this asker has not got yet.
     """
 
     def __init__(self, limits: Limits, clockwork: Clockwork) -> None:
@@ -80,7 +95,8 @@ class Scripting:
         self._limits = limits
         self._clockwork = clockwork
         self._lua: Runner | None = None
-        self._result_bytes_max = 0
+        self._result_bytes_max = self._entry_room = self._begun_ms = 0
+        self.reply_bytes = 0
         self.done: list[Done] = []
         self.messages: list[list[bytes]] = []
         self.asker: object = None
@@ -91,18 +107,32 @@ class Scripting:
         calls.level = level
         calls.messages = self.messages = []
 
-    def expect(self, result_bytes_max: int) -> None:
-        """Begin a command with scripts, whose results may have so many bytes; 0 for any."""
+    def expect(self, result_bytes_max: int, command_bytes: int = 0) -> None:
+        """Begin a command with scripts.
+
+        Args:
+            result_bytes_max: Of each result, which goes into the log; 0 for a script alone.
+            command_bytes: What the other commands of its transaction take of the entry.
+        """
         self.done = []
         self._result_bytes_max = result_bytes_max
+        self._entry_room = self._limits.request_bytes_max - command_bytes
 
     def run(self, keyspace: Keyspace, command: Command) -> object:
-        """Run a script in a rehearsal, and note in `done` what it did."""
+        """Run a script in a rehearsal, and note in `done` what it did.
+
+        Raises:
+            AbortError: The scripts of a transaction take too much together.
+        """
         runner = self._runner()
         calls, leases = runner.calls, keyspace.leases
         calls.asker = self.asker
+        budget = self._budget(keyspace, self.reply_bytes)
+        if self._result_bytes_max:
+            self._check_time()
         revision, chance, known = keyspace.revision, keyspace.random_state, keyspace.scripts
-        published = len(calls.messages)
+        copied, usage = keyspace.copied_bytes, keyspace.usage.save()
+        published, intervals = len(calls.messages), keyspace.undo_intervals
         outer, outer_leases = keyspace.undo, leases.undo
         if outer or outer_leases:
             # What other commands of a transaction did is not for it to take back.
@@ -110,7 +140,7 @@ class Scripting:
         stays = False
         result: object = None
         try:
-            result = runner.run(keyspace, command, may_write=command[0] == _EVAL)
+            result = runner.run(keyspace, command, budget, may_write=command[0] == _EVAL)
             if self._result_bytes_max and size_of(result) > self._result_bytes_max:
                 result = ErrorReply(RESULT_TOO_LARGE.message)
             else:
@@ -123,26 +153,67 @@ class Scripting:
             if not stays:
                 keyspace.roll_back(revision)
                 keyspace.random_state, keyspace.scripts = chance, known
+                keyspace.copied_bytes = copied
+                keyspace.usage.restore(usage)
                 del calls.messages[published:]
                 calls.forget()
             if keyspace.undo is not outer:
-                keyspace.undo = outer + keyspace.undo
-                leases.undo = outer_leases + leases.undo
+                outer += keyspace.undo
+                outer_leases += leases.undo
+                keyspace.undo, leases.undo = outer, outer_leases
+                if keyspace.undo_intervals != intervals:
+                    keyspace.drop_intermediate(outer)
         keyspace.revision = revision + calls.has_changed
-        self.done.append(Done(result, tuple(calls.effects), calls.size))
+        size = calls.size
+        if self._result_bytes_max:
+            size += size_of(result) + _SCRIPT_BYTES
+            self._take_room(size + calls.published_bytes)
+        elif stays:
+            self.reply_bytes += runner.reply_bytes
+        self.done.append(Done(result, tuple(calls.effects), size))
         return result
 
+    def _check_time(self) -> None:
+        """Raise `AbortError` if the scripts of a transaction have used up their time."""
+        now_ms = self._clockwork.now_ms()
+        if not self.done:
+            self._begun_ms = now_ms
+        most_ms = TRANSACTION_TIME_FACTOR * self._clockwork.limit_ms
+        if now_ms - self._begun_ms > most_ms:
+            raise AbortError(
+                f"ERR its scripts took longer than {most_ms} ms together "
+                f"({TRANSACTION_TIME_FACTOR} x timing.script_timeout_ms)"
+            )
+
+    def _take_room(self, size: int) -> None:
+        """Raise `AbortError` if what the scripts of a transaction did no longer fits an entry."""
+        self._entry_room -= size
+        if self._entry_room < 0:
+            raise AbortError(f"{TOO_LARGE_FOR_ENTRY} ({self._limits.request_bytes_max} bytes)")
+
     def read(self, keyspace: Keyspace, command: Command) -> object:
-        """Run a script that only reads.
+        """Run a script that only reads; its reply counts for its run of reads.
 
         Raises:
             CommandError: It failed, was ended, or wanted to write.
         """
-        return self._runner().run(keyspace, command, may_write=False)
+        runner = self._runner()
+        budget = self._budget(keyspace, keyspace.copied_bytes)
+        result = runner.run(keyspace, command, budget, may_write=False)
+        keyspace.copied_bytes += runner.reply_bytes
+        return result
+
+    def _budget(self, keyspace: Keyspace, held_bytes: int) -> Budget:
+        """Return what a script may take whose client is already owed so many bytes."""
+        _, limit_ms, old_limit_ms = self._clockwork
+        if old_limit_ms is not None and keyspace.level < levels.VERSION_4:
+            limit_ms = min(limit_ms, old_limit_ms)
+        room = self._limits.output_buffer_bytes_max - held_bytes
+        return Budget(limit_ms, max(room, _SMALL_REPLY_BYTES))
 
     def _runner(self) -> Runner:
         if self._lua is None:
             from raftkv.kv.lua.runner import Runner
 
-            self._lua = Runner(self._limits, self._clockwork.now_ms, self._clockwork.limit_ms)
+            self._lua = Runner(self._limits, self._clockwork.now_ms)
         return self._lua

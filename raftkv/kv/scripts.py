@@ -10,7 +10,7 @@ tests/unit/kv/test_scripting.py.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.config import Limits
 from raftkv.errors import CommandError
@@ -36,6 +36,18 @@ _DIGEST_LENGTH: Final = 40
 
 class UndoneError(CommandError):
     """A script of which nothing stays."""
+
+
+class Budget(NamedTuple):
+    """What one script may take.
+
+    Attributes:
+        time_ms: After which it is ended.
+        reply_bytes: The size of its reply.
+    """
+
+    time_ms: int
+    reply_bytes: int
 
 
 def run(keyspace: Keyspace, command: Command) -> object:

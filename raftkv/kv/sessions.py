@@ -332,6 +332,9 @@ def size_of(result: Any) -> int:
         TypeError: It is of a type that no result has.
     """
     kind = type(result)
+    if kind is int and not -(1 << 63) <= result < 1 << 64:
+        # No snapshot could hold it.
+        raise TypeError("a result of more than 64 bits")
     if kind in _PLAIN:
         return 0
     if kind is bytes or kind is str:

@@ -15,7 +15,7 @@ REDIS_VERSION: Final = "7.0.15"
 
 _MARK: Final = b"#!"
 _ENGINE: Final = b"lua"
-# Those of Redis. But for the first, each allows something that is allowed here anyway.
+# Those of Redis. But for the first two, each allows something that is allowed here anyway.
 _FLAGS: Final = frozenset(
     (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 )
@@ -26,11 +26,11 @@ class Shebang(NamedTuple):
 
     Attributes:
         code: The script, with an empty line in the place of it.
-        only_reads: Its writes are to be refused.
+        flags: What it declares; None without such a line.
     """
 
     code: bytes
-    only_reads: bool = False
+    flags: frozenset[bytes] | None = None
 
 
 def read_shebang(text: bytes) -> Shebang:
@@ -53,7 +53,7 @@ def read_shebang(text: bytes) -> Shebang:
         flags.update(filter(None, value.split(b",")))
     for flag in flags - _FLAGS:
         raise CommandError(f"ERR Unexpected flag in script shebang: {_shown(flag)}")
-    return Shebang(end + code, b"no-writes" in flags)
+    return Shebang(end + code, frozenset(flags))
 
 
 def _shown(word: bytes) -> str:

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftkv.errors import CommandError, ProtocolError
+from raftkv.errors import CommandError, ProtocolError, format_traceback
 from raftkv.kv import levels, marks, once, parts, transactions
 from raftkv.kv.access.judge import Refusal
 from raftkv.kv.access.users import Users
@@ -33,6 +33,7 @@ from raftkv.kv.commands import (
     MACHINE_ERRORS,
     OK,
     OUT_OF_MEMORY,
+    RESULT_LOST,
     SLICED_OPCODES,
     WRITE_OPCODES,
     Command,
@@ -41,14 +42,15 @@ from raftkv.kv.commands import (
 )
 from raftkv.kv.databases import MARK
 from raftkv.kv.families import HANDLERS, SLICED_HANDLERS
-from raftkv.kv.history import History
+from raftkv.kv.history import HARD_BOUND_FACTOR, History
 from raftkv.kv.image import HistoryMeta, Image, ImageMeta
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.rehearsal import Rehearsal
 from raftkv.kv.runs import get_run, set_run
 from raftkv.kv.scripting import Scripting
+from raftkv.kv.state_hash import hash_results
 from raftkv.kv.strings import Handler
-from raftkv.kv.utf8 import utf8_result
+from raftkv.kv.usage import WRITTEN_BYTES_FREE, AbortError, Usage
 
 STATE_HASH_BYTES: Final = 16
 
@@ -63,19 +65,19 @@ ALARMS_MAX: Final = 100
 # costs more than the hash where another thread is busy.
 _DIGEST_SLICE_BYTES: Final = 2047
 
-# Limit: bytes of one value among the results that the state hash looks at, at either
-# end. A few words can ask for gigabytes of results (MGET of one large key again and
-# again), and every node would hash them, also whenever it replays its log.
-HASHED_VALUE_BYTES: Final = 256
-
 _SET: Final = int(Opcode.SET)
 _GET: Final = int(Opcode.GET)
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
 _HASH_PREFIX: Final = struct.Struct("<QQQQI")
 _SKIP_PREFIX: Final = struct.Struct("<Q4s")
 _RESULTS: Final = msgspec.msgpack.Encoder()
-# Types of results of which the hash takes all.
-_SMALL_RESULTS: Final = frozenset((int, float, str, type(None), ErrorReply))
+_COMPOUND: Final = frozenset(map(int, (Opcode.EXEC, Opcode.TXN, Opcode.ONCE, Opcode.SCRIPTED)))
+# Commands that read the history or change its bounds, or may hide one that does.
+_READS_HISTORY: Final = frozenset(
+    map(int, (Opcode.COMPACT, Opcode.HISTORY, Opcode.KV_GET_AT, Opcode.KV_RANGE, Opcode.WHOLE))
+)
+# Limit: memory that one turn may drop before it frees some at once.
+_UNFREED_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class Counts(NamedTuple):
@@ -93,17 +95,19 @@ class Counts(NamedTuple):
 
 
 class Alarm(NamedTuple):
-    """An unexpected failure of a command, which was undone.
+    """A defect in a command: it was undone, or its result is lost.
 
     Attributes:
         log_index: Of the entry, or 0 for a read.
         opcode: Of the command.
         detail: Exception and place in the code, for the log.
+        traceback: The calls that led there.
     """
 
     log_index: int
     opcode: int
     detail: str
+    traceback: str
 
 
 def _run_sliced(opcode: Opcode) -> Handler:
@@ -153,6 +157,7 @@ class KvStore:
         "_handlers",
         "_keyspace",
         "_readers",
+        "_unfreed_bytes",
         "alarms",
         "applied_index",
         "state_hash",
@@ -165,6 +170,7 @@ class KvStore:
             opcode: handler for opcode, handler in _HANDLERS.items() if opcode not in WRITE_OPCODES
         }
         self._failed = False
+        self._unfreed_bytes = 0
         self.applied_index = 0
         self.state_hash = bytes(STATE_HASH_BYTES)
         self.alarms: list[Alarm] = []
@@ -393,6 +399,8 @@ class KvStore:
             # For `set_run`, which does not look at each key.
             keyspace.has_databases = MARK in bytes(payload)
         keyspace.copied_bytes = 0
+        if keyspace.usage.written:
+            keyspace.usage = Usage()
         keyspace.random_state = batch.seed
         keyspace.at_checkpoint = False
         if keyspace.marks:
@@ -413,7 +421,7 @@ class KvStore:
             keyspace.history.enforce()
         else:
             keyspace.history.cut(keyspace.revision)
-        self._seal(index, payload, results)
+        self._seal(index, payload, batch.commands, results)
         self._failed = False
         return results
 
@@ -438,7 +446,8 @@ class KvStore:
     def _run(self, index: int, commands: Sequence[Command]) -> list[object]:
         """Execute commands, undoing each that fails unexpectedly."""
         keyspace, handlers, undo = self._keyspace, self._handlers, self._keyspace.undo
-        lease_undo = keyspace.leases.undo
+        lease_undo, history, usage = keyspace.leases.undo, keyspace.history, keyspace.usage
+        trims_from: int | None = None
         results: list[object] = []
         add_result = results.append
         position, count = 0, len(commands)
@@ -455,7 +464,13 @@ class KvStore:
             try:
                 if keyspace.dataset_bytes > keyspace.dataset_bound and command[0] in _GROWING:
                     raise CommandError(OUT_OF_MEMORY)
-                add_result(handlers[command[0]](keyspace, command))
+                result = handlers[command[0]](keyspace, command)
+                if usage.written > WRITTEN_BYTES_FREE:
+                    transactions.charge_result(keyspace, command, result)
+                add_result(result)
+            except AbortError as error:
+                keyspace.roll_back(revision)
+                add_result(ErrorReply(error.message))
             except CommandError as error:
                 add_result(ErrorReply(error.message))
             except MACHINE_ERRORS:
@@ -467,11 +482,51 @@ class KvStore:
                 add_result(INTERNAL_ERROR)
             if undo:
                 keyspace.record()
+                if history.byte_count > HARD_BOUND_FACTOR * history.bytes_kept:
+                    trims_from = self._trim_history(commands, position, trims_from)
+                if history.dropped_bytes > _UNFREED_BYTES_MAX:
+                    self._free_early()
             if lease_undo:
                 lease_undo.clear()
         return results
 
-    def _seal(self, index: int, payload: bytes | memoryview, results: list[object]) -> None:
+    def _trim_history(
+        self, commands: Sequence[Command], position: int, trims_from: int | None
+    ) -> int:
+        """Cut back the history in the middle of an entry; before level 4, only unnoticeably.
+
+        Args:
+            commands: Of the entry.
+            position: Of the next one.
+            trims_from: What an earlier call for this entry returned.
+
+        Returns:
+            The position from which the history may be cut back.
+        """
+        if trims_from is None:
+            is_old = self._keyspace.level < levels.VERSION_4
+            trims_from = _after_last_history_read(commands) if is_old else 0
+        if position >= trims_from:
+            self._keyspace.history.enforce_early()
+        return trims_from
+
+    def _free_early(self) -> None:
+        """Free memory in the middle of a turn that has dropped a lot.
+
+        A single large flush or deletion is still freed in slices, between other requests.
+        """
+        keyspace = self._keyspace
+        if keyspace.history.dropped_bytes != self._unfreed_bytes:
+            keyspace.free_now(everything=self._unfreed_bytes > 0)
+            self._unfreed_bytes = keyspace.history.dropped_bytes
+
+    def _seal(
+        self,
+        index: int,
+        payload: bytes | memoryview,
+        commands: Sequence[Command],
+        results: list[object],
+    ) -> None:
         """Advance index and hash over what has been applied."""
         keyspace = self._keyspace
         digest = blake2b(self.state_hash, digest_size=STATE_HASH_BYTES)
@@ -487,13 +542,16 @@ class KvStore:
         view = memoryview(payload)
         for position in range(0, len(view), _DIGEST_SLICE_BYTES):
             digest.update(view[position : position + _DIGEST_SLICE_BYTES])
-        outline = _outline(results)
+        before = digest.copy()
         try:
-            encoded = _RESULTS.encode((outline, keyspace.expired))
-        except UnicodeEncodeError:
-            # 0.2.0 stopped at such an entry without a hash, so this holds at every level.
-            encoded = _RESULTS.encode((utf8_result(outline), keyspace.expired))
-        digest.update(encoded)
+            hash_results(digest.update, results, keyspace.expired)
+        except MACHINE_ERRORS:
+            raise
+        except Exception:
+            # Earlier versions stopped here, so none of them has another hash for this entry.
+            self._replace_unhashable(index, commands, results)
+            digest = before
+            hash_results(digest.update, results, keyspace.expired)
         keyspace.expired_count += len(keyspace.expired)
         keyspace.expired.clear()
         if keyspace.sessions.expired:
@@ -501,6 +559,19 @@ class KvStore:
             keyspace.sessions.expired.clear()
         self.state_hash = digest.digest()
         self.applied_index = index
+
+    def _replace_unhashable(
+        self, index: int, commands: Sequence[Command], results: list[object]
+    ) -> None:
+        """Replace each result that cannot be hashed; the change of its command stays."""
+        for position, result in enumerate(results):
+            try:
+                hash_results(len, [result], [])
+            except MACHINE_ERRORS:
+                raise
+            except Exception as error:
+                self._raise_alarm(index, commands[position], error)
+                results[position] = RESULT_LOST
 
     def _check_opcode(self, command: Command) -> None:
         """Tell a command of another version, which must not pass, from a failing one.
@@ -513,13 +584,14 @@ class KvStore:
             raise ProtocolError(f"opcode {opcode!r} is not known to this version")
 
     def _raise_alarm(self, index: int, command: Command, error: Exception) -> None:
-        """Remember an unexpected failure, without the data it happened on."""
+        """Remember a defect, without the data it happened on."""
         place, trace = "", error.__traceback__
         while trace is not None:
             place = f"{trace.tb_frame.f_code.co_qualname}, line {trace.tb_lineno}"
             trace = trace.tb_next
         if len(self.alarms) < ALARMS_MAX:
-            self.alarms.append(Alarm(index, command[0], f"{type(error).__name__} in {place}"))
+            detail = f"{type(error).__name__} in {place}"
+            self.alarms.append(Alarm(index, command[0], detail, format_traceback(error)))
 
     # ------------------------------------------------------------ reads
 
@@ -539,13 +611,12 @@ class KvStore:
         position, count = 0, len(commands)
         while position < count:
             command = commands[position]
-            if command[0] == _GET and position + 1 < count:
-                end = get_run(keyspace, commands, position, results)
-                if end > position:
-                    position = end
-                    continue
-            position += 1
             try:
+                if command[0] == _GET and position + 1 < count:
+                    end = get_run(keyspace, commands, position, results)
+                    if end > position:
+                        position = end
+                        continue
                 results.append(readers[command[0]](keyspace, command))
             except CommandError as error:
                 results.append(ErrorReply(error.message))
@@ -555,7 +626,9 @@ class KvStore:
                 if command[0] not in readers:
                     raise AssertionError(f"opcode {command[0]} is not a read") from None
                 self._raise_alarm(0, command, error)
+                del results[position:]
                 results.append(INTERNAL_ERROR)
+            position += 1
         return results
 
     def sliced(self, command: Command) -> Generator[None, None, object]:
@@ -580,6 +653,13 @@ class KvStore:
             return (yield from SLICED_HANDLERS[command[0]](self._keyspace, command))
         except CommandError as error:
             return ErrorReply(error.message)
+        except MACHINE_ERRORS:
+            raise
+        except Exception as error:
+            self._raise_alarm(0, command, error)
+            # `sliced` expects a first step.
+            yield
+            return INTERNAL_ERROR
 
     # ------------------------------------------------------------ images, memory
 
@@ -616,6 +696,7 @@ class KvStore:
         Returns:
             True while there is more to free.
         """
+        self._unfreed_bytes = 0
         more_sessions = self._keyspace.sessions.free_slice()
         return self._keyspace.free_slice() or more_sessions
 
@@ -640,18 +721,14 @@ class KvStore:
         keyspace.history.cut(keyspace.revision + 1)
 
 
-def _outline(results: list[Any]) -> list[Any]:
-    """Return results for the hash, with a large value's length and ends in its place.
+def _after_last_history_read(commands: Sequence[Command]) -> int:
+    """Return the position from which no command of a batch depends on the history.
 
-    The value itself came from a payload, and is in an earlier hash as a whole.
+    An argument that equals such an opcode counts too, which errs on the safe side.
     """
-    if _SMALL_RESULTS.issuperset(map(type, results)):
-        return results
-    return [
-        (len(one), one[:HASHED_VALUE_BYTES], one[-HASHED_VALUE_BYTES:])
-        if type(one) is bytes and len(one) > 2 * HASHED_VALUE_BYTES
-        else _outline(one)
-        if isinstance(one, list)
-        else one
-        for one in results
-    ]
+    for position in range(len(commands), 0, -1):
+        command = commands[position - 1]
+        words = command if command and command[0] in _COMPOUND else command[:1]
+        if any(type(word) is int and word in _READS_HISTORY for word in words):
+            return position
+    return 0

@@ -64,7 +64,7 @@ NEW_OF_GROUP: Final = (
     "<consumer> option."
 )
 
-_ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
+_NUMBER: Final = re.compile(rb"[0-9]{1,20}")
 
 
 def parse_id(text: bytes, number: int = 0) -> Id:
@@ -77,13 +77,11 @@ def parse_id(text: bytes, number: int = 0) -> Id:
     Raises:
         CommandError: It is something else.
     """
-    found = _ID.fullmatch(text)
-    if found is None:
+    ms, dash, rest = text.partition(b"-")
+    numbers = [ms, rest] if dash else [ms]
+    if not all(_NUMBER.fullmatch(one) and int(one) <= HIGHEST[0] for one in numbers):
         raise CommandError(BAD_ID)
-    id_ = int(found[1]), int(found[2] or number)
-    if max(id_) > HIGHEST[0]:
-        raise CommandError(BAD_ID)
-    return id_
+    return int(ms), int(rest) if dash else number
 
 
 def shown_id(id_: Id | StreamEntry) -> bytes:
@@ -282,13 +280,18 @@ def xdel(keyspace: Keyspace, command: Command) -> object:
     """(key, ms, number, ...)"""
     _, key, *numbers = command
     entry = keyspace.find_for_write(key)
-    stream = stream_of(entry)
-    if stream is None:
+    stream = before = stream_of(entry)
+    if stream is None or before is None:
         return 0
-    gone = list(stream.entries(paired(numbers)).values())
-    if gone:
-        change(keyspace, key, entry, stream.without(gone))
-    return len(gone)
+    for id_ in paired(numbers):
+        if stream.get(id_) is not None:
+            rank = stream.rank_of(id_)
+            stream = stream.without_ranks(rank, rank + 1)
+            stream = stream.changed(removed=max(stream.removed, id_))
+    count = before.length - stream.length
+    if count:
+        change(keyspace, key, entry, stream)
+    return count
 
 
 def parse_xsetid(arguments: list[bytes], limits: Limits) -> Command:

@@ -4,7 +4,8 @@ A transaction is one command of a batch with its commands inside, so it is atomi
 and isolated because a batch is. Whether it runs is decided here, at apply, by
 replicated facts alone; all that it changes gets one revision, and one that
 changes nothing takes none. An error that a command inside declares is one of its
-results. An unexpected failure undoes the whole, as `store` does with any command.
+results. An unexpected failure undoes the whole, as `store` does with any command. From level 4,
+so does needing too much memory (`usage`).
 
 The layouts in the docstrings are part of the log format; no transaction is inside
 another. Called by `store` only. Tests: tests/unit/kv/test_transactions.py.
@@ -20,6 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv import levels
 from raftkv.kv.commands import (
     GROWING_OPCODES,
     OUT_OF_MEMORY,
@@ -32,10 +34,12 @@ from raftkv.kv.commands import (
     ErrorReply,
     Opcode,
 )
+from raftkv.kv.dataset import UNLIMITED
 from raftkv.kv.families import HANDLERS as FAMILIES
 from raftkv.kv.keyspace import Entry, Keyspace
 from raftkv.kv.sessions import unpack_result
 from raftkv.kv.strings import Handler, string_of
+from raftkv.kv.usage import WRITTEN_BYTES_FREE, AbortError
 from raftkv.types import NoList
 
 _COMPARISONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
@@ -50,7 +54,15 @@ _POSITIONS: Final[dict[int, int]] = {
     CompareTarget.MODIFY_REVISION: 3,
     CompareTarget.VERSION: 4,
 }
-_ABORTED: Final = f"EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"
+ABORTED_PREFIX: Final = "EXECABORT Transaction discarded because of: "
+_ABORTED: Final = ABORTED_PREFIX + OUT_OF_MEMORY
+OVERSHOOT: Final = "OOM it would exceed 'maxmemory' by more than 64 MiB."
+# They count the results of the commands inside them, or have none that could be a copy.
+_CHARGED_INSIDE: Final = frozenset(
+    map(int, (Opcode.EXEC, Opcode.TXN, Opcode.SCRIPTED, Opcode.EVAL, Opcode.EVAL_RO))
+)
+# They have changed what `Keyspace.roll_back` does not restore.
+_NEVER_ABORTED: Final = frozenset(map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.WHOLE)))
 _RESULT: Final = msgspec.msgpack.Decoder()
 # Words of one compare: key, target, comparison, operand.
 _COMPARE_SIZE: Final = 4
@@ -75,7 +87,7 @@ def execute(keyspace: Keyspace, command: Command) -> object:
         if _modify_revision(keyspace.find(command[position])) != command[position + 1]:
             return NoList()
     commands, _ = _commands_at(command, watched_end)
-    return _run(keyspace, commands)
+    return _run_within_limits(keyspace, commands)
 
 
 def execute_branch(keyspace: Keyspace, command: Command) -> object:
@@ -90,17 +102,20 @@ def execute_branch(keyspace: Keyspace, command: Command) -> object:
         _holds(keyspace, *command[position : position + _COMPARE_SIZE])
         for position in range(2, compares_end, _COMPARE_SIZE)
     )
-    results = _run(keyspace, chosen if holds else others)
+    results = _run_within_limits(keyspace, chosen if holds else others)
     return [int(holds), results, keyspace.revision]
 
 
 def repeat_script(keyspace: Keyspace, command: Command) -> object:
     """(result as for an image, in MessagePack, commands)
 
-    Commands as in EXEC: what a script changed that ran when the entry was made.
+    Commands as in EXEC: what a script changed that ran when the entry was made. Its client
+    gets the reply of that run, so from level 4 no limit may refuse the changes here.
     """
     commands, _ = _commands_at(command, 2)
-    _run(keyspace, commands)
+    if keyspace.level < levels.VERSION_4:
+        _check_room(keyspace, commands)
+    _run(keyspace, commands, _discard)
     return unpack_result(_RESULT.decode(command[1]))[0]
 
 
@@ -148,30 +163,88 @@ def _holds(keyspace: Keyspace, key: bytes, target: int, comparison: int, operand
     return compare(0 if entry is None else entry[position], operand)
 
 
-def _run(keyspace: Keyspace, commands: list[Command]) -> list[object]:
-    """Execute commands under one revision for all that they change.
+def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
+    """Count the result of a command in an entry that has written more than `WRITTEN_BYTES_FREE`.
 
     Raises:
-        CommandError: The dataset exceeds its limit, and one of them may make it larger.
+        AbortError: The entry has returned too much.
     """
+    opcode = command[0]
+    is_exempt = opcode in _CHARGED_INSIDE or opcode in _NEVER_ABORTED
+    if keyspace.level >= levels.VERSION_4 and not is_exempt:
+        keyspace.usage.charge_result(result)
+
+
+def _check_room(keyspace: Keyspace, commands: list[Command]) -> None:
+    """Raise `CommandError` if the dataset is full and one of the commands may make it larger."""
     if keyspace.dataset_bytes > keyspace.dataset_bound and any(
         command[0] in GROWING_OPCODES for command in commands
     ):
         raise CommandError(_ABORTED)
+
+
+def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[object]:
+    """Execute the commands of a client's transaction and return their results.
+
+    Raises:
+        CommandError: They need too much memory; nothing has changed.
+    """
+    _check_room(keyspace, commands)
+    results: list[object] = []
+    usage, written = keyspace.usage, keyspace.usage.written
+    most = keyspace.overshoot_limit() if keyspace.level >= levels.VERSION_4 else UNLIMITED
+
+    def collect(command: Command, result: object) -> None:
+        held = keyspace.dataset_bytes
+        if usage.written != written:
+            held += usage.flushed_since(written)
+        if held > most:
+            raise AbortError(OVERSHOOT)
+        if usage.written > WRITTEN_BYTES_FREE:
+            charge_result(keyspace, command, result)
+        results.append(result)
+
+    revision, scripts, users = keyspace.revision, keyspace.scripts, keyspace.users
+    random_state = keyspace.random_state
+    try:
+        _run(keyspace, commands, collect)
+    except AbortError as error:
+        keyspace.roll_back(revision)
+        keyspace.scripts, keyspace.users, keyspace.random_state = scripts, users, random_state
+        raise CommandError(ABORTED_PREFIX + error.message) from None
+    return results
+
+
+def _discard(_command: Command, _result: object) -> None:
+    """Keep no result."""
+
+
+def _run(
+    keyspace: Keyspace, commands: list[Command], collect: Callable[[Command, object], None]
+) -> None:
+    """Execute commands under one revision for all that they change.
+
+    Args:
+        keyspace: Of the store.
+        commands: In order.
+        collect: Called with each command and its result.
+    """
     _remove_dead(keyspace, commands)
     revokes = any(command[0] == Opcode.LEASE_REVOKE for command in commands)
     names = frozenset(_names(commands)) if revokes else frozenset()
     before = keyspace.revision
     changed = False
-    results: list[object] = []
     for command in commands:
         handler = _INSIDE.get(command[0])
         if handler is None:
             raise _refusal(command[0])
         try:
-            results.append(handler(keyspace, command))
+            result = handler(keyspace, command)
+        except AbortError:
+            raise
         except CommandError as error:
-            results.append(ErrorReply(error.message))
+            result = ErrorReply(error.message)
+        collect(command, result)
         if command[0] == Opcode.LEASE_REVOKE and _remove_revoked(keyspace, command[1], names):
             keyspace.revision = before + 1
         if keyspace.revision != before:
@@ -180,7 +253,6 @@ def _run(keyspace: Keyspace, commands: list[Command]) -> list[object]:
             changed = True
     if changed:
         keyspace.revision = before + 1
-    return results
 
 
 def _remove_dead(keyspace: Keyspace, commands: list[Command]) -> None:

@@ -44,9 +44,13 @@ Run = tuple[Slot, list[Command]]
 
 
 class _PartedRun:
-    """Answers of a run that was spread over several entries."""
+    """Answers of a run that was spread over several entries.
 
-    __slots__ = ("_failure", "_results", "_slot", "_waiting", "asker")
+    Attributes:
+        reply_bytes: What the replies of its scripts count for so far.
+    """
+
+    __slots__ = ("_failure", "_results", "_slot", "_waiting", "asker", "reply_bytes")
 
     def __init__(self, slot: Slot, parts: int) -> None:
         self.asker = asker_of(slot)
@@ -54,6 +58,11 @@ class _PartedRun:
         self._waiting = parts
         self._results: list[object] = []
         self._failure: Failure | None = None
+        self.reply_bytes = 0
+
+    def split_last(self) -> None:
+        """Expect one more part: the last one, which is not proposed yet, becomes two."""
+        self._waiting += 1
 
     def resolve(self, results: Sequence[object]) -> None:
         """Take the results of the next part; entries are applied in order."""
@@ -366,7 +375,7 @@ class Batches:
             first = len(entry)
             # The node of the client looks for the answers in the log if this one dies.
             is_marked = commands[0][0] == _MARK
-            rehearsal.answer_to(asker_of(slot))
+            rehearsal.answer_to(asker_of(slot), slot.reply_bytes if type(slot) is _PartedRun else 0)
             for position, command in enumerate(commands):
                 if entry and (
                     size > limits.batch_bytes_max
@@ -374,7 +383,7 @@ class Batches:
                     or clock_ms() > ends_ms
                 ):
                     if position:
-                        slot = _PartedRun(slot, 2)
+                        slot = _split(slot, rehearsal.reply_bytes)
                     waiting.appendleft((slot, commands[position:]))
                     left = 0
                     break
@@ -485,6 +494,16 @@ class Batches:
         while self._pending and self._pending[0].answered:
             self._pending.popleft()
         return True
+
+
+def _split(slot: Slot, reply_bytes: int) -> _PartedRun:
+    """Return the slot for both parts of a run with scripts; a pipeline may have a thousand."""
+    if type(slot) is _PartedRun:
+        slot.split_last()
+    else:
+        slot = _PartedRun(slot, 2)
+    slot.reply_bytes = reply_bytes
+    return slot
 
 
 def _encoded_bytes_max(command: Command) -> int:

@@ -35,15 +35,17 @@ class ScriptStops:
         """Start without Lua.
 
         Args:
-            config: A script may take half of the time after which followers may give the
-                leader up.
+            config: How long a script may take. Members before level 4 do not wait for a busy
+                leader, so there it gets half of the time after which they may give it up.
             core: Of this node.
             batches: Where the scripts wait.
             clock: Of this node.
             random: For seeds.
         """
-        limit_ms = config.timing.election_timeout_ms[0] // 2
-        self._scripting = Scripting(config.limits, Clockwork(clock.now_ms, limit_ms))
+        timing = config.timing
+        old_limit_ms = timing.election_timeout_ms[0] // 2
+        clockwork = Clockwork(clock.now_ms, timing.script_timeout_ms, old_limit_ms)
+        self._scripting = Scripting(config.limits, clockwork)
         self._core = core
         self._batches = batches
         self._clock = clock

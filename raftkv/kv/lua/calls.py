@@ -7,7 +7,7 @@ its effects, which are the writes in it that changed something. Lua reaches the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Container, Generator
 from typing import Any, Final, NamedTuple
 
 from raftkv.config import Limits
@@ -33,8 +33,10 @@ from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.known_scripts import digest_of
 from raftkv.kv.lua.replies import error_table, format_number, to_lua
 from raftkv.kv.lua.runtime import ScriptError
+from raftkv.kv.scripts import Budget
 from raftkv.kv.shebang import REDIS_VERSION
 from raftkv.kv.syntax import shape_of
+from raftkv.kv.values import TOO_MUCH_ASKED
 
 TOO_EARLY: Final = "ERR not available before all members have been upgraded"
 # What asks about a whole database: fields of the command in front of its number.
@@ -44,10 +46,12 @@ _OWN: Final = frozenset((b"PING", b"ECHO", b"TIME", b"SELECT", b"PUBLISH", b"SPU
 # They wait only if they are asked to, and say so where they cannot. Others try once.
 _BLOCKING_PERHAPS: Final = frozenset((b"XREAD", b"XREADGROUP"))
 _CONTAINERS: Final = frozenset(row.name.encode() for row in ROWS if row.is_container)
-# Limit: what one script may change. It is one entry, which cannot come in parts.
-_EFFECTS_BYTES_MAX: Final = 8 * 1024 * 1024
+# Limit: what one script may change while members of 0.1.0 may have to take it as one entry.
+_OLD_EFFECTS_BYTES_MAX: Final = 8 * 1024 * 1024
 # What a word counts for besides its bytes, in an entry of the log.
 _WORD_BYTES: Final = 9
+# What a published message counts for besides its bytes.
+_MESSAGE_BYTES: Final = 128
 # As `drand48`, which Redis' math.random is made of.
 _CHANCE_FACTOR: Final = 0x5DEECE66D
 _CHANCE_BITS: Final = 48
@@ -67,6 +71,8 @@ _DENIED: Final = {
     CHANNEL: "ERR The user executing the script can't publish to the channel mentioned in the "
     "command",
 }
+_UNDONE: Final = ": nothing of it was done"
+_OVERSHOOT: Final = "OOM script would exceed 'maxmemory' by more than 64 MiB" + _UNDONE
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
 _WRITES: Final = frozenset(map(int, WRITE_OPCODES))
 _BYTES: Final = frozenset((bytes,))
@@ -106,6 +112,7 @@ class Calls:
         asker: Who waits for the answer of the script.
         effects: The commands that repeat what the script has changed.
         size: What these count for in an entry of the log.
+        published_bytes: What the script's messages count for.
         has_changed: A key is not as it was.
         protocol: What the script has chosen with `redis.setresp`.
         database: In which its commands are carried out.
@@ -114,19 +121,18 @@ class Calls:
         broken: What went wrong besides the script.
     """
 
-    def __init__(self, limits: Limits, now_ms: Callable[[], int], limit_ms: int) -> None:
+    def __init__(self, limits: Limits, now_ms: Callable[[], int]) -> None:
         """Start with no script.
 
         Args:
             limits: Of requests and values.
             now_ms: A clock that only goes forward.
-            limit_ms: After which a script is ended.
         """
         self._limits = limits
-        self._size_max = min(_EFFECTS_BYTES_MAX, limits.request_bytes_max)
         self._now_ms = now_ms
-        self._limit_ms = limit_ms
-        self._ends_ms = 0
+        self._limit_ms = self._ends_ms = 0
+        self._dataset_bytes_max = self._written = self.published_bytes = 0
+        self._may_grow = True
         self._keyspace: Keyspace | None = None
         self._before = 0
         self._chance = 0
@@ -152,6 +158,7 @@ class Calls:
         keyspace: Keyspace,
         table_from: Callable[[Any], Any],
         database: int,
+        budget: Budget,
         *,
         may_write: bool,
     ) -> None:
@@ -161,6 +168,7 @@ class Calls:
             keyspace: Of the store.
             table_from: Makes tables of the Lua that runs it.
             database: In which it begins.
+            budget: How long it may run.
             may_write: Its writes are not to be refused.
         """
         self._keyspace, self._table_from = keyspace, table_from
@@ -168,11 +176,33 @@ class Calls:
         self.effects, self.size, self.has_changed = [], 0, False
         self._before = keyspace.revision
         self.was_full = keyspace.dataset_bytes > keyspace.dataset_bound
+        self._may_grow = not self.was_full
+        self._dataset_bytes_max = keyspace.overshoot_limit()
+        self._written, self.published_bytes = keyspace.usage.written, 0
         self.protocol = 2
         self._chance = keyspace.random_state & _CHANCE_MASK
         self._judge = None
         self._fatal = self.broken = None
-        self._ends_ms = self._now_ms() + self._limit_ms
+        self._limit_ms = budget.time_ms
+        self._ends_ms = self._now_ms() + budget.time_ms
+
+    def declare(self, flags: Container[bytes]) -> None:
+        """Apply the flags of a function, or of a script that begins with `#!lua`.
+
+        Raises:
+            CommandError: It may write, the dataset is full, and it lacks `allow-oom`.
+        """
+        if b"no-writes" in flags:
+            self.may_write = False
+        elif self.was_full and self.may_write:
+            if b"allow-oom" not in flags:
+                raise CommandError(OUT_OF_MEMORY)
+            self._allow_growth()
+
+    def _allow_growth(self) -> None:
+        """Let the script go on at `maxmemory`; before level 4, apply would refuse its effects."""
+        assert self._keyspace is not None
+        self._may_grow = self._may_grow or self._keyspace.level >= levels.VERSION_4
 
     def limit_to(self, user: int) -> None:
         """Let the script do only what a user may do, by the newest rights.
@@ -223,9 +253,13 @@ class Calls:
             if type(word) is bytes:
                 size += len(word)
         self.size = size
-        most = self._size_max
+        most = self._limits.request_bytes_max
+        if self.level < levels.SAID:
+            most = min(most, _OLD_EFFECTS_BYTES_MAX)
         if size > most:
-            raise OverError(f"ERR script changes more than {most} bytes: nothing of it was done")
+            raise OverError(
+                f"ERR script changes more than {most} bytes (limits.request_bytes_max){_UNDONE}"
+            )
 
     def check_time(self) -> None:
         """Raise an `OverError` if the script has to end."""
@@ -331,27 +365,57 @@ class Calls:
     def _take(self, keyspace: Keyspace, command: Command) -> object:
         """Carry out a command and note what it has changed."""
         opcode = command[0]
+        copied = keyspace.copied_bytes
         if opcode not in _WRITES:
+            # Reads are not in the log, so they must leave the count of the entry as it is.
             keyspace.copied_bytes = 0
-            if opcode in SLICED_HANDLERS:
-                return self._walk(SLICED_HANDLERS[Opcode(opcode)](keyspace, command))
-            return HANDLERS[opcode](keyspace, command)
+            try:
+                if opcode in SLICED_HANDLERS:
+                    return self._walk(SLICED_HANDLERS[Opcode(opcode)](keyspace, command))
+                return HANDLERS[opcode](keyspace, command)
+            finally:
+                keyspace.copied_bytes = copied
         if not self.may_write:
             raise CommandError(_ONLY_READS)
-        if self.was_full and opcode in _GROWING:
-            raise CommandError(OUT_OF_MEMORY)
+        if not self._may_grow:
+            self._check_room(opcode)
         if levels.BEGAN.get(opcode, 0) > self.level:
             raise CommandError(TOO_EARLY)
         chance = keyspace.random_state
-        result = HANDLERS[opcode](keyspace, command)
+        try:
+            result = HANDLERS[opcode](keyspace, command)
+        except CommandError as error:
+            keyspace.copied_bytes = copied
+            if error.message == TOO_MUCH_ASKED:
+                raise OverError(TOO_MUCH_ASKED + _UNDONE) from None
+            raise
         if keyspace.revision == self._before:
             # Nothing has changed, so there is nothing that the others would have to repeat.
-            keyspace.random_state = chance
+            keyspace.random_state, keyspace.copied_bytes = chance, copied
             return result
         keyspace.revision = self._before
         self.has_changed = True
         self.note(command)
+        held = keyspace.dataset_bytes
+        if keyspace.usage.written != self._written:
+            held += keyspace.usage.flushed_since(self._written)
+        if held > self._dataset_bytes_max:
+            raise OverError(_OVERSHOOT)
         return result
+
+    def _check_room(self, opcode: int) -> None:
+        """Apply Redis' rule to a write at `maxmemory`: only a script's first one is refused.
+
+        Raises:
+            CommandError: It may make the dataset larger, and nothing has changed yet.
+            OverError: Likewise, but something has, which must not stay without the rest.
+        """
+        if opcode not in _GROWING:
+            self._allow_growth()
+        elif self.has_changed:
+            raise OverError(OUT_OF_MEMORY)
+        else:
+            raise CommandError(OUT_OF_MEMORY)
 
     def _walk(self, steps: Generator[None, None, object]) -> object:
         """Take a read that looks at many keys to its end, unless time is up before."""
@@ -375,6 +439,12 @@ class Calls:
             return words[1] if len(words) > 1 else "PONG"
         if not self.may_write:
             raise CommandError(_ONLY_READS)
+        self.published_bytes += sum(map(len, words)) + _MESSAGE_BYTES
+        most = self._limits.request_bytes_max
+        if self.published_bytes > most:
+            raise OverError(
+                f"ERR script publishes more than {most} bytes (limits.request_bytes_max){_UNDONE}"
+            )
         self.messages.append(words)
         return 0
 
@@ -402,7 +472,9 @@ class Calls:
             return self._fatal
         if self._now_ms() <= self._ends_ms:
             return None
-        return b"ERR script took longer than %d ms: nothing of it was done" % self._limit_ms
+        return (
+            f"ERR script took longer than {self._limit_ms} ms (timing.script_timeout_ms){_UNDONE}"
+        ).encode()
 
     def _random(self) -> float:
         """Return the next of the numbers that follow from the entry's seed, below 1."""

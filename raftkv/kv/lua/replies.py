@@ -16,9 +16,13 @@ from raftkv.errors import CommandError
 from raftkv.kv.commands import ErrorReply
 from raftkv.kv.lua.runtime import Runtime
 from raftkv.kv.numbers import INT64_MAX
+from raftkv.kv.scripts import UndoneError
 from raftkv.types import Couples, Decimals, Members, NoList, Pairs, Table
 
 TOO_DEEP: Final = "ERR reached lua stack limit"
+TOO_LARGE: Final = (
+    "ERR reply of the script is too large (limits.output_buffer_bytes_max): nothing of it was done"
+)
 # Limit: tables inside one another in a reply.
 DEPTH_MAX: Final = 100
 # What an element of a reply counts for besides its bytes.
@@ -90,7 +94,11 @@ def _coupled(elements: list[Any], table_from: Callable[[Any], Any]) -> list[Any]
 
 
 class ReplyReader:
-    """Makes a reply of what a script returns."""
+    """Makes a reply of what a script returns.
+
+    Attributes:
+        used_bytes: What the reply counts for so far.
+    """
 
     def __init__(
         self, runtime: Runtime, protocol: int, bytes_max: int, check: Callable[[], None]
@@ -105,19 +113,27 @@ class ReplyReader:
         """
         self._runtime = runtime
         self._protocol = protocol
-        self._left = bytes_max
+        self._bytes_max = bytes_max
+        self.used_bytes = 0
         self._check = check
 
-    def read(self, value: Any, depth: int = 0) -> Any:
+    def read(self, value: Any) -> Any:
         """Return one value and all that is in it.
 
         Raises:
-            CommandError: There is too much in it.
+            CommandError: It is nested too deeply.
+            UndoneError: It is too large.
         """
+        self._charge(_ELEMENT_BYTES + (len(value) if type(value) is bytes else 0))
+        return self._read(value, 0)
+
+    def _charge(self, size: int) -> None:
+        self.used_bytes += size
+        if self.used_bytes > self._bytes_max:
+            raise UndoneError(TOO_LARGE)
+
+    def _read(self, value: Any, depth: int) -> Any:
         kind = type(value)
-        self._left -= _ELEMENT_BYTES + (len(value) if kind is bytes else 0)
-        if self._left < 0:
-            raise CommandError("ERR reply of the script is too large")
         if kind is bytes:
             return value
         if kind is int or kind is float:
@@ -134,6 +150,8 @@ class ReplyReader:
         if depth >= DEPTH_MAX:
             raise CommandError(TOO_DEEP)
         what, content, *rest = self._runtime.shape(value)
+        if type(content) is bytes:
+            self._charge(len(content))
         if what == b"err":
             return ErrorReply(_line(content))
         if what == b"ok":
@@ -152,10 +170,11 @@ class ReplyReader:
         for first in range(1, length + 1, _UNPACKED_MAX):
             self._check()
             last = min(length, first + _UNPACKED_MAX - 1)
-            values = self._runtime.unpack(content, first, last)
-            if first == last:
-                values = (values,)
-            elements += [self.read(one, depth) for one in values]
+            # Lua holds a string once, however often a table has it; unpacking copies each.
+            room = self._bytes_max - self.used_bytes
+            size, *values = self._runtime.unpack_within(content, first, last, room)
+            self._charge(size + _ELEMENT_BYTES * len(values))
+            elements += [self._read(one, depth) for one in values]
         return elements
 
 

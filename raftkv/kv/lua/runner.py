@@ -28,7 +28,7 @@ from raftkv.kv.libraries import name_of, read_payload
 from raftkv.kv.lua.calls import TOO_EARLY, Calls, OverError
 from raftkv.kv.lua.replies import ReplyReader
 from raftkv.kv.lua.runtime import EndedError, LocatedError, Runtime
-from raftkv.kv.scripts import NO_SCRIPT, UndoneError, place_of
+from raftkv.kv.scripts import NO_SCRIPT, Budget, UndoneError, place_of
 from raftkv.kv.shebang import read_shebang
 
 _TEXT: Final = int(ScriptKind.TEXT)
@@ -48,11 +48,11 @@ class _Ready(NamedTuple):
 
     Attributes:
         function: For Lua.
-        only_reads: Its writes are to be refused.
+        flags: What its first line declares; None without such a line.
     """
 
     function: Any
-    only_reads: bool
+    flags: frozenset[bytes] | None
 
 
 class Runner:
@@ -60,18 +60,19 @@ class Runner:
 
     Attributes:
         calls: What the last script did to the store.
+        reply_bytes: The size of its reply.
     """
 
-    def __init__(self, limits: Limits, now_ms: Callable[[], int], limit_ms: int) -> None:
+    def __init__(self, limits: Limits, now_ms: Callable[[], int]) -> None:
         """Start without Lua.
 
         Args:
             limits: Of requests and replies.
             now_ms: A clock that only goes forward.
-            limit_ms: After which a script is ended.
         """
         self._limits = limits
-        self.calls = Calls(limits, now_ms, limit_ms)
+        self.calls = Calls(limits, now_ms)
+        self.reply_bytes = 0
         self._runtime: Runtime | None = None
         # By text; they belong to the runtime.
         self._ready: dict[bytes, _Ready] = {}
@@ -81,7 +82,9 @@ class Runner:
         # Of SCRIPT LOAD, while older members cannot know them: texts by digest.
         self._remembered: dict[bytes, bytes] = {}
 
-    def run(self, keyspace: Keyspace, command: Command, *, may_write: bool) -> object:
+    def run(
+        self, keyspace: Keyspace, command: Command, budget: Budget, *, may_write: bool
+    ) -> object:
         """Run one; what it changes is in the store, and in the effects of `calls`.
 
         Raises:
@@ -91,7 +94,8 @@ class Runner:
         _, where, text, key_count, *words = command
         kind, database, user = place_of(where)
         calls, runtime = self.calls, self._runtime or self._start()
-        calls.begin(keyspace, runtime.table_from, database, may_write=may_write)
+        self.reply_bytes = 0
+        calls.begin(keyspace, runtime.table_from, database, budget, may_write=may_write)
         if user is not None:
             calls.limit_to(user)
         try:
@@ -107,10 +111,10 @@ class Runner:
             value = runtime.run(function, key_count, words, is_given=kind == _FUNCTION)
             if type(value) is int and -_EXACT_MAX <= value <= _EXACT_MAX:
                 return value
-            reader = ReplyReader(
-                runtime, calls.protocol, self._limits.output_buffer_bytes_max, calls.check_time
-            )
-            return reader.read(value)
+            reader = ReplyReader(runtime, calls.protocol, budget.reply_bytes, calls.check_time)
+            reply = reader.read(value)
+            self.reply_bytes = reader.used_bytes
+            return reply
         except LocatedError as error:
             name = text if kind in (_DIGEST, _FUNCTION) else digest_of(text)
             source = "@user_function" if kind == _FUNCTION else "@user_script"
@@ -143,8 +147,8 @@ class Runner:
             text = known
         ready = self._ready.get(text) or self._compile(runtime, text)
         writes = calls.may_write
-        if ready.only_reads:
-            calls.may_write = False
+        if ready.flags is not None and kind != _LOAD:
+            calls.declare(ready.flags)
         if writes and kind != _DIGEST:
             if keyspace.scripts is not self._known:
                 self._known = keyspace.scripts
@@ -155,8 +159,8 @@ class Runner:
 
     def _compile(self, runtime: Runtime, text: bytes) -> _Ready:
         """Make a script ready to run."""
-        code, only_reads = read_shebang(text)
-        ready = _Ready(runtime.compile(code), only_reads)
+        code, flags = read_shebang(text)
+        ready = _Ready(runtime.compile(code), flags)
         if len(self._ready) >= _READY_MAX:
             del self._ready[next(iter(self._ready))]
         self._ready[text] = ready
@@ -187,10 +191,9 @@ class Runner:
         if library is None:
             raise CommandError("ERR Function not found")
         found = runtime.load(library.text)[name.lower()]
-        only_reads = b"no-writes" in found.flags
-        if not calls.may_write and not only_reads:
+        if not calls.may_write and b"no-writes" not in found.flags:
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
-        calls.may_write = calls.may_write and not only_reads
+        calls.declare(found.flags)
         return found.function
 
     def _load(

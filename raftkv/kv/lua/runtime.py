@@ -113,7 +113,7 @@ class Runtime:
         self._run_library = sandbox[b"run_library"]
         self._registered = sandbox[b"registered"]
         self.shape: Callable[[Any], tuple[Any, ...]] = sandbox[b"shape"]
-        self.unpack: Callable[..., Any] = sandbox[b"unpack"]
+        self.unpack_within: Callable[..., tuple[Any, ...]] = sandbox[b"unpack_within"]
         self._libraries: dict[bytes, dict[bytes, Registered]] = {}
 
     def _load(self, name: str) -> Callable[..., Any]:
@@ -154,7 +154,12 @@ class Runtime:
             except LocatedError as error:
                 raise CommandError(f"ERR Error registering functions: {error.message}") from None
             functions = {}
+            room = MEMORY_BYTES_MAX
             for one in self._registered().values():
+                # Lua holds a description once, however many functions have it.
+                room -= len(one[b"description"] or b"")
+                if room < 0:
+                    raise EndedError(_NO_MEMORY)
                 name, flags = one[b"name"], tuple(one[b"flags"].split())
                 functions[name.lower()] = Registered(
                     one[b"callback"], name, one[b"description"], flags

@@ -177,6 +177,32 @@ local garbage = {count = true, collect = true, step = true}
 
 -- ------------------------------------------------------------ redis
 
+-- Lua refuses to unpack more values than this.
+local UNPACKED_MAX = 8000
+
+-- Returns the length of all strings among some elements of a list.
+local function string_bytes(list, first, last)
+  local size = 0
+  for position = first, last do
+    local element = rawget(list, position)
+    if type(element) == 'string' then size = size + #element end
+  end
+  return size
+end
+
+-- Lua holds a string once, however often a list has it, but redis.call copies each argument.
+local function bounded_unpack(list, first, last)
+  if type(list) == 'table' then
+    local from = tonumber(first) or 1
+    local to = math.min(tonumber(last) or #list, from + UNPACKED_MAX)
+    if math.abs(from) < 2^31 and string_bytes(list, math.floor(from), to) > host.memory then
+      ended = 'not enough memory'
+      error(ended, 0)
+    end
+  end
+  return unpack(list, first, last)
+end
+
 local redis = {
   call = call,
   pcall = try,
@@ -266,7 +292,7 @@ local globals = {
   table = sealed(tables),
   tonumber = tonumber,
   type = type,
-  unpack = unpack,
+  unpack = bounded_unpack,
   xpcall = guarded_xpcall,
 }
 globals.server = globals.redis
@@ -423,6 +449,13 @@ local function shape(value)
   return 'list', value, length
 end
 
+-- Returns the length of the strings among some elements, and the elements unless it is too much.
+local function unpack_within(list, first, last, most)
+  local size = string_bytes(list, first, last)
+  if size > most then return size, nil end
+  return size, unpack(list, first, last)
+end
+
 return {
   compile = compile,
   run = run,
@@ -430,5 +463,5 @@ return {
   run_library = run_library,
   registered = libraries.register.take,
   shape = shape,
-  unpack = unpack,
+  unpack_within = unpack_within,
 }

@@ -84,7 +84,10 @@ def test_a_library_that_never_ends_is_not_there() -> None:
     leader = Leader(Scripting(LIMITS, Clockwork(lambda: next(now_ms), 100)))
     leader.take(command("FUNCTION", "LOAD", COUNTER))
     [error] = leader.take(command("FUNCTION", "LOAD", "#!lua name=a\nwhile true do end"))
-    assert error.message == "ERR script took longer than 100 ms: nothing of it was done"
+    assert (
+        error.message
+        == "ERR script took longer than 100 ms (timing.script_timeout_ms): nothing of it was done"
+    )
     assert names(leader) == [b"counter"]
     assert leader.take(command("FCALL", "add", 1, "k", 1)) == [1]
 

@@ -40,6 +40,7 @@ STORE_DERIVED = {
     "_failed",  # a failed store hands out no image
     "_handlers",  # the program
     "_readers",  # the program
+    "_unfreed_bytes",  # memory to be freed
     "alarms",  # what this process saw; not replicated
 }
 KEYSPACE_IN_IMAGE = {
@@ -70,6 +71,8 @@ KEYSPACE_DERIVED = {
     "random_state",  # begins again with each batch
     "ready",  # for clients of this process
     "undo",  # empty between batches
+    *("_undo_room", "undo_intervals"),  # when `undo` is shortened, which shows nowhere
+    "usage",  # begins again with each batch
     "views",  # of this process
 }
 
@@ -93,7 +96,8 @@ HISTORY_DERIVED = {
     "_recent_bytes",  # from the changes
     "_chunk_is_plain",  # from the changes
     "_recent_is_plain",  # from the changes
-    *("dropped", "dropped_plain"),  # memory to be freed
+    *("dropped", "dropped_bytes", "dropped_plain"),  # memory to be freed
+    "_is_cut_back",  # false between entries
 }
 
 

@@ -149,7 +149,17 @@ deadline, 42 per list element, 100 per set member, 220 per sorted set member, an
 entry, plus 41 per word and 220 if pending. Small values really take 0.8 to 1.2 times that.
 
 Nothing is evicted. Above the limit, commands that may need memory get `OOM`, and transactions
-containing one `EXECABORT`. The check comes first, so one command or transaction can overshoot.
+containing one `EXECABORT`. The check comes first, so one command can overshoot. A transaction or
+script that would exceed the limit by more than 64 MiB is undone. Without the limit, nothing bounds
+the data.
+
+Scripts follow Redis' rules and are never cut in half. Above the limit, a script's first write is
+refused if it may need memory; after a write, the script goes on. A function, or a script that
+begins with `#!lua`, is refused before it starts unless it has the flag `allow-oom` or `no-writes`.
+
+Changing a long string copies it. So once the commands of one log entry have written 64 MiB, they
+may return only 64 MiB more of long strings; a command past that, or its transaction, fails without
+effect.
 
 ## Compare and set
 
@@ -184,11 +194,12 @@ Scripts run Lua 5.1 with Redis' libraries. Their effects are replicated,
 [not their code](../adr/0038-scripts-run-on-the-leader.md). Every node knows all functions, all
 loaded scripts, and the last 500 of `EVAL`.
 
-* A script, function or library load may take half the shortest election timeout (150 ms by default)
-  and 64 MiB. Then it fails without effect, so `SCRIPT KILL` never finds one. Other writes wait
-  meanwhile.
-* It may change 8 MiB, or `limits.request_bytes_max` if that is less. Inside `MULTI` and `KV ONCE`,
-  its result is limited to 1 MiB.
+* A script, function or library load may take `timing.script_timeout_ms` and 64 MiB. Then it fails
+  without effect, so `SCRIPT KILL` never finds one. Other clients wait meanwhile. The scripts of one
+  transaction may take three times as long together.
+* A script, or all of a transaction, may change and publish `limits.request_bytes_max`. The replies
+  of pipelined scripts may have `limits.output_buffer_bytes_max` together. Inside `MULTI` and
+  `KV ONCE`, each is limited to 1 MiB. A script past one of these limits fails without effect.
 * `redis.call` accepts no `KV` commands, and of the `here` commands only `PING`, `ECHO`, `TIME` (log
   time), `PUBLISH` and `SPUBLISH`. Publishing reports 0 receivers, and happens after the script
   takes effect.
