@@ -154,7 +154,7 @@ def _show_status(statuses: list[NodeStatus], target: Target) -> None:
     text, colour = summary(statuses)
     click.secho(text, fg=colour)
     for line in warnings(statuses):
-        click.secho(line, fg="yellow")
+        click.secho(terminal.printable_text(line), fg="yellow")
 
 
 def _watch(client: Client[bytes], interval_s: float, target: Target) -> None:

@@ -93,7 +93,12 @@ class _Output:
         return size
 
     def write(self, data: bytes) -> None:
-        """Add bytes."""
+        """Add bytes; for a terminal, without what could control it."""
+        if self._path is None and terminal.is_terminal() and self._stream is sys.stdout.buffer:
+            if self._request["format"] == "jsonl":
+                data = terminal.printable_json(data.decode()).encode()
+            else:
+                data = terminal.printable(data.replace(b"\r\n", b"\n"), "\n\t").encode()
         self._stream.write(data)
 
     def page_done(self, cursor: int) -> None:
@@ -328,7 +333,8 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
         if importer.libraries:
             text += f", libraries of functions: {importer.libraries}"
         for line in importer.left_out.lines():
-            click.echo(f"{click.style('left out:', fg='yellow')} {line}", err=True)
+            shown_line = terminal.printable_text(line)
+            click.echo(f"{click.style('left out:', fg='yellow')} {shown_line}", err=True)
         shown |= {"types": importer.kinds, "libraries": importer.libraries}
         shown |= importer.left_out.as_json()
     _summarise(shown, target, text, err=False)

@@ -10,6 +10,7 @@ else may read it, and lines with passwords are not written.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -27,8 +28,8 @@ from raftkv import Client, __version__
 from raftkv.cli.command_book import CommandBook, load_book
 from raftkv.cli.shell import Shell
 
-# Commands that may have a password in them.
-_SECRET_WORDS = ("ACL", "AUTH", "CONFIG", "HELLO")
+# Commands that may have a password in them, also in quotes or inside a KV command.
+_MAY_HOLD_PASSWORD = re.compile(r"\W*(KV\b.*\b)?(ACL|AUTH|CONFIG|HELLO|MIGRATE)\b", re.IGNORECASE)
 _STYLE = Style.from_dict({
     "name": "ansicyan bold",
     "address": "ansibrightblack",
@@ -73,7 +74,7 @@ class _CarefulHistory(FileHistory):
 
     def store_string(self, string: str) -> None:
         """Write a line to the file, unless it may hold a password."""
-        if string.strip().upper().partition(" ")[0] not in _SECRET_WORDS:
+        if not _MAY_HOLD_PASSWORD.match(string):
             super().store_string(string)
 
 

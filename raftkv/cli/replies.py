@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from raftkv.cli.terminal import printable, printable_text
 from raftkv.errors import CommandError, IndefiniteError, NotLeaderError, RaftKvError
 
 Paint = Callable[[str, str], str]  # text, kind -> text
@@ -102,9 +103,9 @@ def _render(reply: Any, command: bytes, paint: Paint, indent: int) -> str:
         return _render_map(reply, command, paint, indent)
     if isinstance(reply, bytes):
         if command == b"TYPE" or (reply in _WORDS and command not in _ANSWER_DATA):
-            return paint(reply.decode("utf-8", "backslashreplace"), "word")
+            return paint(printable(reply), "word")
         if command == b"INFO" or (b"\r\n" in reply and command in (b"CLUSTER", b"CLIENT")):
-            return reply.decode("utf-8", "backslashreplace").replace("\r\n", "\n").rstrip("\n")
+            return printable(reply.replace(b"\r\n", b"\n").rstrip(b"\n"), "\n\t")
         return paint(quote(reply), "string")
     if reply is None:
         return paint("(nil)", "nil")
@@ -116,8 +117,8 @@ def _render(reply: Any, command: bytes, paint: Paint, indent: int) -> str:
         return paint(f"(double) {reply!r}", "number")
     if isinstance(reply, RaftKvError):
         kind = "unknown" if isinstance(reply, IndefiniteError) else "error"
-        return paint(f"(error) {error_text(reply)}", kind)
-    return str(reply)
+        return paint(f"(error) {printable_text(error_text(reply))}", kind)
+    return printable_text(str(reply))
 
 
 def _render_list(items: list[Any], command: bytes, paint: Paint, indent: int) -> str:

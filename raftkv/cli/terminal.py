@@ -55,7 +55,16 @@ def _json_key(key: Any) -> str:
 
 def echo_json(value: Any) -> None:
     """Write one value as one line of JSON."""
-    click.echo(json.dumps(as_json(value), ensure_ascii=False))
+    line = json.dumps(as_json(value), ensure_ascii=False)
+    click.echo(printable_json(line) if is_terminal() else line)
+
+
+def printable_json(text: str) -> str:
+    """Return the same JSON with escapes for what could control a terminal."""
+    return "".join(
+        letter if letter.isprintable() or letter == "\n" else json.dumps(letter)[1:-1]
+        for letter in text
+    )
 
 
 def echo_value(value: Any) -> None:
@@ -72,11 +81,16 @@ def echo_value(value: Any) -> None:
     elif isinstance(value, dict):
         width = max((len(str(as_json(key))) for key in value), default=0)
         for key, item in value.items():
-            click.echo(f"{as_json(key)!s:<{width}}  {as_json(item)}")
+            _echo_text(f"{as_json(key)!s:<{width}}  {as_json(item)}")
     elif isinstance(value, RaftKvError):
-        click.echo(f"(error) {value}")
+        _echo_text(f"(error) {value}")
     else:
-        click.echo(str(value))
+        _echo_text(str(value))
+
+
+def _echo_text(text: str) -> None:
+    # As bytes, because Click removes escape sequences from text that goes to a pipe.
+    echo_bytes(text.encode("utf-8", "surrogateescape"))
 
 
 def echo_bytes(value: bytes) -> None:
@@ -92,6 +106,11 @@ def printable(value: bytes, kept: str = "\t") -> str:
     )
 
 
+def printable_text(text: str) -> str:
+    """Return text, which may have several lines, without what could control a terminal."""
+    return printable(text.encode("utf-8", "surrogateescape"), "\n\t")
+
+
 def error_json(error: BaseException) -> dict[str, Any]:
     """Return what a program has to know about an error."""
     return {
@@ -104,14 +123,15 @@ def error_json(error: BaseException) -> dict[str, Any]:
 def echo_error(error: BaseException | str, *, as_json_line: bool = False) -> None:
     """Write an error to standard error, with what is known about its effect."""
     if as_json_line and isinstance(error, BaseException):
-        click.echo(json.dumps(error_json(error), ensure_ascii=False), err=True)
+        click.echo(printable_json(json.dumps(error_json(error), ensure_ascii=False)), err=True)
         return
+    text = printable_text(str(error))
     if isinstance(error, IndefiniteError):
         title = click.style("outcome unknown:", fg="yellow", bold=True)
-        click.echo(f"{title} {error}", err=True)
+        click.echo(f"{title} {text}", err=True)
         click.echo("The command may or may not have been executed.", err=True)
         return
-    click.echo(f"{click.style('error:', fg='red', bold=True)} {error}", err=True)
+    click.echo(f"{click.style('error:', fg='red', bold=True)} {text}", err=True)
     if isinstance(error, ConnectFailedError):
         click.echo(
             "No node could be reached. `raftkv up` starts a cluster here; "
@@ -122,7 +142,7 @@ def echo_error(error: BaseException | str, *, as_json_line: bool = False) -> Non
 
 def echo_warning(text: str) -> None:
     """Write a warning to standard error."""
-    click.echo(f"{click.style('warning:', fg='yellow')} {text}", err=True)
+    click.echo(f"{click.style('warning:', fg='yellow')} {printable_text(text)}", err=True)
 
 
 def exit_code_of(error: BaseException) -> int:
@@ -160,9 +180,8 @@ def rich_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], *, title:
         numeric = bool(rows) and all(_is_number(cell_text(row[place])) for row in rows)
         table.add_column(name, justify="right" if numeric else "left")
     for row in rows:
-        table.add_row(
-            *[Text(cell) if isinstance(cell, str) else Text(cell[0], style=cell[1]) for cell in row]
-        )
+        cells = [(cell, "") if isinstance(cell, str) else cell for cell in row]
+        table.add_row(*[Text(printable_text(text), style=style) for text, style in cells])
     return table
 
 

@@ -154,7 +154,9 @@ def test_the_history_is_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     path = tmp_path / "history"
     monkeypatch.setenv("RAFTKV_HISTORY", str(path))
     history = open_history()
-    for line in ("SET a 1", "AUTH secret", "hello 3 auth user secret", "acl setuser a >secret"):
+    secrets = ("AUTH secret", "hello 3 auth user secret", "acl setuser a >secret")
+    disguised = ("AUTH\tsecret", '"AUTH" secret', "KV EXEC 0 1 2 AUTH secret")
+    for line in ("SET a 1", *secrets, *disguised):
         history.append_string(line)
     assert path.stat().st_mode & 0o077 == 0
     assert "SET a 1" in path.read_text()

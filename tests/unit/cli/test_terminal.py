@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from collections.abc import Callable
 
 import pytest
 
-from raftkv.cli import terminal, watch
+from raftkv.cli import bulk, terminal, watch
+from raftkv.cli.replies import render, uncoloured
 from raftkv.client.watching import Change, WatchEvent
 from raftkv.errors import CommandError
 
@@ -56,3 +59,42 @@ def test_a_watched_change_is_one_line_whatever_was_written(
     event = WatchEvent("put", b"k", "string", b"a\nb", 0, 7, 1, b"c\r")
     watch._echo(Change(7, (event,)), event)
     assert capsys.readouterr().out == "7 put k a\\x0ab <- c\\x0d\n"
+
+
+# Clears the screen, once with ESC and once with the single character that means the same.
+HOSTILE = "\x1b[2J\x9b2J"
+WRITERS = {
+    "hash": lambda: terminal.echo_value({HOSTILE.encode(): HOSTILE.encode()}),
+    "text": lambda: terminal.echo_value(HOSTILE),
+    "error reply": lambda: terminal.echo_value(CommandError(f"ERR {HOSTILE}")),
+    "error": lambda: terminal.echo_error(CommandError(f"ERR {HOSTILE}")),
+    "error as JSON": lambda: terminal.echo_error(CommandError(HOSTILE), as_json_line=True),
+    "warning": lambda: terminal.echo_warning(HOSTILE),
+    "JSON": lambda: terminal.echo_json(HOSTILE),
+    "table": lambda: terminal.echo_table(("name",), [[HOSTILE], [(HOSTILE, "")]]),
+    "typed error": lambda: print(render(CommandError(HOSTILE), paint=uncoloured)),
+    "typed INFO": lambda: print(render(HOSTILE.encode(), command="INFO", paint=uncoloured)),
+    "export": lambda: bulk._Output("-", {"format": "resp"}, restart=False).write(HOSTILE.encode()),
+}
+
+
+@pytest.mark.parametrize("write", WRITERS.values(), ids=WRITERS)
+def test_no_text_of_a_user_controls_the_terminal(write, monkeypatch, capsys):
+    for stream in (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    write()
+    shown = "".join(capsys.readouterr())
+    assert "2J" in shown
+    assert "\x1b[2J" not in shown
+    assert "\x9b" not in shown
+
+
+def test_json_for_a_terminal_means_the_same(printed):
+    value = HOSTILE + "é\U000e0001"
+    terminal.echo_json(value)
+    assert json.loads(printed()) == value
+
+
+def test_a_pipe_gets_the_fields_of_a_hash_unchanged(capsys):
+    terminal.echo_value({b"field": HOSTILE.encode()})
+    assert capsys.readouterr().out == f"field  {HOSTILE}\n"
