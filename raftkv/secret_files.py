@@ -58,7 +58,11 @@ class SecretFile(NamedTuple):
 
     def lines(self) -> list[bytes]:
         """Return the lines that are neither blank nor comments, without their line ends."""
-        lines = [line.rstrip(b"\r") for line in self.text.split(b"\n") if line.strip()]
+        lines = self.text.splitlines()
+        if not any(map(is_comment, lines)):
+            # A carriage return may be part of a random password.
+            lines = self.text.split(b"\n")
+        lines = [line.rstrip(b"\r") for line in lines if line.strip()]
         return lines if len(lines) == 1 else [line for line in lines if not is_comment(line)]
 
     def message(self, text: str) -> str:

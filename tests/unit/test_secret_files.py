@@ -22,6 +22,7 @@ FORMS = {
     "indented comment below": lambda text: text + b"\n  " + COMMENT,
     "blank lines": lambda text: b"\n \n" + text + b"\n\n",
     "CRLF": lambda text: COMMENT + b"\r\n" + text + b"\r\n",
+    "CR": lambda text: COMMENT + b"\r" + text + b"\r",
     "UTF-8 mark": lambda text: codecs.BOM_UTF8 + text,
     "marked comment": lambda text: codecs.BOM_UTF8 + COMMENT + b"\n" + text,
     "UTF-16": lambda text: (COMMENT + b"\r\n" + text + b"\r\n").decode().encode("utf-16"),
