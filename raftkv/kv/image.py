@@ -8,8 +8,8 @@ deadline, create revision, modify revision, version]}]`; then pieces of history,
 each an array of changes `[revision, kind, key, type code, entry before]`, newest
 first; then pieces of leases, each an array of `[id, ttl, deadline, [key, ...]]`; then,
 once a session was ever opened, pieces of sessions, `[last id, [[id, ttl, deadline, lowest
-number, [number, result, ...]], ...]]`, a session with many results in several parts; then, if
-there are any, pieces of scripts, `[[1 for those of SCRIPT LOAD or 0, text], ...]`, oldest first,
+number, owner, [number, result, ...]], ...]]`, a session with many results in several parts; then,
+if there are any, pieces of scripts, `[[1 for those of SCRIPT LOAD or 0, text], ...]`, oldest first,
 and of libraries, `[2, library]`; then, once there was another user than the first, pieces of users,
 `[last number, whether the log has changed that one, [user, ...]]`; then a piece for each part of
 a command that is not whole yet,
@@ -42,7 +42,10 @@ from raftkv.kv.long_strings import encode_around, holds_long
 from raftkv.kv.sessions import Session, SessionsView, pack_result
 from raftkv.kv.values import parts_of
 
-FORMAT_VERSION: Final = 3
+FORMAT_VERSION: Final = 4
+# The first with a level, and the first whose sessions have an owner.
+FORMAT_WITH_LEVEL: Final = 3
+FORMAT_WITH_OWNERS: Final = 4
 # Without history, leases, sessions and what the keys count for.
 FORMAT_WITHOUT_HISTORY: Final = 1
 # Fields of the meta piece that began later than the format.
@@ -201,7 +204,7 @@ class Image:
             yield from self._piece(PIECE_HISTORY, records)
         for rows in self._lease_rows():
             yield from self._piece(PIECE_LEASES, rows)
-        for body in _session_bodies(self._view.sessions):
+        for body in _session_bodies(self._view.sessions, self.meta.format):
             yield from self._piece(PIECE_SESSIONS, body)
         for texts in _grouped(_script_parts(self._view.scripts)):
             yield from self._piece(PIECE_SCRIPTS, texts)
@@ -316,12 +319,12 @@ def _records_of(change: Change) -> Iterator[tuple[Record, int, int]]:
             yield (revision, kind, key, code, part), weight, len(key) + size
 
 
-def _session_bodies(view: SessionsView) -> Iterator[Any]:
+def _session_bodies(view: SessionsView, version: int) -> Iterator[Any]:
     """Group the sessions into the bodies of pieces; none before the first was opened."""
     if not view.last_id:
         return
     sessions = iter(view.take_next, None)
-    groups = _grouped(part for session in sessions for part in _session_parts(session))
+    groups = _grouped(part for session in sessions for part in _session_parts(session, version))
     # The last id is to be known also where no session lives.
     yield (view.last_id, next(groups, []))
     for parts in groups:
@@ -345,13 +348,15 @@ def _user_parts(users: Users) -> Iterator[tuple[bytes, int, int]]:
         yield packed, 1, len(packed)
 
 
-def _session_parts(session: Session) -> Iterator[tuple[Any, int, int]]:
+def _session_parts(session: Session, version: int) -> Iterator[tuple[Any, int, int]]:
     """Put a session into parts that fit a piece, in the order of the numbers.
 
     Yields:
         Each part, what it counts for in keys, and its bytes.
     """
-    head = (session.id, session.ttl_ms, session.deadline_ms, session.lowest)
+    head: tuple[int | None, ...] = (session.id, session.ttl_ms, session.deadline_ms, session.lowest)
+    if version >= FORMAT_WITH_OWNERS:
+        head += (session.owner,)
     answers: list[Any] = []
     count = size = 0
     for number, (result, result_size) in sorted(session.answers.items(), key=itemgetter(0)):

@@ -26,6 +26,8 @@ from raftkv.kv.history_loader import HistoryLoader
 from raftkv.kv.image import (
     CONTINUED,
     FORMAT_VERSION,
+    FORMAT_WITH_LEVEL,
+    FORMAT_WITH_OWNERS,
     FORMAT_WITHOUT_HISTORY,
     IMAGE_HASH_BYTES,
     PIECE_END,
@@ -58,7 +60,12 @@ _COLLECTIONS: Final = msgspec.msgpack.Decoder(
 )
 _PARTS: Final = msgspec.msgpack.Decoder(dict[bytes, list[Any]])
 _LEASES: Final = msgspec.msgpack.Decoder(list[tuple[int, int, int, list[bytes]]])
-_SESSIONS: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, int, int, int, list[Any]]]])
+_SESSIONS: Final = msgspec.msgpack.Decoder(
+    tuple[int, list[tuple[int, int, int, int, int | None, list[Any]]]]
+)
+_OLD_SESSIONS: Final = msgspec.msgpack.Decoder(
+    tuple[int, list[tuple[int, int, int, int, list[Any]]]]
+)
 _SCRIPTS: Final = msgspec.msgpack.Decoder(list[tuple[int, bytes]])
 _USERS: Final = msgspec.msgpack.Decoder(tuple[int, bool, list[bytes]])
 _PART: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int | bytes | None, ...]])
@@ -165,7 +172,7 @@ class ImageLoader:
                 self._take_leases(body)
             elif kind == PIECE_SESSIONS and self.meta is not None and self.meta.history is not None:
                 self._expect_whole()
-                self._take_sessions(*_SESSIONS.decode(body))
+                self._take_sessions(body, self.meta.format)
             elif kind == PIECE_SCRIPTS and self.meta is not None and self.meta.history is not None:
                 self._expect_whole()
                 self._take_scripts(_SCRIPTS.decode(body))
@@ -195,7 +202,7 @@ class ImageLoader:
             raise ProtocolError("the state hash of the image has a wrong size")
         if (meta.history is None) != (meta.format == FORMAT_WITHOUT_HISTORY):
             raise ProtocolError("the image has a history where none belongs, or none")
-        if (meta.level > levels.NEWEST) or (meta.level != 0) != (meta.format == FORMAT_VERSION):
+        if (meta.level > levels.NEWEST) or (meta.level != 0) != (meta.format >= FORMAT_WITH_LEVEL):
             raise ProtocolError(f"level {meta.level} of the image is not known to this version")
         self.meta = meta
 
@@ -267,16 +274,21 @@ class ImageLoader:
         else:
             self._unfinished = (number, type_code, key, size, (value, *rest))
 
-    def _take_sessions(self, last_id: int, parts: list[tuple[int, int, int, int, Any]]) -> None:
+    def _take_sessions(self, body: memoryview, version: int) -> None:
         """Take sessions in the order of their ids; the last one may go on from the piece before."""
+        if version >= FORMAT_WITH_OWNERS:
+            last_id, parts = _SESSIONS.decode(body)
+        else:
+            last_id, old_parts = _OLD_SESSIONS.decode(body)
+            parts = [(*part[:4], None, part[4]) for part in old_parts]
         sessions = self._keyspace.sessions
         sessions.last_id = last_id
-        for session_id, ttl_ms, deadline_ms, lowest, answers in parts:
+        for session_id, ttl_ms, deadline_ms, lowest, owner, answers in parts:
             session = self._session
             if session is None or session.id != session_id:
                 if not (session.id if session else 0) < session_id <= last_id:
                     raise ProtocolError("the sessions of the image are out of order")
-                session = self._session = Session(session_id, ttl_ms, deadline_ms, lowest)
+                session = self._session = Session(session_id, ttl_ms, deadline_ms, lowest, owner)
                 sessions.add(session)
             for number, packed in zip(answers[::2], answers[1::2], strict=True):
                 if number < lowest or number in session.answers:

@@ -15,6 +15,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.errors import CommandError
+from raftkv.kv.access.judge import may_write_all
 from raftkv.kv.chance import next_random
 from raftkv.kv.commands import Command, Opcode, ValueCondition
 from raftkv.kv.keyspace import Keyspace
@@ -24,6 +25,7 @@ from raftkv.kv.values import charge
 from raftkv.types import NoList, Pairs
 
 NO_LEASE: Final = "NOLEASE no such lease"
+MAY_NOT_REVOKE: Final = "NOPERM this user has no permissions to write one of the keys of the lease"
 LEASE_EXISTS: Final = "ERR lease exists already"
 TOO_MANY_LEASES: Final = "ERR there are too many leases (limits.leases_max)"
 TOO_MANY_KEYS: Final = "ERR a lease has too many keys (limits.lease_keys_max)"
@@ -70,7 +72,7 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
 
 
 def revoke(keyspace: Keyspace, command: Command) -> object:
-    """(id)
+    """(id; from level 4, the name of a user who may not write every key)
 
     Its keys are lost at once, and removed like those of a lease that has run out.
 
@@ -79,6 +81,10 @@ def revoke(keyspace: Keyspace, command: Command) -> object:
     """
     lease_id = command[1]
     _living(keyspace, lease_id)
+    if len(command) > 2:
+        user = keyspace.users.by_name.get(command[2])
+        if user is None or not may_write_all(user, keyspace.leases.keys_of(lease_id)):
+            raise CommandError(MAY_NOT_REVOKE)
     keyspace.revoke(lease_id)
     return len(keyspace.leases.keys_of(lease_id))
 

@@ -28,7 +28,7 @@ WITHOUT_HISTORY: Final = 1
 WITH_HISTORY: Final = 2
 # SET_LEVEL; images of version 3, which say the level.
 SAID: Final = 3
-# Release 0.3.0: docs/reference/store-formats.md lists what changes.
+# Release 0.3.0, with images of version 4: docs/reference/store-formats.md lists what changes.
 VERSION_4: Final = 4
 
 NEWEST: Final = VERSION_4
@@ -81,4 +81,4 @@ def batch_version(level: int) -> int:
 
 def image_format(level: int) -> int:
     """Return the format of the images that every node writes."""
-    return 2 if level == UNKNOWN else min(level, 3)
+    return 2 if level == UNKNOWN else min(level, 4)

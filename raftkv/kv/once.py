@@ -5,16 +5,20 @@ result is kept, an error too, in the same moment in which it takes effect: both 
 command of a batch, so no crash comes between. A result that is too large to be kept is
 worth nothing as a promise: what it came from is undone, and that is the result.
 
+From level 4 on, a session belongs to the user who opened it. The field *session* is its id if
+user 0 asks, and otherwise what `session_of_user` returns.
+
 The layouts in the docstrings are part of the log format. Called by `store` only.
 Tests: tests/unit/kv/test_once.py.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import struct
+from typing import Any, Final
 
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv import transactions
+from raftkv.kv import levels, transactions
 from raftkv.kv.commands import (
     GROWING_OPCODES,
     INTERNAL_ERROR,
@@ -27,6 +31,7 @@ from raftkv.kv.commands import (
 )
 from raftkv.kv.families import HANDLERS as FAMILIES
 from raftkv.kv.keyspace import Keyspace
+from raftkv.kv.result_keys import of_transaction, popped, streams_read
 from raftkv.kv.sessions import FENCED, RESULT_BYTES_MAX, Session, size_of
 from raftkv.kv.strings import Handler
 from raftkv.kv.usage import WRITTEN_BYTES_FREE, AbortError
@@ -34,6 +39,7 @@ from raftkv.kv.utf8 import utf8_result
 from raftkv.types import NoList, Pairs
 
 EXPIRED: Final = "UNKNOWN session expired"
+NOT_THE_OWNER: Final = "NOPERM this session belongs to another user"
 FENCED_REPLY: Final = ErrorReply("NOTAPPLIED fenced")
 WINDOW_FULL: Final = "NOTAPPLIED session window full"
 TOO_MANY_SESSIONS: Final = "NOTAPPLIED too many sessions"
@@ -44,12 +50,22 @@ RESULT_TOO_LARGE: Final = ErrorReply(
 # Fields in front of the command that ONCE holds.
 ONCE_HEAD: Final = 4
 
+_SESSION_OF_USER: Final = struct.Struct("<qQ")
+_POPS: Final = frozenset(
+    map(int, (Opcode.LIST_POP_FIRST, Opcode.ZPOP_FIRST, Opcode.LMPOP, Opcode.ZMPOP))
+)
+_STREAM_READS: Final = frozenset(map(int, (Opcode.XREAD, Opcode.XREADGROUP)))
 _KNOWN_OPCODES: Final = frozenset(map(int, Opcode))
 _INSIDE: Final[dict[int, Handler]] = {
     int(opcode): handler
     for opcode, handler in {**FAMILIES, **transactions.HANDLERS}.items()
     if opcode in ONCE_OPCODES
 }
+
+
+def session_of_user(session_id: int, user: int) -> bytes:
+    """Return the field that names a session, and the number of the user who asks."""
+    return _SESSION_OF_USER.pack(session_id, user)
 
 
 def execute_once(keyspace: Keyspace, command: Command) -> object:
@@ -97,7 +113,30 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
         # Keep what a snapshot will hold, or a node that loads one would count another size and
         # answer a retry differently. The limit above applies to the original, as in 0.2.0.
         result, size_bytes = stored, size_of(stored)
-    sessions.keep(session, number, result, size_bytes)
+    kept_result = result
+    if isinstance(result, list) and keyspace.level >= levels.VERSION_4:
+        # OUTCOME does not know the command, so it could not tell keys from values.
+        kept_result = _without_prefixes(inner, result)
+        if kept_result is not result:
+            size_bytes = size_of(kept_result)
+    sessions.keep(session, number, kept_result, size_bytes)
+    return result
+
+
+def _without_prefixes(command: Command, result: Any) -> Any:
+    """Return the result of a pop or stream read, also in a transaction, with clients' names."""
+    opcode = command[0]
+    if not isinstance(result, list) or not result:
+        return result
+    if opcode in _POPS:
+        return popped(result, command)
+    if opcode in _STREAM_READS:
+        return streams_read(result, frozenset(command))
+    if opcode == Opcode.EXEC:
+        return of_transaction(result, [transactions.commands_inside(command)], _without_prefixes)
+    if opcode == Opcode.TXN:
+        both, count = transactions.commands_inside(command), len(result[1])
+        return of_transaction(result, [both[:count], both[len(both) - count :]], _without_prefixes)
     return result
 
 
@@ -117,14 +156,34 @@ def outcome(keyspace: Keyspace, command: Command) -> object:
     return ["fenced"] if kept[0] is FENCED else ["applied", kept[0]]
 
 
-def _renewed(keyspace: Keyspace, session_id: object) -> Session:
+def _own_session(keyspace: Keyspace, field: object) -> Session | None:
+    """Return the live session that a command names, if there is one.
+
+    One whose owner was deleted counts as ended, so that a client which logs in as a new user of
+    the same name opens another.
+
+    Raises:
+        CommandError: It belongs to another user.
+    """
+    session_id, user = field, 0
+    if type(field) is bytes and len(field) == _SESSION_OF_USER.size:
+        session_id, user = _SESSION_OF_USER.unpack(field)
+    session = keyspace.sessions.find(session_id, keyspace.lease_time_ms)
+    if session is None or session.owner is None or session.owner == user:
+        return session
+    if any(one.number == session.owner for one in keyspace.users.by_name.values()):
+        raise CommandError(NOT_THE_OWNER)
+    return None
+
+
+def _renewed(keyspace: Keyspace, field: object) -> Session:
     """Return a live session, which lives for its whole time from now on.
 
     Raises:
-        CommandError: It is dead, or there never was one.
+        CommandError: It is dead, there never was one, or it belongs to another user.
     """
     lease_time_ms = keyspace.lease_time_ms
-    session = keyspace.sessions.find(session_id, lease_time_ms)
+    session = _own_session(keyspace, field)
     if session is None:
         raise CommandError(EXPIRED)
     keyspace.sessions.renew(session, lease_time_ms)
@@ -150,11 +209,11 @@ def _refusal(opcode: object) -> Exception:
 
 
 def open_session(keyspace: Keyspace, command: Command) -> object:
-    """(ttl in ms)"""
-    ttl_ms = command[1]
+    """(ttl in ms; from level 4, the number of its owner)"""
+    ttl_ms, owner = command[1], command[2] if len(command) > 2 else None
     if type(ttl_ms) is not int or ttl_ms < 1:
         raise TypeError("no time to live")
-    session = keyspace.sessions.open(ttl_ms, keyspace.lease_time_ms)
+    session = keyspace.sessions.open(ttl_ms, keyspace.lease_time_ms, owner)
     if session is None:
         raise CommandError(TOO_MANY_SESSIONS)
     return session.id
@@ -162,7 +221,7 @@ def open_session(keyspace: Keyspace, command: Command) -> object:
 
 def keep_alive(keyspace: Keyspace, command: Command) -> object:
     """(session)"""
-    session = keyspace.sessions.find(command[1], keyspace.lease_time_ms)
+    session = _own_session(keyspace, command[1])
     if session is None:
         return 0
     keyspace.sessions.renew(session, keyspace.lease_time_ms)
@@ -171,7 +230,7 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
 
 def close_session(keyspace: Keyspace, command: Command) -> object:
     """(session)"""
-    session = keyspace.sessions.find(command[1], keyspace.lease_time_ms)
+    session = _own_session(keyspace, command[1])
     if session is None:
         return 0
     keyspace.sessions.drop(session)
@@ -179,8 +238,12 @@ def close_session(keyspace: Keyspace, command: Command) -> object:
 
 
 def session_info(keyspace: Keyspace, command: Command) -> object:
-    """(session)"""
-    session = keyspace.sessions.find(command[1], keyspace.lease_time_ms)
+    """(session; a plain id is of a user who may see all)"""
+    field = command[1]
+    if type(field) is bytes:
+        session = _own_session(keyspace, field)
+    else:
+        session = keyspace.sessions.find(field, keyspace.lease_time_ms)
     if session is None:
         return NoList()
     answers = session.answers.values()
@@ -199,10 +262,13 @@ def session_info(keyspace: Keyspace, command: Command) -> object:
 
 
 def session_list(keyspace: Keyspace, command: Command) -> object:
-    """()"""
+    """(from level 4, the number of a user who may not see the sessions of others)"""
     sessions, lease_time_ms = keyspace.sessions, keyspace.lease_time_ms
     return [
-        session.id for session in sessions.by_id.values() if session.deadline_ms > lease_time_ms
+        session.id
+        for session in sessions.by_id.values()
+        if session.deadline_ms > lease_time_ms
+        and (len(command) == 1 or session.owner in (None, command[1]))
     ]
 
 

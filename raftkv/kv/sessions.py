@@ -71,23 +71,32 @@ class Session:
         ttl_ms: How long it lives without a sign of its client.
         deadline_ms: Lease time at which it is dead.
         lowest: Lowest number that its client has not finished; those below are forgotten.
+        owner: Number of the user who opened it; None if that was below level 4.
         answers: (Result or `FENCED`, what it counts for in bytes), by number.
         size_bytes: Sum of the latter.
     """
 
-    __slots__ = ("answers", "deadline_ms", "id", "lowest", "size_bytes", "ttl_ms")
+    __slots__ = ("answers", "deadline_ms", "id", "lowest", "owner", "size_bytes", "ttl_ms")
 
-    def __init__(self, session_id: int, ttl_ms: int, deadline_ms: int, lowest: int = 1) -> None:
+    def __init__(
+        self,
+        session_id: int,
+        ttl_ms: int,
+        deadline_ms: int,
+        lowest: int = 1,
+        owner: int | None = None,
+    ) -> None:
         self.id = session_id
         self.ttl_ms = ttl_ms
         self.deadline_ms = deadline_ms
         self.lowest = lowest
+        self.owner = owner
         self.answers: dict[int, tuple[object, int]] = {}
         self.size_bytes = 0
 
     def copy(self) -> Session:
         """Return the session as it is now; results are shared, as they never change."""
-        twin = Session(self.id, self.ttl_ms, self.deadline_ms, self.lowest)
+        twin = Session(self.id, self.ttl_ms, self.deadline_ms, self.lowest, self.owner)
         twin.answers = self.answers.copy()
         twin.size_bytes = self.size_bytes
         return twin
@@ -197,12 +206,12 @@ class Sessions:
 
     # ------------------------------------------------------------ changing
 
-    def open(self, ttl_ms: int, lease_time_ms: int) -> Session | None:
+    def open(self, ttl_ms: int, lease_time_ms: int, owner: int | None) -> Session | None:
         """Return a new session, or None when there are too many."""
         if len(self.by_id) >= SESSIONS_MAX:
             return None
         self.last_id += 1
-        session = Session(self.last_id, ttl_ms, lease_time_ms + ttl_ms)
+        session = Session(self.last_id, ttl_ms, lease_time_ms + ttl_ms, owner=owner)
         self.add(session)
         return session
 

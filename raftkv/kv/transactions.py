@@ -281,6 +281,8 @@ def _remove_revoked(keyspace: Keyspace, lease_id: int, names: frozenset[bytes]) 
     Returns:
         Whether there were any.
     """
+    if keyspace.leases.find(lease_id, keyspace.lease_time_ms) is not None:
+        return False  # The user may not revoke it.
     # Costs what the smaller of the two has: a transaction may revoke thousands.
     lost = keyspace.leases.keys_of(lease_id) & names
     for name in sorted(lost):

@@ -261,7 +261,7 @@ class RequestDispatcher:
                 return 0
         run = _run_of(stream, single)
         run.logged = True
-        self._replica.propose([command], stream.begin(run))
+        stream.propose(stream.for_log([command]), stream.begin(run))
         return 1
 
     def _read(self, stream: RequestStream, single: Single) -> int:

@@ -21,6 +21,7 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError
+from raftkv.kv import levels
 from raftkv.kv.access.judge import Judge
 from raftkv.kv.commands import Command
 from raftkv.resp.values import encode_error
@@ -29,6 +30,7 @@ from raftkv.server.blocking import BlockedRun
 from raftkv.server.client import Client, GoneClient
 from raftkv.server.command_table import WRONG, CommandSpec, Kind
 from raftkv.server.context import Context
+from raftkv.server.ownership import on_behalf_of
 from raftkv.server.replies import Replies
 from raftkv.server.reply_keys import remove_prefixes
 from raftkv.server.runs import Run
@@ -98,6 +100,7 @@ class RequestStream:
         "_backlog",
         "_dispatcher",
         "_exclusive",
+        "_has_kv_requests",
         "_limits",
         "_pipeline_max",
         "_replica",
@@ -158,6 +161,7 @@ class RequestStream:
         self._pipeline_max = self._limits.pipeline_commands_max
         self.replies = Replies(self._pipeline_max)
         self._backlog: list[list[bytes]] = []
+        self._has_kv_requests = False
         self._exclusive = False  # a run that holds up everything after it
 
     def choose_words(self) -> None:
@@ -251,7 +255,7 @@ class RequestStream:
         if logged:
             run.logged = True
             replies.expect(run)
-            self.propose(commands, slot)
+            self.propose(self.for_log(commands) if self._has_kv_requests else commands, slot)
         elif session.lease_reads and not replies.reads_pending:
             # One that waits for its round must not be overtaken.
             replies.expect(run)
@@ -300,9 +304,16 @@ class RequestStream:
     # ------------------------------------------------------------ for the dispatcher
 
     def note_kv_request(self) -> None:
-        """Look at results from now on: KV commands can return keys of other databases."""
+        """Expect KV commands from now on: they need their user, and reach all databases."""
+        self._has_kv_requests = True
         if not self.session.is_relayed:
             self.session.removes_prefixes = True
+
+    def for_log(self, commands: list[Command]) -> list[Command]:
+        """Return commands with their user, where the store has to know it."""
+        if self._replica.store.level < levels.VERSION_4:
+            return commands
+        return [on_behalf_of(self.session, command) for command in commands]
 
     def begin(self, run: Run) -> Slot:
         """Keep the place of a run among the replies; return the slot for the replica."""

@@ -195,6 +195,19 @@ def _matcher(pattern: bytes) -> Matcher:
     return bool if pattern == b"*" else compile_pattern(pattern)
 
 
+def may_write_all(user: User, keys: Iterable[bytes]) -> bool:
+    """Whether a user's rules allow writing each of these stored keys; part of the log format."""
+    if any(selector.has_all_keys for selector in user.selectors):
+        return True
+    matchers = [
+        _matcher(pattern)
+        for selector in user.selectors
+        for pattern, uses in selector.keys
+        if uses & Use.WRITE
+    ]
+    return all(any(matches(name) for matches in matchers) for name in map(client_name, keys))
+
+
 def _ends_inside(end: bytes, last: bytes) -> bool:
     """Whether a range ends in front of a key; both are empty for no end."""
     return not last or b"" < end <= last

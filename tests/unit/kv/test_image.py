@@ -438,7 +438,7 @@ def replaced(piece: bytes, old: bytes, new: bytes) -> bytes:
     ("number", "old", "new", "reason"),
     [
         (0, b"\xa6format\x02", b"\xa6format\x03", "level 0 of the image is not known"),
-        (0, b"\xa6format\x02", b"\xa6format\x04", "image format 4 is not known"),
+        (0, b"\xa6format\x02", b"\xa6format\x05", "image format 5 is not known"),
         (0, b"\xa9key_count\x03", b"\xa9key_count\x02", "number of live keys"),
         (0, b"\xa9key_count\x03", b"\xa9key_cound\x03", "not readable"),
         (0, b"\xaastate_hash\xc4\x10", b"\xaastate_hash\xc4\x0f", "not readable"),

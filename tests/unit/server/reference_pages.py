@@ -91,6 +91,9 @@ Numbers start at 1 and may arrive in any order. The first copy is executed; late
 reply, even an error. `lowest` is the lowest number whose reply the client still needs; only results
 below it are freed. `fenced` means that the write never was and never will be executed.
 
+* A session belongs to the user who opened it; others get `NOPERM`. Only a user with all permissions
+  sees others' sessions in `LIST` and `INFO`. Deleting a user ends that user's sessions. A session
+  opened before the [upgrade](../howto/upgrade.md) to 0.3.0 took effect has no owner.
 * In an error or status reply, bytes that are not UTF-8 become U+FFFD. Values are not changed.
 * Below `lowest`, or without a live session, the reply is `UNKNOWN session expired`.
 * A session lives for its TTL (default one minute; one second to one day) after the last `ONCE`,
@@ -181,7 +184,9 @@ KV LEASE KEEPALIVE 42      -> 10000, the remaining milliseconds
 * A lease lives for 100 ms to 365 days. Ids range from 1 to 2^53 - 1, and are random unless `ID`
   gives one.
 * `TTL` returns `id`, `ttl_ms`, `remaining_ms`, `key_count`, and with `KEYS` also `keys`; for a
-  missing lease, null. `LIST` returns up to 1000 ids per page.
+  missing lease, null. A lease may have keys in several databases: `key_count` counts all, and
+  `keys` lists those of the selected one. `LIST` returns up to 1000 ids per page.
+* `REVOKE` needs write permission on every key of the lease.
 * Lease commands work in transactions. Leases and bindings have no revision.
 * An ended lease's keys are removed in slices; only then can its id be reused.
 * A key has at most one lease. Replacing the key detaches it, just as it clears a time to live;
@@ -204,6 +209,19 @@ loaded scripts, and the last 500 of `EVAL`.
   time), `PUBLISH` and `SPUBLISH`. Publishing reports 0 receivers, and happens after the script
   takes effect.
 * A library's variables may be lost at any time. `FUNCTION RESTORE` is atomic.
+
+## Databases
+
+Keys, ranges, watches and tracking belong to the selected database, 0 to 15. Channels, leases,
+sessions, revisions and users are shared.
+
+* A refused `SELECT` closes the connection. `SWAPDB` handles
+  [up to 10,000 keys](../adr/0039-a-database-is-a-part-of-the-name.md).
+* In database 0, key names that begin with the bytes `fe 00 64 62 00 fe 9d 8e` are reserved, and
+  refused. Values may hold any bytes.
+* If an earlier release stored such a key, and its next byte is `81` to `8f`, it is in database 1 to
+  15, without these nine bytes. Any other stays in database 0, where it can be read, renamed and
+  deleted; `KEYS` and `SCAN` find it by a pattern that begins with the eight bytes.
 
 ## Users
 
@@ -273,6 +291,8 @@ Every node supports all modes of `CLIENT TRACKING`. Cached values may be as old 
 * Everything is invalidated after `FLUSHALL`, when more than 1000 keys change at once or changes
   outrun the history, and repeatedly while the node has no leader or may lag by more than the
   longest election timeout.
+* Unlike in Redis, databases are separate: `BCAST` covers those that the connection has selected
+  since it turned tracking on.
 * `NOLOOP` has no effect, because the log does not record authors.
 * Above 64 MiB of tracked keys, a node invalidates the oldest.
 
@@ -288,8 +308,6 @@ show `KV ONCE` as the write inside it.
 
 ## Other differences from Redis
 
-* A refused `SELECT` closes the connection. `SWAPDB` handles
-  [up to 10,000 keys](../adr/0039-a-database-is-a-part-of-the-name.md).
 * `WAIT` immediately returns the size of a majority, minus the leader.
 * `UNLINK` equals `DEL`. Key use is not tracked: `TOUCH` only counts, `OBJECT IDLETIME` is 0,
   `OBJECT FREQ` is refused, and `RESTORE` ignores both options.

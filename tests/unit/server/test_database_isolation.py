@@ -37,6 +37,7 @@ class Session:
         """Send requests together; return all that comes back."""
         self.client.send(b"".join(encode(*request(line)) for line in lines))
         for _ in range(len(lines) + 1):
+            self.client.node.replica.answer_indexed()
             self.cluster.turn()
         return self.told()
 
