@@ -24,6 +24,7 @@ from raftkv.kv.key_places import name_of
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.strings import Handler
 from raftkv.kv.syntax import shape_of
+from raftkv.kv.utf8 import quoted
 from raftkv.kv.values import charge
 from raftkv.types import Members, Pairs
 
@@ -108,20 +109,16 @@ def try_request(keyspace: Keyspace, command: Command) -> object:
     _, name, *words = command
     user = keyspace.users.by_name.get(name)
     if user is None:
-        raise CommandError(f"ERR User '{_shown(name)}' not found")
+        raise CommandError(f"ERR User '{quoted(name, keyspace.level)}' not found")
     arity = _ARITIES.get(name_of(words))
     if arity is None:
-        raise CommandError(f"ERR Command '{_shown(words[0])}' not found")
+        raise CommandError(f"ERR Command '{quoted(words[0], keyspace.level)}' not found")
     if len(words) != arity if arity > 0 else len(words) < -arity:
         known = name_of(words).lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
     judge = Judge(user) if keyspace.level >= levels.VERSION_4 else Level3Judge(user)
     refusal = judge.refusal(words)
     return "OK" if refusal is None else refusal.explanation
-
-
-def _shown(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
 
 
 HANDLERS: Final[dict[Opcode, Handler]] = {

@@ -73,7 +73,7 @@ def _keys(words: Sequence[bytes]) -> set[bytes]:
 
 
 def _of_error(words: Sequence[bytes], error: ErrorReply) -> ErrorReply:
-    """Of all errors, only NOGROUP quotes a key."""
+    """Of all errors, only NOGROUP quotes a stored name, and only below level 4."""
     message = error.message
     if message.isascii() or not message.startswith("NOGROUP"):
         return error

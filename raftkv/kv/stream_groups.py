@@ -29,12 +29,13 @@ from raftkv.kv.stream_commands import (
 )
 from raftkv.kv.streams import LOWEST, Delivery, Group, Id, Stream, stream_of
 from raftkv.kv.strings import Handler
+from raftkv.kv.utf8 import quoted, quoted_key
 from raftkv.kv.values import change, charge
 from raftkv.types import NoList, Pairs, Table
 
-NO_GROUP: Final = "NOGROUP No such key '{}' or consumer group '{}'"
+NO_GROUP: Final = "NOGROUP No such key '{key}' or consumer group '{group}'"
 NO_GROUP_TO_READ: Final = NO_GROUP + " in XREADGROUP with GROUP option"
-NO_GROUP_OF_KEY: Final = "NOGROUP No such consumer group '{}' for key name '{}'"
+NO_GROUP_OF_KEY: Final = "NOGROUP No such consumer group '{group}' for key name '{key}'"
 GROUP_EXISTS: Final = "BUSYGROUP Consumer Group name already exists"
 NO_STREAM: Final = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "
@@ -80,8 +81,9 @@ _INFO_HELP: Final = (
 )
 
 
-def _text(name: bytes) -> str:
-    return name.decode("utf-8", "surrogateescape")
+def _no_group(text: str, keyspace: Keyspace, key: bytes, name: bytes) -> CommandError:
+    level = keyspace.level
+    return CommandError(text.format(key=quoted_key(key, level), group=quoted(name, level)))
 
 
 # ---------------------------------------------------------------- how far a group is
@@ -150,7 +152,7 @@ def xreadgroup(keyspace: Keyspace, command: Command) -> object:
     for key in keys:
         stream = stream_of(keyspace.find_for_write(key))
         if stream is None or name not in stream.groups:
-            raise CommandError(NO_GROUP_TO_READ.format(_text(key), _text(name)))
+            raise _no_group(NO_GROUP_TO_READ, keyspace, key, name)
         streams.append(stream)
     found = Table()
     revision = keyspace.revision + 1
@@ -267,7 +269,7 @@ def _group_of(keyspace: Keyspace, key: bytes, name: bytes) -> tuple[Stream, Grou
     """Return a group that has to exist."""
     stream = stream_of(keyspace.find(key))
     if stream is None or name not in stream.groups:
-        raise CommandError(NO_GROUP.format(_text(key), _text(name)))
+        raise _no_group(NO_GROUP, keyspace, key, name)
     return stream, stream.groups[name]
 
 
@@ -376,7 +378,7 @@ def parse_xclaim(arguments: list[bytes], limits: Limits) -> Command:
             claim = claim._replace(**{field: number_given})
             position += 1
         else:
-            raise CommandError(f"ERR Unrecognized XCLAIM option '{_text(words[position])}'")
+            raise CommandError(f"ERR Unrecognized XCLAIM option '{quoted(words[position])}'")
         position += 1
     return (int(Opcode.XCLAIM), key, name, consumer, *claim, *ids)
 
@@ -508,8 +510,8 @@ def _read_count(text: bytes) -> int | None:
 def _unknown(arguments: list[bytes]) -> CommandError:
     """Return the error for options that a subcommand does not have."""
     return CommandError(
-        f"ERR unknown subcommand or wrong number of arguments for '{_text(arguments[1])}'. "
-        f"Try {_text(arguments[0].upper())} HELP."
+        f"ERR unknown subcommand or wrong number of arguments for '{quoted(arguments[1])}'. "
+        f"Try {quoted(arguments[0].upper())} HELP."
     )
 
 
@@ -553,10 +555,10 @@ def _stream_for(keyspace: Keyspace, key: bytes) -> Stream:
     return stream
 
 
-def _named_group(stream: Stream, key: bytes, name: bytes) -> Group:
+def _named_group(keyspace: Keyspace, stream: Stream, key: bytes, name: bytes) -> Group:
     group = stream.groups.get(name)
     if group is None:
-        raise CommandError(NO_GROUP_OF_KEY.format(_text(name), _text(key)))
+        raise _no_group(NO_GROUP_OF_KEY, keyspace, key, name)
     return group
 
 
@@ -583,7 +585,7 @@ def xgroup_setid(keyspace: Keyspace, command: Command) -> object:
     """(key, group, ms or nil, number, entries it has got or nil)"""
     _, key, name, ms, number, read = command
     stream = _stream_for(keyspace, key)
-    group = _named_group(stream, key, name)
+    group = _named_group(keyspace, stream, key, name)
     last = stream.last if ms is None else (ms, number)
     _keep(keyspace, key, name, group._replace(last=last, read=read))
     return OK
@@ -602,7 +604,7 @@ def xgroup_destroy(keyspace: Keyspace, command: Command) -> object:
 def xgroup_createconsumer(keyspace: Keyspace, command: Command) -> object:
     """(key, group, consumer)"""
     _, key, name, consumer = command
-    group = _named_group(_stream_for(keyspace, key), key, name)
+    group = _named_group(keyspace, _stream_for(keyspace, key), key, name)
     if consumer in group.consumers:
         return 0
     _keep(keyspace, key, name, group.with_seen(consumer, keyspace.log_time_ms))
@@ -612,7 +614,7 @@ def xgroup_createconsumer(keyspace: Keyspace, command: Command) -> object:
 def xgroup_delconsumer(keyspace: Keyspace, command: Command) -> object:
     """(key, group, consumer)"""
     _, key, name, consumer = command
-    group = _named_group(_stream_for(keyspace, key), key, name)
+    group = _named_group(keyspace, _stream_for(keyspace, key), key, name)
     if consumer not in group.consumers:
         return 0
     count = sequences.size_of(group.consumers[consumer].pending)
@@ -655,7 +657,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
     if stream is None:
         raise CommandError(NO_SUCH_KEY)
     if kind == InfoKind.CONSUMERS:
-        group = _named_group(stream, key, name)
+        group = _named_group(keyspace, stream, key, name)
         now_ms = keyspace.log_time_ms
         return [
             Pairs((
@@ -667,7 +669,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
     if kind == InfoKind.LAST:
         return shown_id(stream.last)
     if kind == InfoKind.NEWS:
-        return len(entries_after(stream, _named_group(stream, key, name).last, most))
+        return len(entries_after(stream, _named_group(keyspace, stream, key, name).last, most))
     if kind == InfoKind.GROUPS:
         return [
             Pairs((

@@ -1,4 +1,4 @@
-"""Converts the error and status texts of a result to valid UTF-8.
+"""Quotes arguments in errors, and converts the texts of a result to valid UTF-8.
 
 A text may quote a key or another argument, which can be any bytes. Such a text holds surrogate
 escapes, so that the client gets its bytes back. MessagePack strings must be UTF-8, so the state
@@ -12,10 +12,24 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftkv.kv import levels
 from raftkv.kv.commands import ErrorReply
-from raftkv.kv.databases import remove_prefixes
+from raftkv.kv.databases import client_name, remove_prefixes
 
+QUOTED_BYTES_MAX: Final = 1024
 _TYPES_WITHOUT_TEXT: Final = frozenset((bytes, int, float, bool, type(None)))
+
+
+def quoted(name: bytes, level: int = levels.NEWEST) -> str:
+    """Return an argument as an error quotes it; from level 4 on, only the start of a long one."""
+    if len(name) > QUOTED_BYTES_MAX and level >= levels.VERSION_4:
+        name = name[:QUOTED_BYTES_MAX] + b"..."
+    return name.decode("utf-8", "surrogateescape")
+
+
+def quoted_key(key: bytes, level: int) -> str:
+    """Do the same for a stored key, which from level 4 on is quoted without its prefix."""
+    return quoted(client_name(key) if level >= levels.VERSION_4 else key, level)
 
 
 def utf8_text(text: str) -> str:

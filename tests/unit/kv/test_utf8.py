@@ -3,6 +3,7 @@
 import pytest
 
 from raftkv.config import Limits
+from raftkv.kv import levels
 from raftkv.kv.commands import Opcode
 from raftkv.kv.databases import client_name, database_of, prefix_of
 from raftkv.kv.families import PARSERS
@@ -120,3 +121,13 @@ def test_the_hash_of_such_results_is_part_of_the_log_format():
     commands = [parsed(line, name) for line in QUOTING]
     apply(store, [*commands, transaction(*commands), once(parsed(CLAIM, name))])
     assert store.state_hash.hex() == "6081225ba2887c0992322f26163f56d8"
+
+
+@pytest.mark.parametrize("line", [line for line in QUOTING if " s NAME" in line or "ACL" in line])
+def test_a_long_name_is_shortened_from_version_4_on(line):
+    store, name = filled(), b"\xff" * 100_000
+    before, _, after = apply(
+        store, [parsed(line, name), (int(Opcode.SET_LEVEL), levels.VERSION_4), parsed(line, name)]
+    )
+    whole = name.decode("utf-8", "surrogateescape")
+    assert after.message == before.message.replace(whole, whole[:1024] + "...") != before.message
