@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.bench import loads, report, turns
+from tests.bench import large_cases, large_commands, loads, report, turns
 from tests.bench.contenders import RaftKv, RawSyncObj, Redis
 from tests.bench.fsyncs import verdict
 from tests.bench.goals import Goal, ratio_goals
@@ -154,3 +154,14 @@ def test_a_short_crowd_of_watchers() -> None:
         cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False,
     )  # fmt: skip
     assert [line.split()[0] for line in result.stdout.splitlines()] == ["alone", "crowd", "told"]
+
+
+def test_every_command_on_collections_has_a_large_case() -> None:
+    assert large_cases.commands_without_case() == []
+
+
+@pytest.mark.long
+def test_the_large_cases_are_answered() -> None:
+    outcomes = list(large_commands.run_cases(large_commands.BareStore(), 20, lambda _: True))
+    assert [(line, outcome.error) for _, line, outcome in outcomes if outcome.error] == []
+    assert len(outcomes) > 200
