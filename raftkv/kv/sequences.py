@@ -7,17 +7,19 @@ position; whoever holds the sequence as it was keeps it for nothing.
 
 Invariants: a list or branch inside a sequence is never changed once it can be
 seen; no part of a sequence of several parts is empty. Where the cuts are depends
-on how the sequence came about, and shows nowhere.
+on how the sequence came about, so no result may depend on it (but see `old_sequences`).
 
-Pure functions. Users: `lists`, `sorted_sets`.
+Pure functions. Users: `lists`, `sorted_sets`, `mortal_hashes`, `streams`.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, pairwise
 from typing import Any, Final, TypeAlias
+
+from raftkv.kv.interruptible import in_order
 
 LEAF_MAX: Final = 256
 FAN_MAX: Final = 64
@@ -41,6 +43,8 @@ class Branch:
 
 
 Node: TypeAlias = "Leaf | Branch"
+# `updated`, or one of its predecessors.
+Update: TypeAlias = Callable[[Node, Sequence[Any], Sequence[Any]], Node]
 
 
 def size_of(node: Node) -> int:
@@ -88,7 +92,11 @@ def _collect(node: Node, first: int, end: int, found: list[Any]) -> None:
 
 def replaced(node: Node, first: int, end: int, elements: list[Any]) -> Node:
     """Return the sequence with `elements` instead of those from `first` to `end - 1`."""
-    parts = _replaced(node, first, end, elements)
+    return _root_of(_replaced(node, first, end, elements))
+
+
+def _root_of(parts: list[Node]) -> Node:
+    """Make one sequence of parts of equal height."""
     while len(parts) > 1:
         parts = _branches(parts)
     if not parts:
@@ -189,48 +197,83 @@ def rank_of(node: Node, bound: Any, key: Callable[[Any], Any] | None = None) -> 
     return rank + bisect_left(node, bound, key=key)  # type: ignore[arg-type]
 
 
+def starting_with(node: Node, prefixes: Iterable[tuple[Any, ...]]) -> dict[Any, Any]:
+    """Look up many tuples of an ascending sequence, with one descent for each list.
+
+    Args:
+        node: Ascending tuples, of which at most one begins with each prefix.
+        prefixes: In any order; they may repeat.
+
+    Returns:
+        The element for each prefix that has one, in ascending order.
+    """
+    found = {}
+    leaf: Leaf = []
+    for prefix in in_order(prefixes):
+        if not leaf or leaf[-1] < prefix:
+            rank = rank_of(node, prefix)
+            if rank == size_of(node):
+                break
+            leaf = _leaf_at(node, rank)
+        element = leaf[bisect_left(leaf, prefix)]
+        if element[: len(prefix)] == prefix:
+            found[prefix] = element
+    return found
+
+
+def _leaf_at(node: Node, position: int) -> Leaf:
+    while type(node) is Branch:
+        number = bisect_right(node.ends, position)
+        if number:
+            position -= node.ends[number - 1]
+        node = node.children[number]
+    return node  # type: ignore[return-value]
+
+
 def updated(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
     """Return an ascending sequence without some elements, and with others.
 
+    Copies each list and branch at most once, however many elements change.
+
     Args:
         node: Ascending, without equal elements.
-        gone: Elements of it.
-        added: Elements that are not in it, or are gone.
+        gone: Different elements of it, in any order.
+        added: Different elements that are not in it, or are gone; in any order.
     """
-    if len(gone) + len(added) > size_of(node) // 8:
-        # So much is new that merging all of it is cheaper.
-        lost = set(gone)
-        kept = [one for leaf in leaves(node) for one in leaf if one not in lost]
-        return replaced([], 0, 0, sorted([*kept, *added]))
-    return _with(_without(node, sorted(gone)), sorted(added))
+    if not gone and not added:
+        return node
+    return _root_of(_updated(node, in_order(gone), in_order(added)))
 
 
-def _without(node: Node, gone: list[Any]) -> Node:
-    """Remove elements in ascending order, neighbours together."""
-    position = 0
-    while position < len(gone):
-        rank = rank_of(node, gone[position])
-        most = min(len(gone) - position, size_of(node) - rank)
-        count = 1
-        # All between two of them are among them exactly when they are as far apart in both.
-        while (
-            2 * count <= most
-            and element_at(node, rank + 2 * count - 1) == gone[position + 2 * count - 1]
-        ):
-            count *= 2
-        node = replaced(node, rank, rank + count, [])
-        position += count
-    return node
+def _updated(node: Node, gone: list[Any], added: list[Any]) -> list[Node]:
+    """Return parts of the height of `node`, none of them empty; uses both ascending lists up."""
+    if type(node) is not Branch:
+        return _cut(_updated_leaf(node, gone, added))  # type: ignore[arg-type]
+    children = node.children
+    parts: list[Node] = []
+    passed = gone_first = added_first = 0
+    while heads := gone[gone_first : gone_first + 1] + added[added_first : added_first + 1]:
+        following = bisect_right(children, min(heads), passed + 1, key=_first_of)
+        gone_end, added_end = len(gone), len(added)
+        if following < len(children):
+            bound = _first_of(children[following])
+            gone_end = bisect_left(gone, bound, gone_first)
+            added_end = bisect_left(added, bound, added_first)
+        changed = _updated(
+            children[following - 1], gone[gone_first:gone_end], added[added_first:added_end]
+        )
+        parts = _mended(_mended(parts, [], children[passed : following - 1]), changed, [])
+        passed, gone_first, added_first = following, gone_end, added_end
+    return _branches(_mended(parts, [], children[passed:]))
 
 
-def _with(node: Node, added: list[Any]) -> Node:
-    """Insert elements in ascending order, together where no other is between them."""
-    position = 0
-    while position < len(added):
-        rank = rank_of(node, added[position])
-        end = len(added)
-        if end - position > 1 and rank < size_of(node):
-            end = bisect_left(added, element_at(node, rank), position + 1)
-        node = replaced(node, rank, rank, added[position:end])
-        position = end
-    return node
+def _updated_leaf(leaf: Leaf, gone: list[Any], added: list[Any]) -> Leaf:
+    if len(gone) == len(leaf):
+        return added
+    kept = leaf.copy()
+    for one in gone:
+        del kept[bisect_left(kept, one)]
+    few, many = (added, kept) if len(added) < len(kept) else (kept, added)
+    for one in few:
+        insort(many, one)
+    return many

@@ -9,13 +9,14 @@ Same rules as `strings`.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from math import inf, nextafter
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from raftkv.config import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import sequences
+from raftkv.kv import levels, sequences
 from raftkv.kv.arguments import SYNTAX_ERROR, Parser, check_key, check_value, integer_argument
 from raftkv.kv.commands import Command, Opcode, RangeFlag, RangeKind
 from raftkv.kv.keyspace import Keyspace
@@ -76,22 +77,30 @@ def _score_rank(value: SortedSet, text: bytes, *, upper: bool) -> int:
     return sequences.rank_of(value.order, (score,))
 
 
-def _name_rank(value: SortedSet, text: bytes, *, upper: bool) -> int:
+def _name_rank(value: SortedSet, text: bytes, level: int, *, upper: bool) -> int:
     """Return the first rank inside, or with `upper` the first one behind."""
     name, flag = name_bound(text)
     if name is None:
         return value.size if flag else 0
     if upper is not flag:
         name += b"\0"  # the lowest name behind it
-    return sequences.rank_of(value.order, name, key=_NAME)
+    order = value.order
+    if level < levels.VERSION_4:
+        return sequences.rank_of(order, name, key=_NAME)
+    # Where scores differ, names are in no order, and the result depends on which of them are
+    # looked at. So they are chosen by rank alone: the tree is cut differently on each node.
+    return bisect_left(range(value.size), name, key=lambda at: sequences.element_at(order, at)[1])
 
 
-def _ranks(value: SortedSet, kind: int, low: Any, high: Any) -> tuple[int, int]:
+def _ranks(value: SortedSet, kind: int, low: Any, high: Any, level: int) -> tuple[int, int]:
     """Return the first rank of a range and the one behind the last; equal when it is empty."""
     if kind == RangeKind.RANK:
         return positions_of(low, high, value.size)
-    rank = _score_rank if kind == RangeKind.SCORE else _name_rank
-    first, end = rank(value, low, upper=False), rank(value, high, upper=True)
+    if kind == RangeKind.SCORE:
+        first, end = _score_rank(value, low, upper=False), _score_rank(value, high, upper=True)
+    else:
+        first = _name_rank(value, low, level, upper=False)
+        end = _name_rank(value, high, level, upper=True)
     return (first, end) if first < end else (0, 0)
 
 
@@ -174,11 +183,11 @@ def _parse_range(form: _Form) -> Parser:
     return parse
 
 
-def _selected(value: SortedSet, command: Command) -> tuple[int, int]:
+def _selected(value: SortedSet, command: Command, level: int) -> tuple[int, int]:
     """Return the ranks of `(kind, flags, low, high, offset, limit)`."""
     kind, flags, low, high, offset, limit = command
     reverse = flags & RangeFlag.REVERSE
-    first, end = _ranks(value, kind, low, high)
+    first, end = _ranks(value, kind, low, high, level)
     if kind == RangeKind.RANK:
         return (value.size - end, value.size - first) if reverse and end else (first, end)
     if offset < 0 or offset >= end - first:
@@ -198,7 +207,7 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
     Ranks are integers, other bounds text; with REVERSE ranks count from the highest.
     """
     value = sorted_set_of(keyspace.find(command[1]))
-    first, end = _selected(value, command[2:])
+    first, end = _selected(value, command[2:], keyspace.level)
     if first == end:
         return []
     charge(keyspace, 2 * (end - first), (end - first) * (value.content_bytes // value.size))
@@ -214,7 +223,7 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
 def zrangestore(keyspace: Keyspace, command: Command) -> object:
     """(target, source, RangeKind, RangeFlag bits, low, high, offset, most members or -1)"""
     value = sorted_set_of(keyspace.find(command[2]))
-    ranked: list[Ranked] = value.part(*_selected(value, command[3:]))
+    ranked: list[Ranked] = value.part(*_selected(value, command[3:], keyspace.level))
     chosen = SortedSet.of({member: score for score, member in ranked})
     return store_result(keyspace, command[1], chosen)
 
@@ -231,7 +240,7 @@ def _parse_plain(opcode: Opcode, kind: RangeKind) -> Parser:
 def zcount(keyspace: Keyspace, command: Command) -> object:
     """(key, RangeKind, low, high)"""
     _, key, kind, low, high = command
-    first, end = _ranks(sorted_set_of(keyspace.find(key)), kind, low, high)
+    first, end = _ranks(sorted_set_of(keyspace.find(key)), kind, low, high, keyspace.level)
     return end - first
 
 
@@ -240,7 +249,7 @@ def zremrange(keyspace: Keyspace, command: Command) -> object:
     _, key, kind, low, high = command
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
-    first, end = _ranks(before, kind, low, high)
+    first, end = _ranks(before, kind, low, high, keyspace.level)
     if first < end:
         change(keyspace, key, entry, before.without_ranks(first, end))
     return end - first

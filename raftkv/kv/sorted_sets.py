@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from raftkv.config import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import sequences, tries
+from raftkv.kv import levels, old_sequences, sequences, tries
 from raftkv.kv.arguments import (
     NOT_POSITIVE,
     SYNTAX_ERROR,
@@ -141,7 +141,9 @@ class SortedSet(Collection):
         """Return the scores and members at ranks `first` to `end - 1`."""
         return sequences.part(self.order, first, end) if first < end else []
 
-    def updated(self, scores: dict[bytes, float]) -> SortedSet:
+    def updated(
+        self, scores: dict[bytes, float], update: sequences.Update = sequences.updated
+    ) -> SortedSet:
         """Return the sorted set with members added or given another score."""
         # A negative zero becomes a plain one, as in the small sorted sets of Redis.
         scores = {member: score + 0.0 for member, score in scores.items()}
@@ -153,16 +155,18 @@ class SortedSet(Collection):
             else:
                 gone.append((before, member))
         added = [(score, member) for member, score in scores.items()]
-        order = sequences.updated(self.order, gone, added)
+        order = update(self.order, gone, added)
         return SortedSet(tries.updated(self.root, scores), order, self.content_bytes + new_bytes)
 
-    def without(self, members: Iterable[bytes]) -> SortedSet:
+    def without(
+        self, members: Iterable[bytes], update: sequences.Update = sequences.updated
+    ) -> SortedSet:
         """Return the sorted set without some different members that it has."""
         members = list(members)
         gone = [(self.get(member), member) for member in members]
         return SortedSet(
             tries.without(self.root, members),
-            sequences.updated(self.order, gone, []),
+            update(self.order, gone, []),
             self.content_bytes - sum(map(len, members)),
         )
 
@@ -244,6 +248,13 @@ def _check_zadd(flags: ZaddFlag, pairs: int) -> None:
 # ---------------------------------------------------------------- writing
 
 
+def _update(keyspace: Keyspace) -> sequences.Update:
+    """Return what changes the order of a sorted set in the present cluster version."""
+    if keyspace.level < levels.VERSION_4:
+        return old_sequences.updated_in_runs
+    return sequences.updated
+
+
 def zadd(keyspace: Keyspace, command: Command) -> object:
     """(key, ZaddFlag bits, score as text, member, score as text, member, ...)"""
     _, key, flags = command[:3]
@@ -266,7 +277,7 @@ def zadd(keyspace: Keyspace, command: Command) -> object:
             continue
         scores[member] = score
     if scores:
-        change(keyspace, key, entry, before.updated(scores))
+        change(keyspace, key, entry, before.updated(scores, _update(keyspace)))
     if flags & ZaddFlag.INCR:
         return result
     return added + updated if flags & ZaddFlag.CH else added
@@ -304,7 +315,7 @@ def zrem(keyspace: Keyspace, command: Command) -> object:
     before = sorted_set_of(entry)
     gone = [member for member in dict.fromkeys(command[2:]) if before.get(member) is not None]
     if gone:
-        change(keyspace, key, entry, before.without(gone))
+        change(keyspace, key, entry, before.without(gone, _update(keyspace)))
     return len(gone)
 
 

@@ -64,7 +64,7 @@ NEW_OF_GROUP: Final = (
     "<consumer> option."
 )
 
-_NUMBER: Final = re.compile(rb"[0-9]{1,20}")
+_ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
 
 
 def parse_id(text: bytes, number: int = 0) -> Id:
@@ -77,11 +77,13 @@ def parse_id(text: bytes, number: int = 0) -> Id:
     Raises:
         CommandError: It is something else.
     """
-    ms, dash, rest = text.partition(b"-")
-    numbers = [ms, rest] if dash else [ms]
-    if not all(_NUMBER.fullmatch(one) and int(one) <= HIGHEST[0] for one in numbers):
+    found = _ID.fullmatch(text)
+    if found is None:
         raise CommandError(BAD_ID)
-    return int(ms), int(rest) if dash else number
+    id_ = int(found[1]), int(found[2] or number)
+    if max(id_) > HIGHEST[0]:
+        raise CommandError(BAD_ID)
+    return id_
 
 
 def shown_id(id_: Id | StreamEntry) -> bytes:
@@ -280,18 +282,13 @@ def xdel(keyspace: Keyspace, command: Command) -> object:
     """(key, ms, number, ...)"""
     _, key, *numbers = command
     entry = keyspace.find_for_write(key)
-    stream = before = stream_of(entry)
-    if stream is None or before is None:
+    stream = stream_of(entry)
+    if stream is None:
         return 0
-    for id_ in paired(numbers):
-        if stream.get(id_) is not None:
-            rank = stream.rank_of(id_)
-            stream = stream.without_ranks(rank, rank + 1)
-            stream = stream.changed(removed=max(stream.removed, id_))
-    count = before.length - stream.length
-    if count:
-        change(keyspace, key, entry, stream)
-    return count
+    gone = list(stream.entries(paired(numbers)).values())
+    if gone:
+        change(keyspace, key, entry, stream.without(gone))
+    return len(gone)
 
 
 def parse_xsetid(arguments: list[bytes], limits: Limits) -> Command:

@@ -6,14 +6,16 @@ has held an entry, is the same on every node.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
 
 from raftkv.config import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import sequences
+from raftkv.kv import levels, old_sequences, sequences
 from raftkv.kv.arguments import SYNTAX_ERROR, Parser, check_key, check_value, integer_argument
 from raftkv.kv.commands import OK, Command, InfoKind, Opcode
 from raftkv.kv.generic import NO_SUCH_KEY
+from raftkv.kv.interruptible import in_order
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.numbers import parse_integer
 from raftkv.kv.stream_commands import (
@@ -27,7 +29,7 @@ from raftkv.kv.stream_commands import (
     shown,
     shown_id,
 )
-from raftkv.kv.streams import LOWEST, Delivery, Group, Id, Stream, stream_of
+from raftkv.kv.streams import LOWEST, Delivery, Group, Id, Stream, StreamEntry, stream_of
 from raftkv.kv.strings import Handler
 from raftkv.kv.utf8 import quoted, quoted_key
 from raftkv.kv.values import change, charge
@@ -86,6 +88,13 @@ def _no_group(text: str, keyspace: Keyspace, key: bytes, name: bytes) -> Command
     return CommandError(text.format(key=quoted_key(key, level), group=quoted(name, level)))
 
 
+def _update(keyspace: Keyspace) -> sequences.Update:
+    """Return what changes pending entries in the present cluster version."""
+    if keyspace.level < levels.VERSION_4:
+        return old_sequences.updated_singly
+    return sequences.updated
+
+
 # ---------------------------------------------------------------- how far a group is
 
 
@@ -94,7 +103,7 @@ def _has_gaps(stream: Stream, start: Id) -> bool:
     removed = stream.removed
     if not stream.length or removed == LOWEST or start > removed:
         return False
-    return stream.part(0, 1)[0][:2] <= removed
+    return stream.first <= removed
 
 
 def _entries_until(stream: Stream, id_: Id) -> int | None:
@@ -108,7 +117,7 @@ def _entries_until(stream: Stream, id_: Id) -> int | None:
         return stream.added
     if id_ > stream.last or not stream.length:
         return None
-    first = stream.part(0, 1)[0][:2]
+    first = stream.first
     if (stream.removed == LOWEST or stream.removed < first) and id_ <= first:
         return stream.added - stream.length + (id_ == first)
     return None
@@ -189,7 +198,10 @@ def _new_ones(
         group = group._replace(last=entries[-1][:2], read=read)
     if not acknowledges:
         now_ms = keyspace.log_time_ms
-        group = group.delivered([Delivery(*one[:2], consumer, now_ms, 1) for one in entries])
+        added = [Delivery(ms, number, consumer, now_ms, 1) for ms, number, _ in entries]
+        # After XGROUP SETID, some of them may be pending already.
+        held = group.deliveries(entry[:2] for entry in entries)
+        group = group.updated(list(held.values()), added, _update(keyspace))
     return group, shown(entries)
 
 
@@ -200,18 +212,22 @@ def _old_ones(
     pending = group.consumers[consumer].pending
     first = sequences.rank_of(pending, (after[0], after[1] + 1))
     size = sequences.size_of(pending)
-    result: list[list[object]] = []
-    again: list[Delivery] = []
-    for id_ in sequences.part(pending, first, min(first + most, size) if most else size):
-        entry = stream.get(id_)
-        if entry is None:
-            result.append([shown_id(id_), NoList()])
-            continue
-        result += shown(charged(keyspace, [entry]))
-        before = group.delivery(id_)
-        assert before is not None
-        again.append(before._replace(since_ms=keyspace.log_time_ms, times=before.times + 1))
-    return group.delivered(again), result
+    ids = sequences.part(pending, first, min(first + most, size) if most else size)
+    entries = stream.entries(ids)
+    _charge_each(keyspace, entries.values())
+    result: list[list[object]] = [
+        [shown_id(id_), list(entries[id_][2]) if id_ in entries else NoList()] for id_ in ids
+    ]
+    held = list(group.deliveries(entries).values())
+    now_ms = keyspace.log_time_ms
+    again = [Delivery(one.ms, one.number, consumer, now_ms, one.times + 1) for one in held]
+    return group.updated(held, again, _update(keyspace)), result
+
+
+def _charge_each(keyspace: Keyspace, entries: Iterable[StreamEntry]) -> None:
+    """Count entries that go into a result one by one, so that no result exceeds the limit."""
+    for entry in entries:
+        charge(keyspace, 1, sum(map(len, entry[2])))
 
 
 def parse_xack(arguments: list[bytes], limits: Limits) -> Command:
@@ -228,11 +244,17 @@ def xack(keyspace: Keyspace, command: Command) -> object:
     group = None if stream is None else stream.groups.get(name)
     if stream is None or group is None:
         return 0
-    done = group.without(paired(numbers))
-    count = sequences.size_of(group.pending) - sequences.size_of(done.pending)
-    if count:
-        change(keyspace, key, entry, stream.with_group(name, done))
-    return count
+    done = _pending_among(group, paired(numbers))
+    if done:
+        changed = group.updated(done, (), _update(keyspace))
+        change(keyspace, key, entry, stream.with_group(name, changed))
+    return len(done)
+
+
+def _pending_among(group: Group, ids: list[Id]) -> list[Delivery]:
+    """Return the pending ones among some entries, each once, in the order of the request."""
+    held = group.deliveries(ids)
+    return [held.pop(id_) for id_ in ids if id_ in held]
 
 
 class _Pending(NamedTuple):
@@ -283,12 +305,12 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
         if not size:
             return [0, None, None, NoList()]
         ends = [sequences.element_at(group.pending, place) for place in (0, size - 1)]
-        held = [
+        holders = [
             [one, b"%d" % sequences.size_of(group.consumers[one].pending)]
             for one in sorted(group.consumers)
             if sequences.size_of(group.consumers[one].pending)
         ]
-        return [size, shown_id(ends[0]), shown_id(ends[1]), held]
+        return [size, shown_id(ends[0]), shown_id(ends[1]), holders]
     low = (asked.low_ms, asked.low_number)
     high = (asked.high_ms, asked.high_number)
     source = group.pending
@@ -296,21 +318,23 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
         owner = group.consumers.get(asked.consumer)
         source = [] if owner is None else owner.pending
     result: list[object] = []
-    place = sequences.rank_of(source, low)
-    end = sequences.size_of(source)
-    while place < end and len(result) < asked.most:
-        for one in sequences.part(source, place, min(place + 256, end)):
-            id_ = one[:2]
+    for page in _pages(source, sequences.rank_of(source, low), asked.most):
+        for held in page if asked.consumer is None else group.deliveries(page).values():
+            id_ = held[:2]
             if id_ > high or len(result) == asked.most:
                 return result
-            found = group.delivery(id_)
-            assert found is not None
-            idle_ms = max(keyspace.log_time_ms - found.since_ms, 0)
+            idle_ms = max(keyspace.log_time_ms - held.since_ms, 0)
             if idle_ms >= (asked.idle_ms or 0):
                 charge(keyspace, 4)
-                result.append([shown_id(id_), found.consumer, idle_ms, found.times])
-        place += 256
+                result.append([shown_id(id_), held.consumer, idle_ms, held.times])
     return result
+
+
+def _pages(source: sequences.Node, first: int, wanted: int) -> Iterator[list[Any]]:
+    """Yield the elements from a position on, in lists of about as many as are wanted."""
+    size, step = sequences.size_of(source), min(wanted + 1, sequences.LEAF_MAX)
+    for place in range(first, size, step):
+        yield sequences.part(source, place, min(place + step, size))
 
 
 # ---------------------------------------------------------------- claims
@@ -361,7 +385,7 @@ def parse_xclaim(arguments: list[bytes], limits: Limits) -> Command:
             break
         position += 1
     while position < len(words):
-        option, rest = words[position].upper(), words[position + 1 :]
+        option, rest = words[position].upper(), words[position + 1 : position + 2]
         if option == b"FORCE":
             claim = claim._replace(is_forced=1)
         elif option == b"JUSTID":
@@ -395,16 +419,14 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
     if not 0 <= since_ms <= now_ms:
         since_ms = now_ms
     last = (claim.last_ms, claim.last_number)
+    ids = paired(fields[8:])
+    ascending = in_order(ids)
+    entries, before = stream.entries(ascending), group.deliveries(ascending)
     claimed: dict[Id, Delivery] = {}
-    gone: list[Id] = []
-    result: list[object] = []
-    for id_ in paired(fields[8:]):
-        held = claimed.get(id_) or group.delivery(id_)
-        entry = stream.get(id_)
-        if entry is None:
-            gone.append(id_)
-            continue
-        if held is None and not claim.is_forced:
+    given: list[StreamEntry] = []
+    for id_ in ids:
+        held = claimed.get(id_) or before.get(id_)
+        if id_ not in entries or (held is None and not claim.is_forced):
             continue
         if held is not None and claim.idle_ms and now_ms - held.since_ms < claim.idle_ms:
             continue
@@ -412,16 +434,24 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
         if times is None:
             times = (1 if held is None else held.times) + (not claim.only_ids)
         claimed[id_] = Delivery(id_[0], id_[1], consumer, since_ms, times)
-        charged(keyspace, [entry])
-        result += [shown_id(id_)] if claim.only_ids else shown([entry])
-    changed = group._replace(last=max(group.last, last)).without(gone)
-    if claimed:
-        if consumer not in changed.consumers:
-            changed = changed.with_seen(consumer, now_ms)
-        changed = changed.delivered(list(claimed.values()))
+        given.append(entries[id_])
+    _charge_each(keyspace, given)
+    gone = _pending_among(group, [id_ for id_ in ids if id_ not in entries])
+    gone += [before[id_] for id_ in claimed if id_ in before]
+    added = list(claimed.values())
+    changed = group._replace(last=max(group.last, last))
+    if added and consumer not in group.consumers:
+        changed = changed.with_seen(consumer, now_ms)
+    if gone != added or keyspace.level < levels.VERSION_4:
+        changed = changed.updated(gone, added, _update(keyspace))
     if changed != group:
         _keep(keyspace, key, name, changed)
-    return result
+    return _claimed(given, only_ids=claim.only_ids)
+
+
+def _claimed(entries: list[StreamEntry], *, only_ids: int) -> object:
+    """Return claimed entries as clients get them."""
+    return [shown_id(entry) for entry in entries] if only_ids else shown(entries)
 
 
 def _keep(keyspace: Keyspace, key: bytes, name: bytes, group: Group) -> None:
@@ -466,30 +496,37 @@ def xautoclaim(keyspace: Keyspace, command: Command) -> object:
     stream, group = _group_of(keyspace, key, name)
     now_ms = keyspace.log_time_ms
     place = sequences.rank_of(group.pending, (ms, number))
-    size = sequences.size_of(group.pending)
-    claimed: list[Delivery] = []
-    gone: list[Id] = []
-    result: list[object] = []
-    tries = most * _TRIES
-    while place < size and tries and len(claimed) + len(gone) < most:
-        held: Delivery = sequences.element_at(group.pending, place)
-        place += 1
-        tries -= 1
-        entry = stream.get(held[:2])
+    gone: list[Delivery] = []
+    taken: list[Delivery] = []
+    given: list[StreamEntry] = []
+    following = LOWEST
+    for tries, (held, entry) in enumerate(_pending_entries(stream, group, place, most)):
+        if tries == most * _TRIES or len(taken) + len(gone) == most:
+            following = held[:2]
+            break
         if entry is None:
-            gone.append(held[:2])
+            gone.append(held)
         elif not idle_ms or now_ms - held.since_ms >= idle_ms:
-            times = held.times + (not only_ids)
-            claimed.append(held._replace(consumer=consumer, since_ms=now_ms, times=times))
-            charged(keyspace, [entry])
-            result += [shown_id(entry)] if only_ids else shown([entry])
-    following = sequences.element_at(group.pending, place)[:2] if place < size else LOWEST
-    if claimed or gone:
-        changed = group.without(gone)
-        if claimed:
-            changed = changed.with_seen(consumer, now_ms).delivered(claimed)
-        _keep(keyspace, key, name, changed)
-    return [shown_id(following), result, [shown_id(id_) for id_ in gone]]
+            taken.append(held)
+            given.append(entry)
+    _charge_each(keyspace, given)
+    if taken or gone:
+        more = int(not only_ids)
+        added = [Delivery(one.ms, one.number, consumer, now_ms, one.times + more) for one in taken]
+        changed = group.with_seen(consumer, now_ms) if taken else group
+        _keep(keyspace, key, name, changed.updated(gone + taken, added, _update(keyspace)))
+    deleted = [shown_id(one[:2]) for one in gone]
+    return [shown_id(following), _claimed(given, only_ids=only_ids), deleted]
+
+
+def _pending_entries(
+    stream: Stream, group: Group, first: int, wanted: int
+) -> Iterator[tuple[Delivery, StreamEntry | None]]:
+    """Yield what is pending from a position on, each with its entry unless that was deleted."""
+    for page in _pages(group.pending, first, wanted):
+        entries = stream.entries(held[:2] for held in page)
+        for held in page:
+            yield held, entries.get(held[:2])
 
 
 # ---------------------------------------------------------------- XGROUP
@@ -618,7 +655,7 @@ def xgroup_delconsumer(keyspace: Keyspace, command: Command) -> object:
     if consumer not in group.consumers:
         return 0
     count = sequences.size_of(group.consumers[consumer].pending)
-    _keep(keyspace, key, name, group.without_consumer(consumer))
+    _keep(keyspace, key, name, group.without_consumer(consumer, _update(keyspace)))
     return count
 
 
@@ -707,7 +744,7 @@ def _described(stream: Stream, name: bytes, group: Group, most: int) -> Pairs:
     def first(source: sequences.Node) -> list[Delivery]:
         size = sequences.size_of(source)
         found = sequences.part(source, 0, min(most or size, size))
-        return [one for one in map(group.delivery, (id_[:2] for id_ in found)) if one is not None]
+        return found if source is group.pending else list(group.deliveries(found).values())
 
     consumers = [
         Pairs((

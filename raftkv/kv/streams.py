@@ -9,7 +9,8 @@ image.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby, pairwise
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -62,6 +63,13 @@ class Delivery(NamedTuple):
     times: int
 
 
+def _ids_by_consumer(deliveries: Iterable[Delivery]) -> defaultdict[bytes, list[Id]]:
+    ids: defaultdict[bytes, list[Id]] = defaultdict(list)
+    for one in deliveries:
+        ids[one.consumer].append(one[:2])
+    return ids
+
+
 class Consumer(NamedTuple):
     """One reader of a group.
 
@@ -102,13 +110,9 @@ class Group(NamedTuple):
         names = _NAME_BYTES * (1 + len(self.consumers)) + self.name_bytes
         return names + _PENDING_BYTES * sequences.size_of(self.pending)
 
-    def delivery(self, id_: Id) -> Delivery | None:
-        """Return who has an entry, None where nobody does."""
-        rank = sequences.rank_of(self.pending, id_)
-        if rank == sequences.size_of(self.pending):
-            return None
-        found: Delivery = sequences.element_at(self.pending, rank)
-        return found if found[:2] == id_ else None
+    def deliveries(self, ids: Iterable[Id]) -> dict[Id, Delivery]:
+        """Return those of some entries that are pending, by id."""
+        return sequences.starting_with(self.pending, ids)
 
     def with_seen(self, name: bytes, now_ms: int) -> Group:
         """Return the group with a consumer that has just been heard of."""
@@ -119,30 +123,35 @@ class Group(NamedTuple):
             name_bytes=self.name_bytes + (len(name) if before is None else 0),
         )
 
-    def without_consumer(self, name: bytes) -> Group:
+    def without_consumer(self, name: bytes, update: sequences.Update) -> Group:
         """Return the group after a consumer has left, with what it had not acknowledged."""
-        owned = sequences.part(
-            self.consumers[name].pending, 0, sequences.size_of(self.consumers[name].pending)
+        others = self.consumers.copy()
+        owned = others.pop(name).pending
+        gone = self.deliveries(id_ for leaf in sequences.leaves(owned) for id_ in leaf)
+        return self._replace(
+            pending=update(self.pending, list(gone.values()), ()),
+            consumers=others,
+            name_bytes=self.name_bytes - len(name),
         )
-        group = self.without(owned)
-        others = {key: one for key, one in group.consumers.items() if key != name}
-        return group._replace(consumers=others, name_bytes=self.name_bytes - len(name))
 
-    def delivered(self, deliveries: list[Delivery]) -> Group:
-        """Return the group after consumers, which it has, got entries, maybe from others."""
-        group = self.without([(one.ms, one.number) for one in deliveries])
-        pending = group.pending
-        consumers = dict(group.consumers)
-        for one in deliveries:
-            id_ = (one.ms, one.number)
-            rank = sequences.rank_of(pending, id_)
-            pending = sequences.replaced(pending, rank, rank, [one])
-            owner = consumers[one.consumer]
-            rank = sequences.rank_of(owner.pending, id_)
-            consumers[one.consumer] = owner._replace(
-                pending=sequences.replaced(owner.pending, rank, rank, [id_])
-            )
-        return group._replace(pending=pending, consumers=consumers)
+    def updated(
+        self, gone: Sequence[Delivery], added: Sequence[Delivery], update: sequences.Update
+    ) -> Group:
+        """Return the group with other pending entries.
+
+        Args:
+            gone: Different pending entries.
+            added: Entries that are not pending, or are gone, for consumers that the group has.
+            update: Changes a sequence; called once for the group and once for each consumer.
+        """
+        if not gone and not added:
+            return self
+        lost, got = _ids_by_consumer(gone), _ids_by_consumer(added)
+        consumers = self.consumers.copy()
+        for name in lost.keys() | got.keys():
+            seen_ms, owned = consumers[name]
+            consumers[name] = Consumer(seen_ms, update(owned, lost[name], got[name]))
+        return self._replace(pending=update(self.pending, gone, added), consumers=consumers)
 
     def with_loaded_consumers(self, seen: list[tuple[bytes, int]]) -> Group:
         """Return the group with consumers of an image; uses it up.
@@ -166,9 +175,7 @@ class Group(NamedTuple):
         last = sequences.part(self.pending, pending - 1, pending) if pending else []
         if any(one[:2] >= other[:2] for one, other in pairwise(last + deliveries)):
             raise ValueError("what is pending in a group is not in order")
-        owned: dict[bytes, list[Id]] = {}
-        for one in deliveries:
-            owned.setdefault(one.consumer, []).append((one.ms, one.number))
+        owned = _ids_by_consumer(deliveries)
         if not consumers.keys() >= owned.keys():
             raise ValueError("an entry is pending for a consumer that is not there")
         for name, ids in owned.items():
@@ -178,25 +185,6 @@ class Group(NamedTuple):
                 pending=sequences.replaced(held, end, end, ids)
             )
         return self._replace(pending=sequences.replaced(self.pending, pending, pending, deliveries))
-
-    def without(self, ids: list[Id]) -> Group:
-        """Return the group after some entries, pending or not, are done with."""
-        pending = self.pending
-        consumers: dict[bytes, Consumer] = {}
-        for id_ in ids:
-            found = self._replace(pending=pending).delivery(id_)
-            if found is None:
-                continue
-            rank = sequences.rank_of(pending, id_)
-            pending = sequences.replaced(pending, rank, rank + 1, [])
-            owner = consumers.get(found.consumer) or self.consumers[found.consumer]
-            rank = sequences.rank_of(owner.pending, id_)
-            consumers[found.consumer] = owner._replace(
-                pending=sequences.replaced(owner.pending, rank, rank + 1, [])
-            )
-        if not consumers:
-            return self
-        return self._replace(pending=pending, consumers={**self.consumers, **consumers})
 
 
 class Stream(Collection):
@@ -243,6 +231,12 @@ class Stream(Collection):
     def length(self) -> int:
         """Number of entries."""
         return sequences.size_of(self.root)
+
+    @property
+    def first(self) -> Id:
+        """Id of the first entry, which has to exist."""
+        ms, number, _ = sequences.element_at(self.root, 0)
+        return ms, number
 
     @property
     def size(self) -> int:
@@ -293,6 +287,14 @@ class Stream(Collection):
         root = sequences.replaced(self.root, first, end, [])
         return self.changed(root=root, content_bytes=self.content_bytes - gone)
 
+    def without(self, entries: list[StreamEntry]) -> Stream:
+        """Return the stream without some different entries that it has."""
+        return self.changed(
+            root=sequences.updated(self.root, entries, ()),
+            content_bytes=self.content_bytes - sum(_bytes_of(entry[2]) for entry in entries),
+            removed=max(self.removed, *(entry[:2] for entry in entries)),
+        )
+
     def rank_of(self, id_: Id) -> int:
         """Return how many entries are before an id."""
         return sequences.rank_of(self.root, id_)
@@ -301,13 +303,9 @@ class Stream(Collection):
         """Return the entries from `first` to `end - 1`."""
         return sequences.part(self.root, first, end) if first < end else []
 
-    def get(self, id_: Id) -> StreamEntry | None:
-        """Return one entry, None where there is none."""
-        rank = self.rank_of(id_)
-        for entry in self.part(rank, min(rank + 1, self.length)):
-            if entry[:2] == id_:
-                return entry
-        return None
+    def entries(self, ids: Iterable[Id]) -> dict[Id, StreamEntry]:
+        """Return those of some entries that it has, by id."""
+        return sequences.starting_with(self.root, ids)
 
     def roots(self) -> tuple[object, ...]:
         """See `Collection`."""

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from raftkv.kv import sequences
+from raftkv.kv.old_sequences import updated_in_runs, updated_singly
 from raftkv.kv.sequences import FAN_MAX, LEAF_MAX, Branch
 from tests.cases import first_short
 
@@ -108,3 +109,26 @@ def test_an_ascending_sequence_stays_so(seed: int) -> None:
         wanted = b"%d" % chooser.randrange(10**6)
         rank = sequences.rank_of(names, wanted, key=lambda one: one[1])
         assert rank == bisect_left(sorted(name for _, name in model), wanted)
+
+
+@pytest.mark.parametrize("update", [sequences.updated, updated_in_runs, updated_singly])
+def test_updates_of_a_tall_tree(update: sequences.Update, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sequences, "LEAF_MAX", 8)
+    monkeypatch.setattr(sequences, "FAN_MAX", 8)
+    chooser = random.Random(1)
+    model: list[tuple[int, int]] = []
+    node: sequences.Node = []
+    for step in range(40):
+        before, held = node, model
+        first = chooser.randint(0, len(model))
+        gone = model[first : first + chooser.choice([0, 1, 200]) * 2 : chooser.choice([1, 1, 3])]
+        taken = {number for number, _ in set(model) - set(gone)}
+        drawn = chooser.sample(range(2000), chooser.choice([0, 1, 150]))
+        added = [(number, step) for number in drawn if number not in taken]
+        node = update(node, gone[::-1], added)
+        model = sorted((set(model) - set(gone)) | set(added))
+        check(node, model)
+        check(before, held)
+        wanted = [(number,) for number in chooser.choices(range(-5, 2005), k=100)]
+        found = [(one[:1], one) for one in model if one[:1] in wanted]
+        assert list(sequences.starting_with(node, wanted).items()) == found
