@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftkv.config import ARGUMENT_OVERHEAD_BYTES, OVERHEAD_BYTES
-from raftkv.limits import Limits
+from raftkv.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +106,7 @@ def fit_limits(values: Mapping[str, Any], given: Container[str]) -> dict[str, in
     }
     known = [one for one in _HOLDINGS if found.keys() >= {one.whole, *one.parts}]
     fixed = {name for name in found if _key(name) in given}
+    _keep_old_configs(found, fixed)
     for one in reversed(known):
         first, *others = one.parts
         if one.whole in fixed and first not in fixed:
@@ -118,6 +119,30 @@ def fit_limits(values: Mapping[str, Any], given: Container[str]) -> dict[str, in
             needed = one.needed(*(found[name] for name in one.parts))
             found[one.whole] = max(found[one.whole], needed)
     return {_key(name): value for name, value in found.items() if value != values[_key(name)]}
+
+
+def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:
+    """Adjust the defaults that have risen since 0.2.0, so that its configs mean what they did."""
+    if len(found) < len(Limits.__dataclass_fields__):
+        return
+    if "transaction_commands_max" not in fixed:
+        # It used to be the limit of transactions.
+        found["transaction_commands_max"] = max(
+            found["transaction_commands_max"], found["batch_commands_max"]
+        )
+    frames = [
+        found[name] for name in ("peer_frame_bytes_max", "peer_queue_bytes_max") if name in fixed
+    ]
+    if frames and "request_arguments_max" not in fixed:
+        request = found["request_bytes_max"]
+        if "request_bytes_max" not in fixed:
+            request = max(
+                request, found["value_bytes_max"] + found["key_bytes_max"] + OVERHEAD_BYTES
+            )
+        fitting = (min(frames) - request - OVERHEAD_BYTES) // ARGUMENT_OVERHEAD_BYTES
+        found["request_arguments_max"] = min(
+            found["request_arguments_max"], max(fitting, OLD_REQUEST_ARGUMENTS_MAX)
+        )
 
 
 def check_limits(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

@@ -11,6 +11,9 @@ from typing import Annotated, NamedTuple
 
 from raftkv.setting_kinds import GIB, KIB, MIB, Exceptions, Number
 
+# The default of `request_arguments_max` up to release 0.2.0.
+OLD_REQUEST_ARGUMENTS_MAX = 65_536
+
 
 class Caps(NamedTuple):
     """What one user or one address may take; 0 for no limit.
@@ -78,8 +81,18 @@ class Limits:
         ),
     ] = 40 * MIB
     request_arguments_max: Annotated[
-        int, Number(16, 1_048_576, "arguments", "Arguments of one request.")
-    ] = 65_536
+        int, Number(16, 8_388_608, "arguments", "Arguments of one request, or of one transaction.")
+    ] = 1_048_576
+    transaction_commands_max: Annotated[
+        int,
+        Number(
+            1,
+            1_048_576,
+            "commands",
+            "Commands of one transaction. It must also fit one request. Follows a higher "
+            "`batch_commands_max` unless it is set.",
+        ),
+    ] = 131_072
     pipeline_commands_max: Annotated[
         int,
         Number(
@@ -313,7 +326,7 @@ class Limits:
             "One message on a peer link. Holds a largest request with all that frames its "
             "arguments, or with one batch, append or snapshot chunk.",
         ),
-    ] = 48 * MIB
+    ] = 57 * MIB
     peer_queue_bytes_max: Annotated[
         int,
         Number(

@@ -26,9 +26,10 @@ from raftkv.kv import levels
 from raftkv.kv.access.users import DEFAULT
 from raftkv.kv.databases import DATABASES
 from raftkv.kv.marks import name_of
+from raftkv.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
 from raftkv.resp.parser import RequestParser
 from raftkv.resp.values import encode_error
-from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, Network
+from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, Failure, Network
 from raftkv.server.blocking import BlockedRun
 from raftkv.server.client import Client
 from raftkv.server.command_table import Kind
@@ -72,6 +73,12 @@ REPLIES_BYTES_MAX = 16 * 1024 * 1024
 _QUEUE_SHARE = 4
 _WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
 _TOO_LARGE_REASON = "reply too large to be proxied"
+_OLD_REQUEST_BYTES_MIN = OLD_REQUEST_ARGUMENTS_MAX * ARGUMENT_OVERHEAD_BYTES
+_TOO_MANY_ARGUMENTS = Failure(
+    f"more than {OLD_REQUEST_ARGUMENTS_MAX} arguments cannot be proxied until all members have "
+    "been upgraded",
+    definite=True,
+)
 _LINK_LOST = "link to the leader lost"
 # What a leader answers that has stepped down with the commands on their way.
 _DEPOSED = encode_error(f"UNKNOWN {LEADERSHIP_LOST.reason}")
@@ -144,6 +151,9 @@ class Forwarder:
         room = context.config.limits.peer_queue_bytes_max // _QUEUE_SHARE - pending
         if node in self._down or (pending and size > room):
             return False
+        if size > _OLD_REQUEST_BYTES_MIN and self._is_too_long_for_older(run):
+            run.fail(_TOO_MANY_ARGUMENTS)
+            return True
         self._number += 1
         forward = _Forward(run, node, size, self._deadline_ms(run))
         self._forwards[self._number] = forward
@@ -159,6 +169,15 @@ class Forwarder:
         self._network.send(node, PEER_FORWARD, b"".join(parts))
         self._network.flush()
         return True
+
+    def _is_too_long_for_older(self, run: Run) -> bool:
+        """Whether a request has more arguments than a leader of 0.2.0 takes by default."""
+        context = self._context
+        return (
+            context.replica.store.level < levels.VERSION_4
+            and context.config.limits.request_arguments_max == Limits().request_arguments_max
+            and max(map(len, run.requests[run.first : run.end])) > OLD_REQUEST_ARGUMENTS_MAX
+        )
 
     def _head(self, run: Run) -> list[bytes]:
         """Return what stands in front of the requests of a run.

@@ -235,7 +235,7 @@ class KvParser:
         With `answers_errors` a wrong argument is the result of its command, as in
         Redis; else it refuses the whole.
         """
-        count = words.take_count(limits.batch_commands_max, "limits.batch_commands_max")
+        count = words.take_count(limits.transaction_commands_max, "limits.transaction_commands_max")
         command.append(count)
         for _ in range(count):
             size = words.take_count(limits.request_arguments_max, "limits.request_arguments_max")
@@ -353,7 +353,10 @@ def _whole(words: _Words, command: list[object], limits: Limits) -> Command:
     )
     most = limits.request_bytes_max + limits.batch_bytes_max
     if size > most:
-        raise CommandError(f"ERR transaction exceeds what a log entry holds ({most} bytes)")
+        raise CommandError(
+            f"ERR transaction exceeds what a log entry holds ({most} bytes): "
+            "see limits.request_bytes_max"
+        )
     return tuple(command)
 
 

@@ -122,9 +122,9 @@ class Transaction:
         """
         if spec.name not in _PUBLISHING:
             check_inside(spec)
-        most = self._limits.batch_commands_max
+        most = self._limits.transaction_commands_max
         if self.queue is not None and len(self.queue) >= most:
-            raise CommandError(f"ERR transaction exceeds limits.batch_commands_max ({most})")
+            raise CommandError(f"ERR transaction exceeds limits.transaction_commands_max ({most})")
 
     def enqueue(self, words: list[bytes]) -> None:
         """Queue one command, after MULTI.
@@ -163,6 +163,12 @@ class Transaction:
             most = limits.request_bytes_max
             raise CommandError(f"ERR transaction exceeds limits.request_bytes_max ({most} bytes)")
         held = size - self._request_bytes + _WORD_BYTES * len(words)
+        if self.queued_bytes + held > limits.uncommitted_bytes_max:
+            # Unlike an overload, a retry would not help.
+            most = limits.uncommitted_bytes_max
+            raise CommandError(
+                f"ERR transaction exceeds limits.uncommitted_bytes_max ({most} bytes)"
+            )
         self._allowance.check(held)
         self._request_words, self._request_bytes = count, size
         self.queued_bytes += held

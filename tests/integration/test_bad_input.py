@@ -380,11 +380,11 @@ def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: Cluster) -
 
 def test_what_is_queued_in_multi_is_bounded_and_given_back(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
-    too_many = [("SET", "queued", "1")] * 5000
+    too_many = [("SET", "queued", "1")] * (Limits().transaction_commands_max + 1)
     too_large = [("SET", "queued", b"x" * 9_000_000)] * 5
     with Wire(node.client) as other:
         for requests, limit in (
-            (too_many, "limits.batch_commands_max"),
+            (too_many, "limits.transaction_commands_max"),
             (too_large, "limits.request_bytes_max"),
         ):
             with Wire(node.client) as wire:

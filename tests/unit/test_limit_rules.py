@@ -90,3 +90,18 @@ def test_a_file_says_what_fits_others() -> None:
     assert found["limits.value_bytes_max"].origin == "default, to fit others"
     assert loaded.config.limits.value_bytes_max == 8 * MIB - 128 * KIB
     assert not loaded.warnings
+
+
+@pytest.mark.parametrize("whole", ["peer_frame_bytes_max", "peer_queue_bytes_max"])
+def test_a_config_of_0_2_0_keeps_its_request_size_and_gets_the_arguments_that_fit(whole) -> None:
+    for given in ({}, {"request_bytes_max": 40 * MIB}):
+        found = fitted(**{whole: 48 * MIB}, **given)
+        assert found["request_bytes_max"] == 40 * MIB
+        assert 500_000 < found["request_arguments_max"] < Limits().request_arguments_max
+
+
+def test_a_config_that_allowed_long_transactions_still_does() -> None:
+    assert fitted(batch_commands_max=500_000)["transaction_commands_max"] == 500_000
+    assert fitted(batch_commands_max=10)["transaction_commands_max"] >= 100_000
+    found = fitted(batch_commands_max=500_000, transaction_commands_max=7)
+    assert found["transaction_commands_max"] == 7

@@ -9,7 +9,6 @@ import pytest
 from raftkv.kv import history, levels
 from raftkv.kv.codec import encode_batch
 from raftkv.kv.commands import OUT_OF_MEMORY, ErrorReply, Opcode
-from raftkv.kv.store import KvStore
 from raftkv.kv.usage import TOO_MUCH_RETURNED
 from tests.unit.kv.driver import apply, check_invariants, rehearsed
 from tests.unit.kv.test_scripting import Leader, command, image

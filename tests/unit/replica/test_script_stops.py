@@ -230,3 +230,19 @@ def test_what_a_script_calls_is_what_all_members_know() -> None:
     rehearsal.close()
     assert isinstance(done.result, ErrorReply)
     assert done.command == (Opcode.EXEC, 0, 0)
+
+
+def test_a_pipeline_of_scripts_may_be_spread_over_a_thousand_entries() -> None:
+    stop = Stop(batch_commands_max=1)
+    slot = stop.add(*[script(INCR, b"k")] * 1024)
+    while stop.batches.has_scripts:
+        stop.take()
+    assert slot.answers == [list(range(1, 1025))]
+
+
+def test_the_replies_that_a_pipeline_is_owed_are_bounded_across_entries() -> None:
+    stop = Stop(batch_commands_max=1)
+    slot = stop.add(*[script(b"return string.rep('x', 1e7)")] * 8)
+    while stop.batches.has_scripts:
+        stop.take()
+    assert [type(result) for result in slot.answers[0]] == [bytes] * 6 + [ErrorReply] * 2

@@ -36,8 +36,8 @@ watched, the connection's reads are linearizable.
 * Of the `here` commands, only `PING`, `ECHO`, `SELECT` of the current database, `UNWATCH`,
   `PUBLISH` and `SPUBLISH` may be queued. `KV EXEC`, `KV TXN` and session commands may not. Nor may
   `KEYS`, `SCAN`, `KV GET ... REV`, `KV RANGE` and `KV HISTORY`, which could stall every node.
-* A transaction holds at most `limits.batch_commands_max` commands and, with its watched keys, must
-  fit into one request.
+* A transaction holds at most `limits.transaction_commands_max` commands and, with its watched keys,
+  must fit into one request.
 
 `KV TXN` compares and acts in one round trip, as in etcd ([example](../howto/recipes.md#locks)):
 

@@ -190,10 +190,10 @@ class TestQueueing:
 
 class TestLimits:
     def test_the_number_of_commands(self) -> None:
-        client = Node(limits=Limits(batch_commands_max=3)).client()
+        client = Node(limits=Limits(transaction_commands_max=3)).client()
         replies = ask(client, "MULTI", *["SET a 1"] * 4, "EXEC")
         assert replies[1:4] == [QUEUED] * 3
-        assert replies[4] == "ERR transaction exceeds limits.batch_commands_max (3)"
+        assert replies[4] == "ERR transaction exceeds limits.transaction_commands_max (3)"
         assert replies[5] == ABORTED
 
     def test_words_and_bytes_and_that_what_fits_can_be_forwarded(self) -> None:
@@ -476,8 +476,8 @@ TXN_ERRORS = [
     ("KV TXN 0 1 0", "ERR syntax error: a command without words"),
     ("KV TXN 0 1 2 GET", "ERR syntax error: more words are announced than given"),
     ("KV TXN 0 0 0 0", "ERR syntax error: more words are given than announced"),
-    ("KV TXN 99999999999 0 0", "ERR transaction exceeds limits.request_arguments_max (65536)"),
-    ("KV TXN 0 5000 0", "ERR transaction exceeds limits.batch_commands_max (4096)"),
+    ("KV TXN 99999999999 0 0", "ERR transaction exceeds limits.request_arguments_max (1048576)"),
+    ("KV TXN 0 500000 0", "ERR transaction exceeds limits.transaction_commands_max (131072)"),
     ("KV TXN 1 k NAME = v 0 0", "ERR a compare is of VALUE, EXISTS, CREATE, MODIFY or VERSION"),
     ("KV TXN 1 k VALUE == v 0 0", "ERR a compare is one of =, !=, < and >"),
     (
@@ -581,7 +581,7 @@ def test_a_transaction_that_grows_beyond_an_entry_is_refused() -> None:
     )
     client = Node(limits=limits).client()
     reply = client.ask("KV EXEC 0 400 " + "2 GET a " * 400)
-    assert reply == "ERR transaction exceeds what a log entry holds (8192 bytes)"
+    assert reply.startswith("ERR transaction exceeds what a log entry holds (8192 bytes): see")
 
 
 def test_errors_without_text_of_utf8_do_not_leave_the_log_unreadable() -> None:

@@ -1,0 +1,77 @@
+"""The default limits are above what job queues and caches send in one call."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.config import Limits, TimingConfig
+from raftkv.kv import levels
+from raftkv.kv.commands import Opcode
+from raftkv.kv.scripting import Clockwork, Scripting
+from tests.unit.kv.test_entry_memory import multi
+from tests.unit.kv.test_scripting import Leader, command
+from tests.unit.server.harness import Cluster, Node, encode
+
+
+@pytest.mark.parametrize("count", [4097, pytest.param(100_000, marks=pytest.mark.long)])
+def test_a_long_transaction_is_executed(count):
+    client = Node().client()
+    client.send(encode("MULTI") + encode("INCR", "n") * count + encode("EXEC"))
+    replies = []
+    for _ in range(count):
+        if len(replies) == count + 2:
+            break
+        client.node.wait(50)
+        client.node.replica.turn()
+        replies += client.replies()
+    assert replies[-1] == list(range(1, count + 1))
+
+
+@pytest.mark.parametrize("fields", [33_000, pytest.param(500_000, marks=pytest.mark.long)])
+def test_a_request_with_many_arguments_is_executed(fields):
+    words = [b"%d" % (number // 2) for number in range(2 * fields)]
+    assert Node().client().ask(encode("HSET", "h", *words)) == fields
+
+
+def test_a_transaction_that_can_never_be_queued_names_the_setting():
+    client = Node(limits=Limits(uncommitted_bytes_max=1 << 16)).client()
+    client.send(encode("MULTI") + encode("SET", "k", "v" * 40_000) * 2)
+    assert "limits.uncommitted_bytes_max" in client.replies()[-1]
+
+
+def test_a_leader_of_0_2_0_is_sent_no_request_that_it_would_drop():
+    cluster = Cluster()
+    cluster["n2"].replica.store._keyspace.level = levels.SAID
+    client = cluster["n2"].client()
+    client.ask("RAFT ROUTING proxy")
+    client.send(encode("DEL", *["k"] * 70_000))
+    cluster.turn()
+    (reply,) = client.replies()
+    assert reply.startswith("NOTAPPLIED more than 65536 arguments")
+
+
+def slow_leader(level):
+    """Return a leader on whose clock each command of a script takes about a millisecond."""
+    ticks = iter(range(10**9))
+    clockwork = Clockwork(lambda: next(ticks), TimingConfig().script_timeout_ms, 150)
+    leader = Leader(Scripting(Limits(), clockwork))
+    leader.take((int(Opcode.SET_LEVEL), level))
+    return leader
+
+
+LOOP = "for i=1,ARGV[1] do redis.call('incr','n') end return 1"
+
+
+def test_a_script_gets_seconds_once_all_members_wait_for_a_busy_leader():
+    assert slow_leader(levels.NEWEST).run(LOOP, 2500) == 1
+    assert "longer than 150 ms" in slow_leader(levels.SAID).run(LOOP, 2500).message
+    error = slow_leader(levels.NEWEST).run(LOOP, 3500)
+    assert "longer than 3000 ms (timing.script_timeout_ms)" in error.message
+
+
+def test_the_scripts_of_a_transaction_share_a_time_limit():
+    leader = slow_leader(levels.NEWEST)
+    (error,) = leader.take(multi(*[command("EVAL", LOOP, 0, 2500)] * 6))
+    assert error.message.startswith("EXECABORT")
+    assert "timing.script_timeout_ms" in error.message
+    assert leader.get("n") is None
