@@ -25,7 +25,7 @@ from raftkv.kv import levels
 from raftkv.kv.access.judge import Judge
 from raftkv.kv.commands import Command
 from raftkv.resp.values import encode_error
-from raftkv.seams import Slot
+from raftkv.seams import NOT_LEADER, Slot
 from raftkv.server.blocking import BlockedRun
 from raftkv.server.client import Client, GoneClient
 from raftkv.server.command_table import WRONG, CommandSpec, Kind
@@ -104,6 +104,7 @@ class RequestStream:
         "_limits",
         "_pipeline_max",
         "_replica",
+        "_rerouting",
         "_situation",
         "_words",
         "announcements",
@@ -163,6 +164,7 @@ class RequestStream:
         self._backlog: list[list[bytes]] = []
         self._has_kv_requests = False
         self._exclusive = False  # a run that holds up everything after it
+        self._rerouting = False  # such a run is routed again once those before it are answered
 
     def choose_words(self) -> None:
         """Let commands be in runs exactly when every command is taken, and carried out."""
@@ -448,6 +450,7 @@ class RequestStream:
             replies.reads_pending -= 1
         if run.exclusive:
             self._exclusive = False
+            self._rerouting = run.failure is NOT_LEADER
             self.blocked = None
         failure = run.failure
         if failure is not None and not failure.definite:
@@ -558,6 +561,10 @@ class RequestStream:
 
     def _may_resume(self) -> bool:
         """Whether the backlog may be tried again."""
+        if self._rerouting:
+            if self.replies.queue:
+                return False
+            self._rerouting = False
         return self.client.writable and not self._exclusive and not self.is_held
 
     def _resume(self) -> None:

@@ -42,6 +42,14 @@ def logged_in(node: Node, name: str = "ann", password: str = "pw") -> Client:
 
 
 class TestChanges:
+    def test_one_in_a_pipeline_waits_for_the_write_before_it(self, node: Node) -> None:
+        client = node.client()
+        client.send(pipeline("SET a 1", "ACL SETUSER bob on", "ECHO next", "ACL DELUSER bob"))
+        client.connection.stream.flush()
+        for _ in range(3):
+            node.replica.turn()
+        assert client.replies() == [b"OK", b"OK", b"next", 1]
+
     def test_count_for_connections_that_are_open(self, node: Node) -> None:
         ann, admin = logged_in(node), node.client()
         assert ann.ask("SET b 1") == KEY
