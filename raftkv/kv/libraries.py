@@ -141,6 +141,11 @@ def stats(keyspace: Keyspace, _command: Command) -> object:
 def parse_function(arguments: list[bytes], limits: Limits) -> Command:
     """FUNCTION LOAD | RESTORE | DELETE | FLUSH | LIST | DUMP | STATS"""
     subcommand, rest = arguments[1].upper(), arguments[2:]
+    if len(rest) > _ARGUMENTS_MAX.get(subcommand, len(rest)):
+        raise CommandError(
+            f"ERR unknown subcommand or wrong number of arguments for '{_shown(arguments[1])}'. "
+            "Try FUNCTION HELP."
+        )
     return _SUBCOMMANDS[subcommand](rest, limits)
 
 
@@ -213,6 +218,7 @@ def _parse_only(opcode: Opcode) -> Parser:
     return lambda _words, _limits: (int(opcode),)
 
 
+_ARGUMENTS_MAX: Final = {b"FLUSH": 1, b"RESTORE": 2}
 _SUBCOMMANDS: Final[dict[bytes, Parser]] = {
     b"LOAD": _parse_load,
     b"RESTORE": _parse_restore,

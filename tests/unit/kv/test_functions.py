@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.errors import CommandError
 from raftkv.kv import known_scripts, levels, values
 from raftkv.kv.commands import ErrorReply, Opcode
 from raftkv.kv.known_scripts import digest_of
@@ -129,3 +130,9 @@ def test_what_a_library_keeps_to_itself_is_no_state() -> None:
     leader.take(command("FUNCTION", "LOAD", text + "redis.call('SET', keys[1], n) return n end)"))
     assert leader.take(command("FCALL", "f", 1, "k"), command("FCALL", "f", 1, "k")) == [1, 2]
     assert leader.get("k") == b"2"
+
+
+@pytest.mark.parametrize("words", [("FLUSH", "ASYNC", "x"), ("RESTORE", "payload", "FLUSH", "x")])
+def test_a_surplus_argument_is_refused(words: tuple[str, ...]) -> None:
+    with pytest.raises(CommandError, match="wrong number of arguments"):
+        command("FUNCTION", *words)
