@@ -18,6 +18,7 @@ from raftkv.kv.databases import MARK, PREFIXES_END, RESERVED_NAME, prefix_in, pr
 from raftkv.kv.key_places import (
     CONDITION_WORDS,
     ONCE_WORDS,
+    has_one_key,
     key_places,
     may_wrap,
     name_of,
@@ -36,6 +37,13 @@ _SCRIPTS: Final = {
 }
 # They name their database themselves, and their scripts get keys without a prefix.
 SCRIPTS_IN_DATABASE: Final = frozenset((b"KV|EVAL", b"KV|EVAL_RO"))
+# The common case: the first argument is the only name, in either spelling of the command.
+_ONE_KEY: Final = frozenset(
+    spelling
+    for name in (row.name.encode() for row in ROWS)
+    if has_one_key(name) and name != b"SORT_RO"
+    for spelling in (name, name.lower())
+)
 _SCAN_OPTIONS: Final = {b"MATCH": 1, b"COUNT": 1, b"TYPE": 1}
 _RANGE_OPTIONS: Final = {b"FROM": 1, b"LIMIT": 1, b"REV": 1}
 # Commands that may create a key, and those that may create only their second one.
@@ -49,6 +57,8 @@ def qualify(words: Words, database: int) -> Words:
     Raises:
         CommandError: In database 0, it uses a reserved name.
     """
+    if database and words[0] in _ONE_KEY and len(words) > 1:
+        return [words[0], prefix_of(database) + words[1], *words[2:]]
     name = name_of(words)
     if name == b"KV|ONCE":
         return words[:ONCE_WORDS] + _wrapped(name, words[ONCE_WORDS:], database)

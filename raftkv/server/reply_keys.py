@@ -9,7 +9,7 @@ Pure. Caller: `stream`. Tests: tests/unit/server/test_database_isolation.py.
 from __future__ import annotations
 
 from copy import copy
-from typing import Any
+from typing import Any, Final
 
 from raftkv.kv import levels
 from raftkv.kv.commands import ErrorReply
@@ -20,9 +20,13 @@ from raftkv.resp.elements import split_values
 from raftkv.resp.values import encode
 from raftkv.server.runs import Run
 
+_WITHOUT_KEYS: Final = frozenset((int, float, str, type(None)))
+
 
 def remove_prefixes(run: Run, level: int) -> None:
     """Convert the results or replies of a finished run, in a cluster of this level."""
+    if run.results is not None and _WITHOUT_KEYS.issuperset(map(type, run.results)):
+        return
     requests = run.requests[run.first : run.end]
     if run.results is not None:
         run.results = [

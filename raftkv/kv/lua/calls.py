@@ -75,6 +75,8 @@ _UNDONE: Final = ": nothing of it was done"
 _OVERSHOOT: Final = "OOM script would exceed 'maxmemory' by more than 64 MiB" + _UNDONE
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
 _WRITES: Final = frozenset(map(int, WRITE_OPCODES))
+# A single byte is the fastest to search for.
+_MARK_START: Final = MARK[0]
 _BYTES: Final = frozenset((bytes,))
 
 
@@ -312,10 +314,8 @@ class Calls:
         keyspace = self._keyspace
         assert keyspace is not None
         if not self.database:
-            for one in words:
-                if one.startswith(MARK):
-                    stored_requests.check_unprefixed(words)
-                    break
+            if _MARK_START in (joined := b"".join(words)) and MARK in joined:
+                stored_requests.check_unprefixed(words)
             if word.is_plain and self._judge is None:
                 assert word.parse is not None
                 return self._take(keyspace, word.parse(words, self._limits))

@@ -44,7 +44,7 @@ def user(cluster, name, *lines, node="n1"):
 
 
 class TestSessions:
-    @pytest.mark.parametrize("node", ["n1", "n2"])
+    @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.long)])
     @pytest.mark.parametrize(
         ("owner", "other"),
         [("pay", "app"), ("pay", "admin"), ("pay", "default"), ("default", "app")],
@@ -92,7 +92,7 @@ class TestSessions:
         assert pay.ask("KV ONCE 1 2 1 INCR pay:n") == 2
         assert user(cluster, "app").ask("KV OUTCOME 1 1") == [b"applied", 1]
 
-    @pytest.mark.parametrize("node", ["n1", "n2"])
+    @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.long)])
     @pytest.mark.parametrize("level", [levels.SAID, levels.NEWEST])
     @pytest.mark.parametrize(
         "wrapper", ["", "KV EXEC 0 1 4", "KV TXN 1 l EXISTS = 0 1 2 DEL l 1 4"]
@@ -118,7 +118,9 @@ class TestLeases:
         ["KV TXN 1 pay:lock EXISTS = 0 1 2 GET pay:lock 2 2 GET pay:lock 4 KV LEASE REVOKE 7"],
     )
 
-    @pytest.mark.parametrize(("node", "database"), [("n1", 0), ("n2", 3)])
+    @pytest.mark.parametrize(
+        ("node", "database"), [("n1", 0), pytest.param("n2", 3, marks=pytest.mark.long)]
+    )
     @pytest.mark.parametrize("lines", WAYS)
     @pytest.mark.parametrize("name", ["app", "pay"])
     def test_revoking_needs_write_permission_on_its_keys(
