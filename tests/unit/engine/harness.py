@@ -316,6 +316,7 @@ class Cluster:
         *,
         reads: bool = False,
         asks: bool = False,
+        stalled_ms: int = 0,
     ) -> Ready:
         """Take one step of one node."""
         node = self.nodes[name]
@@ -327,6 +328,7 @@ class Cluster:
             reads=reads,
             asks=asks,
             wall_ms=self.now_ms,
+            stalled_ms=stalled_ms,
         )
         if ready.records:
             node.writes.append((ready.sequence, ready.records, ready.commit_hint))

@@ -55,6 +55,7 @@ class FakeClock:
 class FakeNetwork:
     def __init__(self) -> None:
         self.sent: list[tuple[NodeId, int, bytes]] = []
+        self.announced: list[tuple[int, bytes]] = []
         self.flushes = 0
 
     def send(self, node: NodeId, kind: int, body: bytes) -> None:
@@ -62,6 +63,9 @@ class FakeNetwork:
 
     def flush(self) -> None:
         self.flushes += 1
+
+    def announce(self, kind: int, body: bytes) -> None:
+        self.announced.append((kind, body))
 
 
 class FakeObserver:

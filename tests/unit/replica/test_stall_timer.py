@@ -1,0 +1,83 @@
+"""The timer ticks in commands, and nowhere else."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from raftkv.replica.stall_timer import may_interrupt, ticking
+
+
+def called_through(modules: str, action):
+    """Call an action from a stack of frames that belong to these modules, outermost first."""
+    for name in reversed(modules.split()):
+        action = eval("lambda: inner()", {"__name__": name, "inner": action})
+    return action()
+
+
+@pytest.mark.parametrize(
+    ("stack", "allowed"),
+    [
+        ("raftkv.replica.replica raftkv.kv.store", True),
+        ("raftkv.replica.replica raftkv.kv.store sortedcontainers.sortedlist", True),
+        ("raftkv.server.connection raftkv.resp.parser raftkv.growing_bytes", True),
+        ("raftkv.transport.link raftkv.node raftkv.server.forwarding", True),
+        ("raftkv.replica.replica raftkv.engine.core pysyncobj.syncobj", False),
+        ("raftkv.replica.durability raftkv.storage.wal raftkv.framing", False),
+        ("raftkv.replica.outbox raftkv.transport.link raftkv.framing", False),
+        ("raftkv.server.connection ssl", False),
+        ("raftkv.server.connection asyncio.sslproto", False),
+        ("raftkv.replica.replica raftkv.observe.logs logging", False),
+        ("raftkv.replica.replica raftkv.replica.stalls raftkv.replica.shell", False),
+        ("raftkv.kv.store raftkv.replica.stall_timer", False),
+        ("asyncio.runners", False),
+        ("raftkv.observe.http", False),
+    ],
+)
+def test_the_innermost_known_module_decides(stack: str, allowed: bool) -> None:
+    assert called_through(stack, lambda: may_interrupt(sys._getframe())) is allowed
+
+
+class Announcer:
+    """Also the loop; every tick fails."""
+
+    def __init__(self) -> None:
+        self.ticks = 0
+        self.is_stalled = False
+        self.soon: list[object] = []
+
+    def tick(self) -> None:
+        self.ticks += 1
+        self.is_stalled = True
+        raise MemoryError
+
+    def end(self) -> None:
+        self.is_stalled = False
+
+    def call_soon(self, callback: object) -> None:
+        self.soon.append(callback)
+
+
+def test_a_command_is_interrupted_and_does_not_notice() -> None:
+    announcer = Announcer()
+
+    def command() -> None:
+        while announcer.ticks < 3:
+            pass
+
+    with ticking(announcer, announcer):
+        called_through("raftkv.kv.store", command)
+    assert announcer.soon == [announcer.end]
+    assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
+
+
+def test_off_the_main_thread_there_is_no_timer() -> None:
+    def timer() -> tuple[float, float]:
+        with ticking(Announcer(), Announcer()):
+            return signal.getitimer(signal.ITIMER_VIRTUAL)
+
+    with ThreadPoolExecutor(1) as threads:
+        assert threads.submit(timer).result() == (0, 0)
