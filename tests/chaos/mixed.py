@@ -5,9 +5,9 @@
     python tests/chaos/mixed.py --duration 60 --plant stale-read        (must be illegal)
 
 Cuts and bad links, kills, storms, pauses, slow, failing, full, rotten and wiped disks,
-power cuts, clock jumps and floods; now and then two at once. Nodes take snapshots all
-the time. `--plant` makes the recording clients lie about one operation in many: a run
-that calls such a history legal would be worth nothing.
+power cuts, clock jumps, floods and long commands; now and then two at once. Nodes take
+snapshots all the time. `--plant` makes the recording clients lie about one operation in many:
+a run that calls such a history legal would be worth nothing.
 
 A run of 1800 seconds or more has to see every nemesis strike 20 times with operations in
 flight, and 200,000 acknowledged operations; a shorter one, proportionally less. Whatever

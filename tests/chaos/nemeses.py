@@ -19,7 +19,7 @@ from raftkv.lab.links import Direction
 from tests.chaos import disk_nemeses  # registers its own
 from tests.chaos.field import EXIT_REFUSED, NEMESES, Field, may_end, nemesis
 from tests.chaos.hurt_cluster import HurtNode
-from tests.integration.wire import Wire
+from tests.integration.wire import ReplyError, Wire, encode
 
 # Longer than a request may take, so that silence is noticed.
 _PROBE_PATIENCE_S = 8.0
@@ -341,6 +341,39 @@ def suspended(field: Field) -> Iterator[None]:
     field.strikes()
     node.wishes.boot_offset_ms += field.dice.choice((200, 1_000, 30_000, 3_600_000))
     yield
+
+
+_LOOP = "for _ = 1, tonumber(ARGV[1]) do end return redis.call(ARGV[2], KEYS[1])"
+
+
+def _long_requests(dice: random.Random) -> list[tuple[str | int, ...]]:
+    """Return what takes up to a few seconds in a script, or on every node that applies it."""
+    if dice.random() < 0.5:
+        name, command = dice.choice((("EVAL", "INCR"), ("EVAL_RO", "GET")))
+        return [(name, _LOOP, 1, "long:count", dice.randint(20, 200) * 1_000_000, command)]
+    members = [word for number in range(2000) for word in (number, f"m{number}")]
+    unions = [("ZUNIONSTORE", "long:union", 2, "long:set", "long:set")] * dice.randint(50, 300)
+    tidying = ("DEL", "long:set", "long:union")
+    return [("MULTI",), ("ZADD", "long:set", *members), *unions, tidying, ("EXEC",)]
+
+
+@nemesis
+def long_command(field: Field) -> Iterator[None]:
+    """A client asks the leader for something that takes longer than an election timeout."""
+    leader, requests = field.leader, _long_requests(field.dice)
+    outcome = "without an answer"
+    field.strikes()
+    with contextlib.ExitStack() as stack:
+        wire = None
+        with contextlib.suppress(OSError):
+            wire = Wire(leader.client, timeout_s=_PROBE_PATIENCE_S, connect_timeout_s=1.0)
+            stack.enter_context(wire).send(b"".join(encode(*words) for words in requests))
+        yield
+        with contextlib.suppress(OSError):
+            if wire is not None:
+                *_, last = (wire.read() for _ in requests)
+                outcome = "with an error" if isinstance(last, ReplyError) else "with a result"
+    field.facts[f"long commands {outcome}"] += 1
 
 
 @nemesis
