@@ -5,11 +5,12 @@ loses a write only if just the right nodes then fail in just the right order. So
 these rules are about what *could* happen next, which is wrong already:
 
 * a committed entry could be lost: some node without it would win an election;
-* a leader believes that a follower holds what it does not hold;
+* a leader believes that a follower holds what it does not hold, or has answered a round;
 * a node votes twice in a term, also with another disk; a leader lacks votes;
 * a node goes by another configuration than the last one in its log;
 * two changes of the membership are under way at once;
-* a leader that is well and heard by all is deposed; one that hears no quorum stays;
+* a leader that is well and heard by all is deposed, also by a long command that was announced;
+  one that hears no quorum stays;
 * a follower that is well does not catch up.
 
 As in `tests.sim.invariants`, which keeps what is on each disk, no node is believed
@@ -22,11 +23,12 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from raftkv.engine.messages import Message, VoteReply, VoteRequest
-from raftkv.engine.ready import KIND_CONFIGURATION, PeerMessage
+from raftkv.engine.messages import AppendReply, Message, RoundReply, VoteReply, VoteRequest
+from raftkv.engine.ready import KIND_CONFIGURATION, PeerBusy, PeerMessage
 from raftkv.types import NodeId
 from tests.sim.disk import PLENTY_BYTES
 from tests.sim.invariants import DiskRecord, Violation
+from tests.sim.network import knows_busy_frames
 from tests.sim.workers import ON_LOOP_MS
 
 if TYPE_CHECKING:
@@ -93,6 +95,10 @@ class Foresight:
         self._seat: _Seat | None = None
         self._tenure = _Tenure("", 0, 0.0)
         self._frozen_until: dict[str, float] = {}
+        # Ends of the stalls that must not cost a firm leader its term, and of all others.
+        self._announced: dict[str, float] = {}
+        self._ailing_until: dict[str, float] = {}
+        self._answered: dict[tuple[str, str, int], int] = {}
         # When leadership was last on its way to somebody else on purpose.
         self.handed_over_ms = -1e9
         cluster.invariants.message_listeners.append(self._hear)
@@ -113,6 +119,7 @@ class Foresight:
             self.a_leader_has_votes_of_a_quorum(node)
         self.one_membership_change_at_a_time(node)
         self.acknowledged_means_held(node)
+        self.a_confirmed_round_was_answered(node)
         place = (node.name, core.term)
         if core.commit_index > self._commits.get(place, 0):
             self._commits[place] = core.commit_index
@@ -175,7 +182,10 @@ class Foresight:
 
     def _hear(self, node: SimNode, target: NodeId, message: Message) -> None:
         """Votes are what voters say, and what candidates ask others to add to their own."""
-        if type(message) is VoteReply and message.granted and not message.pre:
+        if type(message) is AppendReply or type(message) is RoundReply:
+            place = (target, node.name, message.term)
+            self._answered[place] = max(message.round, self._answered.get(place, 0))
+        elif type(message) is VoteReply and message.granted and not message.pre:
             self.one_vote_a_term(node, message.term, target)
         elif type(message) is VoteRequest and not message.pre:
             self.one_vote_a_term(node, message.term, node.name)
@@ -235,6 +245,17 @@ class Foresight:
                     f"{node.name} counts on {name} for entry {match}, which is not durable there",
                 )
 
+    def a_confirmed_round_was_answered(self, node: SimNode) -> None:
+        """Reads and leases rest on answers, for which nothing else stands in."""
+        self._checks["a_confirmed_round_was_answered"] += 1
+        engine = node.replica._core._engine
+        for name, state in engine.peers.items():
+            if state.confirmed_round > self._answered.get((node.name, name, engine.term), 0):
+                raise self._broken(
+                    "a_confirmed_round_was_answered",
+                    f"{node.name} counts on {name} for round {state.confirmed_round}",
+                )
+
     def committed_cannot_be_lost(self, node: SimNode, index: int) -> None:
         """No node without a committed entry has a log that a quorum would vote for."""
         self._checks["committed_cannot_be_lost"] += 1
@@ -276,6 +297,12 @@ class Foresight:
 
     # ----------------------------------------------------------------- sampling
 
+    def announces(self, node: SimNode, end_ms: float) -> None:
+        """A node begins a long command, and all its busy frames will leave."""
+        nodes = self._cluster.nodes.values()
+        if self._seat is not None and all(knows_busy_frames(one) for one in nodes if one.alive):
+            self._announced[node.name] = end_ms
+
     def _sample(self) -> None:
         now_ms = self._cluster.world.now_ms
         self._look_at_nodes(now_ms)
@@ -299,12 +326,14 @@ class Foresight:
                 self._frozen_until[name] = max(
                     node.paused_until_ms + WAKE_MS, self._frozen_until.get(name, 0.0)
                 )
+                if self._seat is None or self._announced.get(name) != node.paused_until_ms:
+                    self._ailing_until[name] = self._frozen_until[name]
             well = (
                 node.alive
                 and name in self._cluster.nodes
                 and now_ms > max(self._slow_until.get(name, 0.0), node.slow_until_ms)
                 and node.crash_probability == 0.0
-                and not self._sleeps(name, now_ms)
+                and now_ms >= self._ailing_until.get(name, 0.0)
                 and node.disk.space >= PLENTY_BYTES
                 and self._lives.get(name) == node.life
             )
@@ -331,11 +360,16 @@ class Foresight:
                 for item in node.replica._arrivals._items:
                     if type(item) is PeerMessage:
                         self._unread_ms[item.node, name] = now_ms
+                    elif type(item) is PeerBusy:
+                        held_ms, way = self._cluster.network.held_ms, (item.node, name)
+                        held_ms[way] = max(held_ms.get(way, 0.0), now_ms + item.hold_ms)
 
     def _heard_ms(self, source: str, target: str) -> float:
         """When a node last heard another: a message that waits for a turn is yet to be heard."""
         way = (source, target)
-        return max(self._cluster.network.delivered_ms.get(way, 0.0), self._unread_ms.get(way, 0.0))
+        network = self._cluster.network
+        times_ms = (network.delivered_ms, network.held_ms, self._unread_ms)
+        return max(one.get(way, 0.0) for one in times_ms)
 
     def _sleeps(self, name: str, now_ms: float) -> bool:
         return now_ms < self._frozen_until.get(name, 0.0)
@@ -459,6 +493,8 @@ class Foresight:
                 or known[:2] != (core.term, match)
                 or match >= core.commit_index
                 or not self._are_well(leader.name, name, now_ms, 0.0)
+                or self._sleeps(leader.name, now_ms)
+                or self._sleeps(name, now_ms)
                 or core.configuration.member(self._cluster.nodes[name].replica.node_id) is None
             ):
                 self._progress[place] = (core.term, match, now_ms)

@@ -3,7 +3,7 @@
 Each stamp that a leader makes is remembered with the true time; looked at is what became
 of those that were applied. Then no lease ends early if lease time never gains on true
 time by more than clocks drift, and it ends late by the gaps between leaders only, if
-between two stamps of one leader it never loses more than that.
+between two stamps of one leader it never loses more than that and its long commands.
 """
 
 from __future__ import annotations
@@ -31,14 +31,17 @@ class LeaseTimeWatch:
         self.gaps_ms = 0.0
         self.problem = ""
         # Of one term, because who succeeds a leader may stamp what that did last.
-        self._made: dict[tuple[Term, int, int], float] = {}
+        self._made: dict[tuple[Term, int, int], tuple[float, float]] = {}
         self._newest_index = 0
+        self._stalled_ms = 0.0
         self._least_ahead_ms = math.inf
         self._last: tuple[int, float, Term] | None = None
 
-    def stamped(self, now_ms: float, term: Term, log_time_ms: int, lease_time_ms: int) -> None:
-        """A leader stamped a batch, which may be committed or not."""
-        self._made[term, lease_time_ms, log_time_ms] = now_ms
+    def stamped(
+        self, now_ms: float, term: Term, log_time_ms: int, lease_time_ms: int, stalled_ms: float = 0
+    ) -> None:
+        """A leader stamped a batch, committed or not, after so much time in long commands."""
+        self._made[term, lease_time_ms, log_time_ms] = (now_ms, stalled_ms)
 
     def note(self, store: KvStore, term: Term | None) -> None:
         """Look at a store that may have applied further.
@@ -50,9 +53,10 @@ class LeaseTimeWatch:
         if store.applied_index <= self._newest_index or term is None:
             return
         self._newest_index = store.applied_index
-        made_ms = self._made.get((term, store.lease_time_ms, store.log_time_ms))
-        if made_ms is None:
+        made = self._made.get((term, store.lease_time_ms, store.log_time_ms))
+        if made is None:
             return
+        made_ms, stalled_ms = made
         lease_time_ms = store.lease_time_ms
         # Against the fastest clock: this may only fall.
         ahead_ms = lease_time_ms - made_ms * (1 + DRIFT)
@@ -61,8 +65,12 @@ class LeaseTimeWatch:
             self.problem = f"lease time gained {gain_ms:.0f} ms on true time"
         self._least_ahead_ms = min(self._least_ahead_ms, ahead_ms)
         if self._last is not None:
-            self._compare(*self._last, lease_time_ms, made_ms, term)
+            before, before_ms, before_term = self._last
+            if term == before_term:
+                before_ms += stalled_ms - self._stalled_ms
+            self._compare(before, before_ms, before_term, lease_time_ms, made_ms, term)
         self._last = (lease_time_ms, made_ms, term)
+        self._stalled_ms = stalled_ms
 
     def _compare(
         self, before: int, before_ms: float, before_term: Term, now: int, now_ms: float, term: Term

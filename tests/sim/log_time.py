@@ -35,6 +35,7 @@ class _Stamp(NamedTuple):
     now_ms: float
     log_time_ms: int
     lease_time_ms: int
+    stalled_ms: float
 
 
 class LogTimeWatch:
@@ -79,19 +80,32 @@ class LogTimeWatch:
         self.loss_ms = max(self.loss_ms, self.most_ms - ahead_ms)
 
     def stamped(
-        self, name: str, life: int, term: Term, now_ms: float, stamp: tuple[int, int]
+        self,
+        leader: tuple[str, int, Term],
+        now_ms: float,
+        stamp: tuple[int, int],
+        stalled_ms: float,
     ) -> None:
-        """Take note of both times that a leader stamps on a batch."""
+        """Take note of both times that a leader stamps on a batch.
+
+        Args:
+            leader: Its name, life and term.
+            now_ms: True time.
+            stamp: Log time and lease time.
+            stalled_ms: All of its long commands so far, in which lease time may pause.
+        """
+        name, _, term = leader
         self._checks["time_goes_on_under_a_leader"] += 1
-        made = _Stamp(now_ms, *stamp)
-        before = self._stamps.get((name, life, term))
-        self._stamps[name, life, term] = made
+        made = _Stamp(now_ms, *stamp, stalled_ms)
+        before = self._stamps.get(leader)
+        self._stamps[leader] = made
         if before is None:
             return
         passed_ms = (now_ms - before.now_ms) * (1 - _DRIFT) - _ROUNDING_MS
         log_ms = made.log_time_ms - before.log_time_ms
         lease_ms = made.lease_time_ms - before.lease_time_ms
-        if log_ms < passed_ms * (1 - SLEW_RATE) or lease_ms < passed_ms:
+        paused_ms = stalled_ms - before.stalled_ms
+        if log_ms < passed_ms * (1 - SLEW_RATE) or lease_ms < passed_ms - paused_ms:
             raise Violation(
                 f"{name} leads term {term}; in {now_ms - before.now_ms:.0f} ms log time went on "
                 f"by {log_ms} ms and lease time by {lease_ms} ms",

@@ -8,15 +8,20 @@ Worse than TCP: when a link breaks between two living processes, what was on it
 may arrive late, behind what a newer link brings, and what had arrived may
 arrive again (`late_share`, `copied_share`). Of a process that died, what it had
 sent may still arrive, but never on a newer link than its own.
+
+Busy frames go beside the link: they overtake other frames and each other, and may be lost.
 """
 
 from __future__ import annotations
 
+import random
 from collections import Counter, deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from raftkv.engine.ready import PeerHello
+from raftkv.kv import levels
+from raftkv.replica.stalls import decode_busy
 from raftkv.types import NodeId
 from tests.sim.versions import can_link
 from tests.sim.world import World
@@ -61,6 +66,7 @@ class SimNetwork:
         slowness: Factor on the delay of single directions.
         stalled: How many faults hold a direction.
         happened: Counts of what became of frames, by `KINDS`.
+        held_ms: Until when the busy frames of a direction have asked to wait.
     """
 
     def __init__(self, world: World, *, delay_ms: tuple[float, float] = (0.1, 3.0)) -> None:
@@ -76,6 +82,8 @@ class SimNetwork:
         self._links: dict[frozenset[str], _Link] = {}
         self._generation = 0
         self.delivered_ms: dict[Direction, float] = {}
+        self.held_ms: dict[Direction, float] = {}
+        self._side_dice = random.Random(f"side links of seed {world.seed}")
         self.sent = 0
         self.lost = 0
 
@@ -219,6 +227,33 @@ class SimNetwork:
         link.arrival_ms[source, target] = at
         self.world.after(at - self.world.now_ms, lambda: self._deliver(link, source, target))
 
+    def announce(self, source: str, kind: int, body: bytes) -> None:
+        """Send a busy frame over all side links of a node; that may fail."""
+        dice, lost_share = self._side_dice, self.nodes[source].busy_lost_share
+        if dice.random() < lost_share / 10:
+            raise OSError("simulated: a side link fails")
+        for target in self.linked(source):
+            if dice.random() >= lost_share:
+                self.world.note(body)
+                link = self._links[self._pair(source, target)]
+                late_ms = dice.uniform(*self.late_ms) if dice.random() < lost_share / 3 else 0.0
+                self._send_beside(link, (source, target), (kind, body), late_ms)
+
+    def _send_beside(self, link: _Link, way: Direction, frame: Frame, late_ms: float) -> None:
+        def arrive() -> None:
+            node, source = self.nodes[way[1]], NodeId(way[0])
+            if self._links.get(self._pair(*way)) is not link or not knows_busy_frames(node):
+                return
+            if way in self.stalled:
+                self._send_beside(link, way, frame, 200.0)
+                return
+            until_ms = self.world.now_ms + decode_busy(source, frame[1]).hold_ms
+            self.held_ms[way] = max(until_ms, self.held_ms.get(way, 0.0))
+            node.receive(source, *frame)
+
+        delay_ms = self._side_dice.uniform(*self.delay_ms) * self.slowness.get(way, 1.0)
+        self.world.after(delay_ms + late_ms, arrive)
+
     def _deliver(self, link: _Link, source: str, target: str) -> None:
         if self._links.get(self._pair(source, target)) is not link:
             return
@@ -271,6 +306,11 @@ class SimNetwork:
             self._flush(way)
 
 
+def knows_busy_frames(node: SimNode) -> bool:
+    """Whether a node runs, and in a version that does not ignore them."""
+    return node.alive and node.replica._levels.newest >= levels.VERSION_4
+
+
 class NodeNetwork:
     """One node's view: implements seams.Network."""
 
@@ -286,8 +326,8 @@ class NodeNetwork:
         pass
 
     def announce(self, kind: int, body: bytes) -> None:
-        for peer in self._network.linked(self._node.name):
-            self.send(NodeId(peer), kind, body)
+        self._node.effect()
+        self._network.announce(self._node.name, kind, body)
 
     def drop(self, node: NodeId, _reason: str) -> None:
         network, name = self._network, self._node.name

@@ -102,6 +102,10 @@ class _WatchedNetwork(NodeNetwork):
         self._node.cluster.invariants.sent(self._node, node, kind, body)
         super().send(node, kind, body)
 
+    def announce(self, kind: int, body: bytes) -> None:
+        self._node.cluster.invariants.nothing_leaves_a_stopped_node(self._node)
+        super().announce(kind, body)
+
 
 @contextlib.contextmanager
 def _watched_recovery(cluster: Cluster) -> Iterator[None]:
@@ -127,6 +131,8 @@ class SimNode:
         debts: Slots that this process has to answer. Never walked: sets have no order.
         slow_until_ms: When the last job that its slow disk was given ends.
         keeper: Who gives it the keys of its disk; None where that is plain.
+        stalled_ms: How much of its time went into long commands at most (`tests.sim.stalls`).
+        busy_lost_share: Of the busy frames that it sends at this moment.
     """
 
     core_class: type[RaftCore] = RaftCore
@@ -146,6 +152,8 @@ class SimNode:
         self.crash_probability = 0.0
         self.power_cut_on_crash = False
         self.paused_until_ms = 0.0
+        self.stalled_ms = 0.0
+        self.busy_lost_share = 0.0
         self.retired = False
         self.debts: set[SimSlot] = set()
         self.outside_since_ms = float("inf")
@@ -281,8 +289,9 @@ class SimNode:
             times = stamp(store)
             term = batch_clock.term
             assert term is not None
-            self.cluster.log_time.stamped(self.name, self.life, term, self.world.now_ms, times)
-            self.cluster.lease_time.stamped(self.world.now_ms, term, *times)
+            now_ms, stalled_ms = self.world.now_ms, self.stalled_ms
+            self.cluster.log_time.stamped((self.name, self.life, term), now_ms, times, stalled_ms)
+            self.cluster.lease_time.stamped(now_ms, term, *times, stalled_ms)
             return times
 
         def watched_switch(store: KvStore, configuration: Configuration, now_ms: int) -> Any:

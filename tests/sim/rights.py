@@ -45,7 +45,7 @@ class _FrontEnd:
         replica: Any = node.replica
         timeout_ms = config.timing.election_timeout_ms[1]
         self.situation = Situation(replica, replica._clock, timeout_ms)
-        self._accounts = Accounts(replica, FirstPassword("", replica))
+        self._accounts = Accounts(replica, FirstPassword("", replica, replica._observer))
         self._session = Session(config)
         self._rests_until_ms = 0.0
 

@@ -14,7 +14,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.replica.compaction import PATIENCE_MS
 from raftkv.types import ChangeKind
 from tests.linearizability.history import Outcome
-from tests.sim import disk, hardware, keys, network
+from tests.sim import disk, hardware, keys, network, stalls
 from tests.sim.cluster import Cluster, Violation
 from tests.sim.hardware import HardwareNemesis
 from tests.sim.keys import hand_out_keys
@@ -26,6 +26,7 @@ from tests.sim.past_reads import PastReaders
 from tests.sim.read_levels import Readers
 from tests.sim.rights import Rights
 from tests.sim.sessions import SessionClients
+from tests.sim.stalls import StallNemesis
 from tests.sim.watches import Watchers
 from tests.sim.workload import Workload
 
@@ -72,6 +73,7 @@ def fault_kinds() -> list[str]:
     kinds = [fault.__name__.removeprefix("_") for fault in Nemesis(Cluster(0))._faults]
     kinds += [f"member_{kind}" for kind in ChangeKind]
     kinds += [*hardware.KINDS, *network.KINDS, *keys.KINDS, disk.TORN_WRITE, "memory_limit"]
+    kinds += stalls.KINDS
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
 
@@ -132,6 +134,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
     nemesis = Nemesis(cluster)
     changes = MembershipNemesis(cluster, pause_ms=nemesis.mix.changes_pause_ms)
     machines = HardwareNemesis(cluster)
+    long_commands = StallNemesis(cluster)
     readers = Readers(cluster)
     watchers = Watchers(cluster)
     past_readers = PastReaders(cluster)
@@ -141,6 +144,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
     while duration_ms >= DURATION_MS and workload.count() < OPERATIONS_MIN:
         cluster.run(1000)
     changes.stop()
+    long_commands.stop()
     for _ in range(2):
         machines.stop()
         nemesis.stop()
@@ -167,6 +171,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
         workload.history().save(history)
     result = workload.judge()
     faults = nemesis.fired + changes.fired + machines.fired + cluster.noted + readers.counts
+    faults += long_commands.fired
     faults += watchers.counts
     faults += past_readers.counts
     faults += sessions.counts
