@@ -9,28 +9,27 @@ Owner: the dispatcher.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.access.users import shown_rule
 from raftkv.kv.acts import ActInside, ScriptAct, acts_inside
 from raftkv.kv.commands import ErrorReply
 from raftkv.resp.parser import Request
 from raftkv.seams import NOT_LEADER, Failure, Observer
 from raftkv.server.runs import Run
-from raftkv.server.shown_requests import cut, inside, without_secrets
+from raftkv.server.shown_requests import HIDDEN, cut, inside, rules_without_secrets, without_secrets
 from raftkv.server.stream import RequestStream
 from raftkv.server.transactions import AuditedRequest
 from raftkv.types import NoList
 
-# ACL SETUSER name rule ...
-_RULES_AT: Final = 3
 _WORDS_MAX: Final = 64
 # What EXEC answers where a watched key has changed, in both versions of the protocol.
 _OTHER_BRANCH: Final = "not executed: the compares decided for the other branch"
 # How the reply to KV TXN begins, for either branch.
 _BRANCHES: Final = (b"*3\r\n:0\r\n", b"*3\r\n:1\r\n")
+_QUOTED: Final = re.compile(r"'(.*)'", re.DOTALL)
 _NULLS: Final = (b"*-1\r\n", b"_\r\n")
 
 # Takes what came of a request.
@@ -41,8 +40,7 @@ def shown(words: Sequence[bytes]) -> str:
     """Return a request for the log, cut, and without what may be a secret."""
     words = inside(list(words[:_WORDS_MAX]))
     if [word.upper() for word in words[:2]] == [b"ACL", b"SETUSER"]:
-        rules = [shown_rule(rule).encode("utf-8", "surrogateescape") for rule in words[_RULES_AT:]]
-        words = [*words[:_RULES_AT], *rules]
+        words = rules_without_secrets(words)
     else:
         words = without_secrets(words)
     return b" ".join(cut(words)).decode("utf-8", "backslashreplace")
@@ -64,7 +62,7 @@ def note_for(observer: Observer, stream: RequestStream, words: Request) -> Note:
         for action, branch in actions:
             is_taken = branch is None or _branch_of(result) in (None, branch)
             outcome = _outcome(result) if is_taken else _OTHER_BRANCH
-            observer.event("audit", **who, action=action, result=outcome)
+            observer.event("audit", **who, action=action, result=_as_private_as(action, outcome))
 
     return note
 
@@ -82,6 +80,14 @@ def _who(stream: RequestStream) -> dict[str, str]:
         "client": stream.client.origin,
         "name": session.name.decode("utf-8", "backslashreplace"),
     }
+
+
+def _as_private_as(action: str, outcome: str) -> str:
+    """Keep an error from quoting a word that the action hides."""
+    hidden = HIDDEN.decode()
+    if hidden not in action:
+        return outcome
+    return _QUOTED.sub(lambda quoted: quoted[0] if quoted[1] in action else f"'{hidden}'", outcome)
 
 
 def _branch_of(result: object) -> int | None:

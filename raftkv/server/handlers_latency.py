@@ -54,7 +54,8 @@ def handle_slowlog_get(connection: ClientConnection, arguments: list[bytes]) -> 
         count = parse_integer(arguments[2])
         if count is None or count < -1:
             raise CommandError(_COUNT_WRONG)
-    entries = connection.service.slow_runs.log.newest(None if count == -1 else count)
+    log = connection.service.slow_runs.log
+    entries = log.newest(None if count == -1 else count, connection.session.judge)
     return [list(entry) for entry in entries]
 
 

@@ -2,7 +2,7 @@
 
 Requests are told as they arrive, so those of a transaction stand between MULTI and EXEC. Those that
 are refused because of their words, and those of administrators, are left out, as in Redis;
-passwords are hidden. Nobody is told a request that he might not send himself. While nobody
+passwords are hidden. `visibility` decides who may see a request. While nobody
 monitors, nothing here is called.
 
 A monitor that reads too slowly is closed like a subscriber (`mailbox`).
@@ -21,6 +21,7 @@ from raftkv.server.mailbox import Mailbox
 from raftkv.server.request_stages import Place, Stage
 from raftkv.server.session import Session
 from raftkv.server.shown_requests import cut, inside, without_secrets
+from raftkv.server.visibility import may_see
 
 # Limits: what is shown of a request. To show a value of megabytes would hold up everybody.
 _WORDS_MAX: Final = 1024
@@ -117,15 +118,14 @@ class Monitors:
                 continue
             line = Line(b"%b %b\r\n" % (head, _quoted(words)))
             for reader in list(self._readers):
-                judge = reader.session.judge
-                if judge is None or judge.refusal(words) is None:
+                if may_see(reader.session.judge, words):
                     reader.mailbox.push(line)
         return requests
 
 
 def _quoted(words: list[bytes]) -> bytes:
     """Show a request as Redis does: each word in quotes, with escapes."""
-    shown = cut(without_secrets(words[:_WORDS_MAX]), _WORD_BYTES_MAX)
+    shown = cut(without_secrets(words)[:_WORDS_MAX], _WORD_BYTES_MAX)
     if len(words) > _WORDS_MAX:
         shown.append(b"... (%d more arguments)" % (len(words) - _WORDS_MAX))
     return b" ".join(b'"%b"' % _SPECIAL.sub(_escape, word) for word in shown)

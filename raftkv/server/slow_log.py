@@ -9,10 +9,15 @@ from collections import deque
 from itertools import islice
 from typing import NamedTuple
 
-from raftkv.server.shown_requests import summary
+from raftkv.kv.access.judge import Judge
+from raftkv.server.shown_requests import HIDDEN, inside, summary, without_secrets
+from raftkv.server.visibility import may_see
 
 # Until CONFIG SET slowlog-max-len says otherwise; the default of Redis.
 _LENGTH_MAX = 128
+# Limits: a request up to this size is kept whole, to decide later who may see it.
+_KEPT_WORDS_MAX = 256
+_KEPT_BYTES_MAX = 4096
 
 
 class SlowEntry(NamedTuple):
@@ -35,12 +40,25 @@ class SlowEntry(NamedTuple):
     name: bytes
 
 
+class _Kept(NamedTuple):
+    """An entry, and the request by which access to it is checked."""
+
+    entry: SlowEntry
+    request: list[bytes]
+    is_whole: bool
+
+    def shown_to(self, judge: Judge | None) -> SlowEntry:
+        if may_see(judge, self.request, is_whole=self.is_whole):
+            return self.entry
+        return self.entry._replace(words=[self.entry.words[0], HIDDEN])
+
+
 class SlowLog:
     """The newest entries."""
 
     def __init__(self) -> None:
         """Start empty."""
-        self._entries: deque[SlowEntry] = deque(maxlen=_LENGTH_MAX)
+        self._entries: deque[_Kept] = deque(maxlen=_LENGTH_MAX)
         self._next_number = 0
 
     def __len__(self) -> int:
@@ -70,11 +88,15 @@ class SlowLog:
             self._next_number, wall_seconds, taken_us, words, address.encode(), name[:128]
         )
         self._next_number += 1
-        self._entries.appendleft(entry)
+        request = inside(requests[0])
+        is_whole = len(request) <= _KEPT_WORDS_MAX and sum(map(len, request)) <= _KEPT_BYTES_MAX
+        self._entries.appendleft(
+            _Kept(entry, without_secrets(request) if is_whole else words, is_whole)
+        )
 
-    def newest(self, count: int | None) -> list[SlowEntry]:
-        """Return so many entries, or all of them."""
-        return list(islice(self._entries, count))
+    def newest(self, count: int | None, judge: Judge | None) -> list[SlowEntry]:
+        """Return so many entries, or all, without the arguments that this user may not see."""
+        return [kept.shown_to(judge) for kept in islice(self._entries, count)]
 
     def clear(self) -> None:
         """Forget all entries; their numbers are not used again."""

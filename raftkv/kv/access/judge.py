@@ -287,6 +287,11 @@ class Judge:
         """Whether a key, given by its stored name, may be read by some command."""
         return any(one.allows_key(client_name(key), Use.READ) for one in self._rights)
 
+    @property
+    def may_read_all_keys(self) -> bool:
+        """Whether one selector covers reading every key."""
+        return any(one.allows_range(b"", b"") for one in self._rights)
+
     def may_hear(self, name: bytes, channel: bytes) -> bool:
         """Whether a subscription, made by this command, is allowed."""
         return self._refusal_of(name, (name, channel)) is None

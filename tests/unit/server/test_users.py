@@ -492,7 +492,7 @@ def test_no_secret_is_shown_or_sent_anywhere() -> None:
         assert secret not in repr(shown)
         assert secret not in json.dumps(node.observer.events, default=repr)
         assert secret not in repr(node.replica.asked)
-        assert secret not in repr(node.service.slow_runs.log.newest(None))
+        assert secret not in repr(node.service.slow_runs.log.newest(None, None))
     assert b"AUTH" in bytes(watcher.transport.written)
     assert secret.encode() not in bytes(watcher.transport.written)
 
