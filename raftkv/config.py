@@ -232,7 +232,7 @@ class SecurityConfig:
     peer_secret_file: Annotated[
         str,
         FilePath(
-            "File with the secret that all members share, readable by its owner only. May be "
+            "File with the secret that all members share, not readable by others. May be "
             "empty only while every peer address is a loopback address.",
             may_be_empty=True,
         ),
@@ -240,15 +240,15 @@ class SecurityConfig:
     password_file: Annotated[
         str,
         FilePath(
-            "File with the password that the user `default` of a new cluster has, readable by its "
-            "owner only and the same on every node. `ACL SETUSER default` changes it later.",
+            "File with the password that the user `default` of a new cluster has, not readable "
+            "by others and the same on every node. `ACL SETUSER default` changes it later.",
             may_be_empty=True,
         ),
     ] = ""
     data_key_file: Annotated[
         str,
         FilePath(
-            "File with the keys of this node's data on the disk, readable by its owner only; "
+            "File with the keys of this node's data on the disk, not readable by others; "
             "`raftkv data-key add FILE` makes one. Empty: the data is not encrypted.",
             may_be_empty=True,
         ),
