@@ -21,8 +21,9 @@ _PARTS = image._session_parts
 _KEPT = 1
 
 
-def _parts_without_answers(session: Session) -> Any:
-    return _PARTS(Session(session.id, session.ttl_ms, session.deadline_ms, session.lowest))
+def _parts_without_answers(session: Session, version: int) -> Any:
+    empty = Session(session.id, session.ttl_ms, session.deadline_ms, session.lowest, session.owner)
+    return _PARTS(empty, version)
 
 
 def _always_new(session: Session, number: int) -> tuple[object, int] | None:
