@@ -32,9 +32,8 @@ class OwnStalls:
         return len(self._latest) < EXCUSED_MAX or self._latest[0][0] <= heard_ms
 
     def silence_ms(self, heard_ms: int, now_ms: int) -> int:
-        """Return the time since the step at `heard_ms`, less the stalls in it."""
+        """Return the time since `heard_ms`, less the stalls in it."""
         silence_ms = now_ms - heard_ms
         for ended_ms, stalled_ms in self._latest:
-            if ended_ms > heard_ms:
-                silence_ms -= stalled_ms
+            silence_ms -= max(0, min(stalled_ms, ended_ms - heard_ms))
         return silence_ms

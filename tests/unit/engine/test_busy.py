@@ -115,6 +115,16 @@ def test_a_leader_steps_down_for_the_part_of_a_stall_that_it_did_not_announce(
     assert cluster["A"].core.is_leader is leads
 
 
+def test_a_stall_during_the_hold_of_a_peer_is_not_subtracted_twice(cluster: Cluster) -> None:
+    busy(cluster, "B", "A", 1000)
+    cluster.advance(1200)
+    cluster.step("A", stalled_ms=1200)
+    for step_ms, leads in ((LONGEST_MS, True), (1, False)):
+        cluster.advance(step_ms)
+        cluster.step("A")
+        assert cluster["A"].core.is_leader is leads
+
+
 def test_a_follower_does_not_campaign_for_its_own_stall(cluster: Cluster) -> None:
     cluster.advance(5000)
     assert not cluster.step("B", stalled_ms=4900).messages
