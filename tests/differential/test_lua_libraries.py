@@ -20,8 +20,9 @@ from tests.differential.redis_process import RedisConnection
 
 LIBRARIES = ["cjson", "cmsgpack", "struct", "bit"]
 LOAD = """
-function(source, name, ...)
-  return assert(loadstring(source, "=" .. name))(...)
+function(source, name, null)
+  local function check_time() end
+  return assert(loadstring(source, "=" .. name))(null, check_time)
 end
 """
 # What the script does with one argument `a` comes between the two, on line 18.
@@ -75,8 +76,8 @@ class Sides:
         """Give scripts our pattern functions, with the native ones behind them or without."""
         source = files("raftkv.kv.lua").joinpath("patterns.lua").read_bytes()
         if not has_native:
-            source, count = re.subn(rb"(NATIVE_STEPS_MAX) = \w+", rb"\1 = 0", source)
-            assert count == 1
+            source, count = re.subn(rb"([A-Z]+_STEPS_MAX) = \w+", rb"\1 = 0.2", source)
+            assert count == 2
         for name, function in self.load(source, b"patterns").items():
             self.lua.globals()[b"string"][name] = function
 

@@ -1,13 +1,13 @@
 -- JSON for scripts: the functions, settings, limits and error texts of cjson in Redis 7.0.
 --
--- Takes the value that stands for null, returns the library. Settings last as
--- long as the library does; cjson.new() returns one with settings of its own.
+-- Takes the value that stands for null and `check_time` of bounded.lua, returns the library.
+-- Settings last as long as the library does; cjson.new() returns one with settings of its own.
 --
 -- Nested values are read and written by functions that call themselves once for
 -- each level, so that the level of nesting also says how far up the caller is
 -- whose line an error names.
 
-local null = ...
+local null, check_time = ...
 
 local byte, char, find, format = string.byte, string.char, string.find, string.format
 local gsub, lower, match, sub = string.gsub, string.lower, string.match, string.sub
@@ -18,6 +18,8 @@ local tonumber, type = tonumber, type
 local INT_MAX = 2147483647
 local NAMES_MAX = 1000
 local NAME_BYTES_MAX = 100
+-- Between two looks at the clock.
+local PIECE_BYTES = 65536
 
 -- ------------------------------------------------------------------ encoding
 
@@ -29,6 +31,19 @@ local ESCAPES = {
 for code = 0, 31 do
   local one = char(code)
   ESCAPES[one] = ESCAPES[one] or format("\\u%04x", code)
+end
+
+-- Return a string as it is written between quotes.
+local function escaped(text)
+  if #text <= PIECE_BYTES then
+    return find(text, ESCAPED) and gsub(text, ESCAPED, ESCAPES) or text
+  end
+  local pieces = {}
+  for first = 1, #text, PIECE_BYTES do
+    pieces[#pieces + 1] = escaped(sub(text, first, first + PIECE_BYTES - 1))
+    check_time()
+  end
+  return concat(pieces)
 end
 
 -- The length as an array; 0 or less for a table that is written as an object.
@@ -78,7 +93,7 @@ end
 local names, name_count = {}, 0
 
 local function quote_name(name)
-  local quoted = '"' .. gsub(name, ESCAPED, ESCAPES) .. '":'
+  local quoted = '"' .. escaped(name) .. '":'
   if #name <= NAME_BYTES_MAX then
     if name_count == NAMES_MAX then
       names, name_count = {}, 0
@@ -130,8 +145,8 @@ local function write(value, out, size, depth, settings)
     out[size] = before
     local kind = type(item)
     if kind == "string" then
-      if find(item, ESCAPED) then
-        item = gsub(item, ESCAPED, ESCAPES)
+      if #item > PIECE_BYTES or find(item, ESCAPED) then
+        item = escaped(item)
       end
       size = size + 1
       out[size] = '"' .. item .. '"'
@@ -470,7 +485,7 @@ local function new()
       local size = write(value, out, 0, 1, settings)
       return concat(out, "", 1, size)
     elseif kind == "string" then
-      return '"' .. gsub(value, ESCAPED, ESCAPES) .. '"'
+      return '"' .. escaped(value) .. '"'
     end
     local text = other_text(value, settings, 2)
     return text
@@ -486,6 +501,9 @@ local function new()
         bad_argument(1, "decode", "string expected, got " .. type(text), 2)
       end
       text = text .. ""
+    end
+    if #text > PIECE_BYTES then
+      check_time()
     end
     local zero = find(text, "\0", 1, true)
     if zero then

@@ -5,18 +5,25 @@
 -- back behind several quantifiers can keep one busy for years. So the native
 -- ones are called where they are certainly done soon, and elsewhere a matcher
 -- that is made of Lua functions.
+--
+-- Takes the value that stands for null, and `check_time` of bounded.lua.
+
+local _, check_time = ...
 
 local byte, find, gmatch, gsub = string.byte, string.find, string.gmatch, string.gsub
 local match, sub = string.match, string.sub
 local concat, ceil, floor = table.concat, math.ceil, math.floor
-local huge, min = math.huge, math.min
+local max, min = math.max, math.min
 local error, next, select, tonumber, type, unpack = error, next, select, tonumber, type, unpack
 
--- Half a second, and a whole one on a slow machine.
-local NATIVE_STEPS_MAX = 2e7
+-- Steps of one native call: a tenth of a second at most.
+local NATIVE_STEPS_MAX = 4e6
+-- Steps of a call that is too short to be worth a look at the clock.
+local QUICK_STEPS_MAX = 1e5
 local NATIVE_POWER_MAX = 20
 -- Bytes are compared much faster than patterns are matched.
-local PLAIN_STEPS_MAX = 1e9
+local PLAIN_BYTES_A_STEP = 100
+local FIRST_WINDOW_BYTES = 256
 local KNOWN_PATTERNS_MAX = 500
 local KNOWN_BYTES_MAX = 1000
 local CAPTURES_MAX = 32
@@ -147,13 +154,13 @@ local function parse(pattern, at)
   return items, captures
 end
 
--- Return how long a text may be for the native functions.
+-- Return how long a text may be, so that a native function takes at most some steps.
 --
 -- With k quantifiers that something follows, n bytes can be split among them in
 -- as many ways as n + k things can be ordered of which n and k are alike; the
 -- place where a match begins counts as another one. That is less than
 -- (n + (k + 1) / 2)^k / k!.
-local function native_bytes_max(items, is_anchored)
+local function bytes_max(items, is_anchored, steps_max)
   local power, steps, longest_run = is_anchored and 0 or 1, 1, 1
   local is_followed = false
   for index = #items, 1, -1 do
@@ -168,17 +175,18 @@ local function native_bytes_max(items, is_anchored)
       power = power + 1
     elseif is_followed and kind == "?" then
       steps = steps * 2
-    elseif kind == "run" and item.size > longest_run then
-      longest_run = item.size
     end
+    -- A step goes through about this many bytes of a set.
+    local class_steps = #(item.class or kind == "run" and concat(item.classes) or "") / 16
+    longest_run = max(longest_run, item.size or 1, class_steps)
     is_followed = is_followed or kind ~= "open" and kind ~= "close" and kind ~= "place"
   end
   -- Each of these ways may go through a run of single characters up to its end.
-  local most = NATIVE_STEPS_MAX / steps / longest_run
+  local most = steps_max / steps / longest_run
   if most < 1 or power > NATIVE_POWER_MAX then
     return -1
   elseif power == 0 then
-    return huge
+    return most
   end
   for factor = 2, power do
     most = most * factor
@@ -195,15 +203,54 @@ local starts, stops = {}, {}
 -- What is wrong with the pattern, after a match has ended at place -1.
 local problem
 
+-- Call `look(window, offset)` on ever longer parts of a text from a place on, until it returns
+-- something. Each place costs some steps, and a match may need some bytes behind its place.
+local function in_windows(subject, from, steps, overlap, look)
+  local places_max = ceil(QUICK_STEPS_MAX * 10 / steps)
+  local places = min(FIRST_WINDOW_BYTES, places_max)
+  while from + overlap <= #subject do
+    local found = look(sub(subject, from, from + places + overlap - 1), from - 1)
+    if places * steps > QUICK_STEPS_MAX / 10 then
+      check_time()
+    end
+    if found then
+      return found
+    end
+    from, places = from + places, min(4 * places, places_max)
+  end
+  return nil
+end
+
+-- Return the first place, from one on, at which `length` bytes match what is wanted.
+local function first_place(subject, wanted, from, length, is_plain)
+  local steps = 1 + #wanted / (is_plain and PLAIN_BYTES_A_STEP or 16)
+  if (#subject - from) * steps <= QUICK_STEPS_MAX or length == 0 then
+    return (find(subject, wanted, from, is_plain))
+  end
+  return in_windows(subject, from, steps, length - 1, function(window, offset)
+    local first = find(window, wanted, 1, is_plain)
+    return first and offset + first
+  end)
+end
+
 -- Return a function that gives the last place of the run of a class that begins at a place.
 local function run_of(class)
   local source = "^" .. class .. "*"
+  local steps = 1 + #class / 16
+  local function end_in(window, offset)
+    local last = select(2, find(window, source))
+    return last < #window and offset + last
+  end
   local known_round, from, to = 0, 0, 0
   return function(at)
     if known_round ~= round or at < from or at > to + 1 then
       -- In this order, as a hook may end the script at any time.
       known_round = 0
-      to = select(2, find(text, source, at))
+      if (size - at) * steps <= QUICK_STEPS_MAX then
+        to = select(2, find(text, source, at))
+      else
+        to = in_windows(text, at, steps, 0, end_in) or size
+      end
       from = at
       known_round = round
     end
@@ -313,7 +360,7 @@ local matchers = {
       end
       local depth = 1
       while depth > 0 do
-        at = find(text, either, at + 1)
+        at = first_place(text, either, at + 1, 1)
         if not at then
           return nil
         end
@@ -349,7 +396,8 @@ local function study(pattern, may_be_anchored)
     is_whole = is_whole and captures[index] ~= false
   end
   return {
-    native_max = is_whole and native_bytes_max(items, is_anchored) or -1,
+    native_max = is_whole and bytes_max(items, is_anchored, NATIVE_STEPS_MAX) or -1,
+    quick_max = is_whole and bytes_max(items, is_anchored, QUICK_STEPS_MAX) or -1,
     is_anchored = is_anchored,
     is_whole = is_whole,
     items = items,
@@ -376,6 +424,7 @@ local function build(known)
   if item and not known.is_anchored then
     known.lead = item.kind == "run" and concat(item.classes, "", 1, min(item.size, 4))
       or item.kind == "+" and item.class
+    known.lead_length = min(item.size or 1, 4)
   end
   known.items = nil
 end
@@ -392,7 +441,7 @@ local function search(known, subject, from, level)
   end
   local first, lead, behind = known.first, known.lead, nil
   while from <= size + 1 do
-    from = lead and find(text, lead, from) or not lead and from
+    from = lead and first_place(text, lead, from, known.lead_length) or not lead and from
     behind = from and first(from)
     if behind or not from or known.is_anchored then
       break
@@ -426,11 +475,13 @@ local function look_up(patterns, pattern)
   if known then
     return known
   elseif patterns == for_find and not find(pattern, "^%Z*[%^$*+?.(%[%%-]") then
-    known = { is_plain = true, native_max = PLAIN_STEPS_MAX / (#pattern + 1) }
+    known = { is_plain = true, quick_max = QUICK_STEPS_MAX / (1 + #pattern / PLAIN_BYTES_A_STEP) }
   else
     known = study(pattern, patterns ~= for_gmatch)
   end
-  if #pattern <= KNOWN_BYTES_MAX then
+  if #pattern > KNOWN_BYTES_MAX then
+    check_time()
+  else
     if known_count == KNOWN_PATTERNS_MAX then
       known_count = 0
       for _, each in next, { for_find, for_gmatch, for_match } do
@@ -478,27 +529,17 @@ local function start_of(init, length)
   return init < 1 and 1 or init > length and length + 1 or init
 end
 
--- Find a text as it is. Comparing long texts at many places takes long in spite of
--- its speed, so that such a search is done in parts, which overlap.
-local function find_plain(subject, wanted, from)
-  local length = #wanted
-  local places = floor(PLAIN_STEPS_MAX / (length + 1)) + 1
-  if #subject - from - length < places then
-    return find(subject, wanted, from, true)
+-- Whether a native function may take so many bytes; looks at the clock if that is not quick.
+local function is_native(known, length)
+  if length > known.quick_max then
+    check_time()
   end
-  while from <= #subject - length + 1 do
-    local first = find(sub(subject, from, from + places + length - 2), wanted, 1, true)
-    if first then
-      return from + first - 1, from + first + length - 2
-    end
-    from = from + places
-  end
-  return nil
+  return length <= known.native_max
 end
 
 local function lua_find(subject, pattern, init, is_plain)
   local known = for_find[pattern]
-  if known and type(subject) == "string" and #subject <= known.native_max then
+  if known and type(subject) == "string" and #subject <= known.quick_max then
     if init == nil or type(init) == "number" then
       return find(subject, pattern, init, is_plain)
     end
@@ -506,10 +547,14 @@ local function lua_find(subject, pattern, init, is_plain)
   subject = check_text(subject, 1, "find", pattern)
   pattern = check_text(pattern, 2, "find", init)
   local from = start_of(check_integer(init, 3, "find"), #subject)
-  known = look_up(for_find, pattern)
+  known = not is_plain and look_up(for_find, pattern)
   if is_plain or known.is_plain then
-    return find_plain(subject, pattern, from)
-  elseif #subject - from < known.native_max then
+    local first = first_place(subject, pattern, from, #pattern, true)
+    if not first then
+      return nil
+    end
+    return first, first + #pattern - 1
+  elseif is_native(known, #subject - from + 1) then
     return find(subject, pattern, from)
   end
   local found = search(known, subject, from, 2)
@@ -524,7 +569,7 @@ end
 
 local function lua_match(subject, pattern, init)
   local known = for_match[pattern]
-  if known and type(subject) == "string" and #subject <= known.native_max then
+  if known and type(subject) == "string" and #subject <= known.quick_max then
     if init == nil or type(init) == "number" then
       return match(subject, pattern, init)
     end
@@ -533,7 +578,7 @@ local function lua_match(subject, pattern, init)
   pattern = check_text(pattern, 2, "match", init)
   local from = start_of(check_integer(init, 3, "match"), #subject)
   known = look_up(for_match, pattern)
-  if #subject - from < known.native_max then
+  if is_native(known, #subject - from + 1) then
     return match(subject, pattern, from)
   end
   local found = search(known, subject, from, 2)
@@ -552,8 +597,14 @@ local function lua_gmatch(subject, pattern)
   subject = check_text(subject, 1, "gmatch", pattern)
   pattern = check_text(pattern, 2, "gmatch")
   local known = look_up(for_gmatch, pattern)
-  if #subject <= known.native_max then
+  if #subject <= known.quick_max then
     return gmatch(subject, pattern)
+  elseif #subject <= known.native_max then
+    local following = gmatch(subject, pattern)
+    return function()
+      check_time()
+      return following()
+    end
   end
   local from = 1
   return function()
@@ -668,8 +719,9 @@ end
 
 local function lua_gsub(subject, pattern, value, most)
   local known = for_match[pattern]
-  if known and type(subject) == "string" and #subject <= known.native_max then
-    if type(value) == "string" and most == nil and not find(value, "%", 1, true) then
+  if known and type(subject) == "string" and #subject <= known.quick_max then
+    local is_short = type(value) == "string" and #subject * #value <= QUICK_STEPS_MAX
+    if is_short and most == nil and not find(value, "%", 1, true) then
       return gsub(subject, pattern, value)
     end
   end
@@ -683,7 +735,13 @@ local function lua_gsub(subject, pattern, value, most)
     error("bad argument #3 to 'gsub' (string/function/table expected)", 2)
   end
   known = look_up(for_match, pattern)
-  if #subject <= known.native_max and (kind ~= "string" or names_captures(value, known)) then
+  -- A text that replaces matches is gone through for each of them.
+  local steps = kind == "string" and (#subject + 1) * #value / 16 or 0
+  if steps > QUICK_STEPS_MAX then
+    check_time()
+  end
+  local is_short = is_native(known, #subject) and steps <= NATIVE_STEPS_MAX
+  if is_short and (kind ~= "string" or names_captures(value, known)) then
     return gsub(subject, pattern, kind == "string" and value or checked(value), most)
   end
   local pieces = kind == "string" and parse_replacement(value)

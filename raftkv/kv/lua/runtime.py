@@ -101,7 +101,10 @@ class Runtime:
             max_memory=memory_bytes_max,
         )
         self.table_from: Callable[[Any], Any] = self._lua.table_from
-        libraries = {name.encode(): self._load(name)(NULL) for name in _LIBRARIES}
+        bounded = self._load("bounded")(memory_bytes_max)
+        check_time = bounded[b"check_time"]
+        libraries = {name.encode(): self._load(name)(NULL, check_time) for name in _LIBRARIES}
+        libraries[b"bounded"] = bounded
         functions = {name.encode(): one for name, one in host.functions().items()}
         functions[b"memory"] = memory_bytes_max
         sandbox = self._load("sandbox")(

@@ -17,6 +17,9 @@ local call, try, reason_to_end, message_of, random, seed, sha1hex, log, set_prot
   host.call, host.try, host.reason_to_end, host.message_of, host.random, host.seed,
   host.sha1hex, host.log, host.set_protocol, host.may_call
 
+local bounded = libraries.bounded
+local check_time, int_of = bounded.check_time, bounded.int_of
+
 -- Names of the code of clients, which errors show.
 local OURS = {['@user_script'] = true, ['@user_function'] = true}
 local READ_ONLY = 'Attempt to modify a readonly table'
@@ -25,14 +28,19 @@ local READ_ONLY = 'Attempt to modify a readonly table'
 
 -- Instructions between two looks at the clock: fewer while there may be long strings, each
 -- of which takes Lua as long as many instructions.
-local OFTEN, SELDOM, MUCH_KB = 50, 1000, 8192
+local OFTEN, SOMETIMES, SELDOM = 50, 200, 1000
+local MUCH_KB, SOME_KB = 8192, 2048
 local interval = SELDOM
 local ended = nil
+
+local function interval_for(held_kb)
+  return held_kb > MUCH_KB and OFTEN or held_kb > SOME_KB and SOMETIMES or SELDOM
+end
 
 local function watch()
   ended = ended or reason_to_end()
   if ended then error(ended, 0) end
-  local wanted = collectgarbage('count') > MUCH_KB and OFTEN or SELDOM
+  local wanted = interval_for(gcinfo())
   if wanted ~= interval then
     interval = wanted
     sethook(watch, '', wanted)
@@ -95,10 +103,24 @@ end
 
 local environment
 
+local COMPILED_AT_ONCE = 2048
+
+-- Compiling takes time in the square of the length of some expressions, and no hook runs meanwhile.
+local function compiled_in_pieces(text, name)
+  local first = 1
+  return load(function()
+    local reason = reason_to_end()
+    if reason then error(reason, 0) end
+    first = first + COMPILED_AT_ONCE
+    return string.sub(text, first - COMPILED_AT_ONCE, first - 1)
+  end, name)
+end
+
 local function compile(text, name)
   -- Code that is compiled already is believed by Lua, and can do anything.
   if string.byte(text, 1) == 27 then return nil, 'attempt to load chunk with wrong mode' end
-  local chunk, message = loadstring(text, name)
+  local is_long = type(text) == 'string' and #text > COMPILED_AT_ONCE
+  local chunk, message = (is_long and compiled_in_pieces or loadstring)(text, name)
   if chunk then setfenv(chunk, environment) end
   return chunk, message
 end
@@ -115,6 +137,8 @@ end
 local threads = copy(coroutine)
 
 function threads.create(f)
+  -- Each thread counts its own instructions, and all of them may end before their first look.
+  check_time()
   local thread = coroutine.create(f)
   sethook(thread, watch, '', interval)
   return thread
@@ -132,36 +156,17 @@ function threads.wrap(f)
   return function(...) return passed_on(threads.resume(thread, ...)) end
 end
 
-local tables = copy(table)
--- Above this many elements sorting takes long enough to be interrupted.
-local SORTED_AT_ONCE = 10000
-
-function tables.sort(list, before)
-  if before == nil and type(list) == 'table' and #list > SORTED_AT_ONCE then
-    before = function(one, other) return one < other end
-  end
-  return table.sort(list, before)
+local function with_bounded(name, library)
+  local twin = copy(library)
+  for key, f in next, bounded[name] do twin[key] = f end
+  return twin
 end
 
-local strings = copy(string)
+local tables = with_bounded('table', table)
+local strings = with_bounded('string', string)
 for name, f in pairs(libraries.patterns) do strings[name] = f end
 
-local REPEATED_AT_ONCE, MEMORY = 100000, host.memory
-
--- Lua adds the copies one by one, also those for which there is no memory.
-function strings.rep(text, count)
-  local size = type(text) == 'string' and type(count) == 'number' and #text * count or 0
-  if size <= REPEATED_AT_ONCE then return string.rep(text, count) end
-  if size > MEMORY then
-    ended = 'not enough memory'
-    error(ended, 0)
-  end
-  count = math.floor(count)
-  local half = strings.rep(text, math.floor(count / 2))
-  return count % 2 == 0 and half .. half or half .. half .. text
-end
-
-local numbers = copy(math)
+local numbers = with_bounded('math', math)
 
 function numbers.random(low, high)
   local chance = random()
@@ -193,9 +198,13 @@ end
 -- Lua holds a string once, however often a list has it, but redis.call copies each argument.
 local function bounded_unpack(list, first, last)
   if type(list) == 'table' then
-    local from = tonumber(first) or 1
-    local to = math.min(tonumber(last) or #list, from + UNPACKED_MAX)
-    if math.abs(from) < 2^31 and string_bytes(list, math.floor(from), to) > host.memory then
+    local from, to = first == nil and 1 or int_of(first), last == nil and #list or int_of(last)
+    if from and to then
+      -- Lua's own check of this overflows, and it then writes behind the end of its stack.
+      if to - from >= UNPACKED_MAX then error('too many results to unpack', 2) end
+      first, last = from, to
+    end
+    if from and to and string_bytes(list, from, to) > host.memory then
       ended = 'not enough memory'
       error(ended, 0)
     end
@@ -234,6 +243,7 @@ end
 
 function redis.sha1hex(...)
   if select('#', ...) ~= 1 then error('wrong number of arguments', 0) end
+  check_time()
   return sha1hex(tostring((...)))
 end
 
@@ -298,6 +308,7 @@ local globals = {
 globals.server = globals.redis
 
 function globals.collectgarbage(option, ...)
+  check_time()
   if option == nil or garbage[option] then return collectgarbage(option, ...) end
   return 0
 end
@@ -381,8 +392,8 @@ local function run(f, is_given, keys, arguments)
   else
     globals.KEYS, globals.ARGV = keys, arguments
   end
-  ended, interval = nil, SELDOM
-  sethook(watch, '', SELDOM)
+  ended, interval = nil, interval_for(gcinfo())
+  sethook(watch, '', interval)
   local ok, value = xpcall(started, located)
   sethook()
   -- Also where something has caught what was not to be caught.

@@ -15,8 +15,9 @@ import pytest
 from lupa.lua51 import LuaRuntime
 
 LOAD = """
-function(source, name, ...)
-  return assert(loadstring(source, "=" .. name))(...)
+function(source, name, null)
+  local function check_time() end
+  return assert(loadstring(source, "=" .. name))(null, check_time)
 end
 """
 # Gives the results as one text; an error begins with an exclamation mark.
@@ -209,8 +210,8 @@ def make_lua(*, has_native_patterns: bool = True) -> Any:
     load = lua.eval(LOAD)
     patterns = files("raftkv.kv.lua").joinpath("patterns.lua").read_bytes()
     if not has_native_patterns:
-        patterns, count = re.subn(rb"(NATIVE_STEPS_MAX) = \w+", rb"\1 = 0", patterns)
-        assert count == 1
+        patterns, count = re.subn(rb"([A-Z]+_STEPS_MAX) = \w+", rb"\1 = 0.2", patterns)
+        assert count == 2
     for name, function in load(patterns, b"patterns").items():
         lua.globals()[b"string"][name] = function
     for name in LIBRARIES:

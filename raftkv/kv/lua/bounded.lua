@@ -1,0 +1,241 @@
+-- Functions of Lua's own libraries, changed so that the time limit of a script holds.
+--
+-- The hook that ends a script runs after a number of instructions, and a native function
+-- counts as one however long it takes. So none may take longer than a pass over the memory
+-- of a script, and after a call that may have been long, the hook is called at once.
+--
+-- Takes the most bytes that a script may hold. Returns replacements by the names of their
+-- libraries, `check_time` and `int_of`. The pattern functions are in patterns.lua.
+
+local MEMORY_BYTES_MAX = ...
+
+local gethook, gsub, concat, insert = debug.gethook, string.gsub, table.concat, table.insert
+local ceil, floor, min = math.ceil, math.floor, math.min
+local error, gcinfo, pcall, rawget, rawset = error, gcinfo, pcall, rawget, rawset
+local select, tonumber, type = select, tonumber, type
+
+-- While Lua holds no more than this, no string or table is long.
+local LITTLE_KB = 1024
+-- What one native call may take on.
+local MOVED_UNCHECKED = 1000
+local MOVED_AT_ONCE = 1000000
+local JOINED_AT_ONCE = 10000
+local SORTED_AT_ONCE = 2000
+local COMPARED_BYTES_MAX = 1000
+local REPEATED_AT_ONCE = 10000
+local NO_MEMORY = "not enough memory"
+
+-- End the script if its time is over.
+local function check_time()
+  local hook = gethook()
+  if hook then
+    hook()
+  end
+end
+
+-- Return what a native function gave to pcall, or raise its error in the line of the script.
+-- To be called as the last thing that a replacement does.
+local function finished(name, ok, ...)
+  if gcinfo() > LITTLE_KB then
+    check_time()
+  end
+  if ok then
+    return ...
+  elseif ... == NO_MEMORY then
+    error(NO_MEMORY, 0)
+  end
+  error((gsub(..., "to '%?'", "to '" .. name .. "'")), 3)
+end
+
+-- Replace a function that goes through its argument once.
+local function linear(name, native)
+  return function(...)
+    return finished(name, pcall(native, ...))
+  end
+end
+
+-- Replace a function that may be given the same long string thousands of times.
+local function variadic(name, native)
+  return function(...)
+    local count = select("#", ...)
+    if count > 4 then
+      local arguments, size = { ... }, 0
+      for position = 1, count do
+        size = size + (type(arguments[position]) == "string" and #arguments[position] or 0)
+      end
+      if size > MEMORY_BYTES_MAX then
+        error(NO_MEMORY, 0)
+      end
+    end
+    return finished(name, pcall(native, ...))
+  end
+end
+
+-- Return an argument as the int of C that Lua makes of it; nil if it is no number.
+local function int_of(value)
+  local number = (type(value) == "number" or type(value) == "string") and tonumber(value)
+  if not number then
+    return nil
+  elseif not (number > -2 ^ 53 and number < 2 ^ 53) then
+    return 0
+  end
+  number = number < 0 and ceil(number) or floor(number)
+  return (number + 2 ^ 31) % 2 ^ 32 - 2 ^ 31
+end
+
+-- ------------------------------------------------------------------- strings
+
+local strings = {
+  char = variadic("char", string.char),
+  format = variadic("format", string.format),
+  lower = linear("lower", string.lower),
+  reverse = linear("reverse", string.reverse),
+  upper = linear("upper", string.upper),
+}
+local rep = string.rep
+
+-- Lua adds the copies byte by byte, also empty ones and those for which there is no memory.
+local function repeated(text, count)
+  if count < 2 or #text * count <= REPEATED_AT_ONCE then
+    return count == 1 and text or rep(text, count)
+  end
+  local half = repeated(text, floor(count / 2))
+  return count % 2 == 0 and half .. half or half .. half .. text
+end
+
+function strings.rep(...)
+  local text, wanted = ...
+  local count = int_of(wanted)
+  if not count or type(text) ~= "string" and type(text) ~= "number" then
+    return finished("rep", pcall(rep, ...))
+  end
+  text = text .. ""
+  if #text * tonumber(wanted) > MEMORY_BYTES_MAX or #text * count > MEMORY_BYTES_MAX then
+    error(NO_MEMORY, 0)
+  end
+  return finished("rep", true, text == "" and "" or repeated(text, count))
+end
+
+-- -------------------------------------------------------------------- tables
+-- The length of a table with holes may be far greater than the number of its elements.
+
+local tables = { maxn = linear("maxn", table.maxn) }
+local remove, sort = table.remove, table.sort
+
+function tables.insert(...)
+  local list, position, value = ...
+  local count = select("#", ...)
+  if type(list) == "table" then
+    if count == 2 then
+      return insert(list, position)
+    end
+    position = count == 3 and int_of(position)
+    if position and #list - position > MOVED_AT_ONCE then
+      for index = #list, position, -1 do
+        rawset(list, index + 1, rawget(list, index))
+      end
+      rawset(list, position, value)
+      return
+    elseif position and #list - position > MOVED_UNCHECKED then
+      check_time()
+    end
+  end
+  return finished("insert", pcall(insert, ...))
+end
+
+function tables.remove(...)
+  local list, position = ...
+  position = type(list) == "table" and position and int_of(position)
+  local moved = position and position >= 1 and #list - position or 0
+  if moved <= MOVED_AT_ONCE then
+    if moved > MOVED_UNCHECKED then
+      check_time()
+    end
+    return finished("remove", pcall(remove, ...))
+  end
+  local removed, last = rawget(list, position), #list
+  for index = position, last - 1 do
+    rawset(list, index, rawget(list, index + 1))
+  end
+  rawset(list, last, nil)
+  return removed
+end
+
+function tables.concat(...)
+  local list, separator, first, last = ...
+  if type(list) == "table" then
+    first, last = first == nil and 1 or int_of(first), last == nil and #list or int_of(last)
+  end
+  if type(list) ~= "table" or not first or not last or last - first < JOINED_AT_ONCE then
+    return finished("concat", pcall(concat, ...))
+  end
+  local parts = {}
+  for from = first, last, JOINED_AT_ONCE do
+    local ok, part = pcall(concat, list, separator, from, min(from + JOINED_AT_ONCE - 1, last))
+    if not ok then
+      return finished("concat", false, part)
+    end
+    parts[#parts + 1] = part
+    check_time()
+  end
+  return concat(parts, separator)
+end
+
+-- Return a function whose calls count as instructions, also if it is a native one.
+local function counted(f)
+  return function(one, other)
+    return (f(one, other))
+  end
+end
+
+local function is_less(one, other)
+  return one < other
+end
+
+local function is_quickly_sorted(list)
+  if #list > SORTED_AT_ONCE then
+    return false
+  end
+  for index = 1, #list do
+    local element = rawget(list, index)
+    local is_short = type(element) == "string" and #element <= COMPARED_BYTES_MAX
+    if not is_short and type(element) ~= "number" then
+      return false
+    end
+  end
+  return true
+end
+
+function tables.sort(...)
+  local list, before = ...
+  if type(list) ~= "table" or before ~= nil and type(before) ~= "function" then
+    return finished("sort", pcall(sort, ...))
+  elseif before then
+    return sort(list, counted(before))
+  elseif is_quickly_sorted(list) then
+    return sort(list)
+  end
+  local ok, problem = pcall(sort, list, is_less)
+  if not ok then
+    error(type(problem) == "string" and gsub(problem, "^bounded:%d+: ", "") or problem, 0)
+  end
+end
+
+for _, name in ipairs({ "foreach", "foreachi" }) do
+  local native = table[name]
+  tables[name] = function(...)
+    local list, f = ...
+    if type(list) == "table" and type(f) == "function" then
+      return native(list, counted(f))
+    end
+    return finished(name, pcall(native, ...))
+  end
+end
+
+return {
+  check_time = check_time,
+  int_of = int_of,
+  math = { max = variadic("max", math.max), min = variadic("min", math.min) },
+  string = strings,
+  table = tables,
+}
