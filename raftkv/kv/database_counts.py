@@ -1,19 +1,17 @@
 """How many keys each database has, and the end of all of one.
 
-Nothing is counted while there are only keys of database 0. Else the counts follow the history
-whenever somebody asks. Called by `scan`.
+The keys that are held are counted by `database_index`; dead ones are left out here. Called by
+`scan` and `generic`.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import Final
 
+from raftkv.kv.database_index import NAMED_MAX
 from raftkv.kv.databases import database_of
 from raftkv.kv.keyspace import Keyspace, bucket_of
 
-# Changes that one question follows; behind more of them the keys are counted anew.
-_FOLLOWED_MAX: Final = 100_000
 # Deadlines that one question looks at.
 _SAMPLED_MAX: Final = 20_000
 # So many keys are removed one by one, which the history can tell.
@@ -22,9 +20,9 @@ _REMOVED_SINGLY_MAX: Final = 1024
 
 def key_counts(keyspace: Keyspace) -> dict[int, int]:
     """Return the number of live keys of each database that has any."""
-    if not keyspace.has_databases:
+    if keyspace.databases is None:
         return {0: keyspace.key_count()}
-    counts = dict(_held(keyspace))
+    counts = keyspace.databases.counts.copy()
     due = keyspace.deadlines.irange(None, (keyspace.log_time_ms + 1, b""))
     # A third part says that only a field of it is over.
     dead = {key for _, key, *fields in due if not fields}
@@ -47,37 +45,14 @@ def expiring_count(keyspace: Keyspace, database: int) -> int:
 def has_others(keyspace: Keyspace) -> bool:
     """Whether a key of another database than 0 is held; the same on every node.
 
-    `has_databases` alone is not, as it comes of all that a node has seen.
+    Whether there is an index of databases is not, as it comes of all that a node has seen.
     """
-    return keyspace.has_databases and any(
-        count for database, count in _held(keyspace).items() if database
-    )
+    return keyspace.databases is not None and any(keyspace.databases.counts)
 
 
-def _held(keyspace: Keyspace) -> dict[int, int]:
-    """Return the same with those that are dead and not removed yet."""
-    known, history = keyspace.database_counts, keyspace.history
-    if keyspace.undo or keyspace.run_script is not None:
-        # In the middle of a transaction or a script, of which the history knows nothing yet.
-        return _counted(keyspace)
-    if known is not None and known[0] >= history.compacted:
-        changes = history.stretch(known[0], _FOLLOWED_MAX)
-        if len(changes) < _FOLLOWED_MAX:
-            counts = known[1]
-            for _, _, key, before, after in changes:
-                database = database_of(key)
-                counts[database] = (
-                    counts.get(database, 0) + (after is not None) - (before is not None)
-                )
-            keyspace.database_counts = (keyspace.revision, counts)
-            return counts
-    counts = _counted(keyspace)
-    keyspace.database_counts = (keyspace.revision, counts)
-    return counts
-
-
-def _counted(keyspace: Keyspace) -> dict[int, int]:
-    return Counter(database_of(key) for bucket in keyspace.buckets for key in bucket)
+def held_keys(keyspace: Keyspace, database: int) -> list[bytes]:
+    """Return the keys of a database, dead ones included, in an order that differs between nodes."""
+    return keyspace.expect_databases().keys_of(database, keyspace.buckets)
 
 
 def flush_database(keyspace: Keyspace, database: int) -> None:
@@ -86,12 +61,14 @@ def flush_database(keyspace: Keyspace, database: int) -> None:
         if not database and keyspace.flush():
             keyspace.revision += 1
         return
-    going = [key for bucket in keyspace.buckets for key in bucket if database_of(key) == database]
-    if not going:
+    count = keyspace.expect_databases().counts.get(database, 0)
+    if not count:
         return
-    if len(going) > _REMOVED_SINGLY_MAX:
-        keyspace.flush_where(lambda key: database_of(key) == database)
+    if count > NAMED_MAX:
+        keyspace.flush_database(database)
+    elif count > _REMOVED_SINGLY_MAX:
+        keyspace.flush_keys(held_keys(keyspace, database))
     else:
-        for key in sorted(going, key=lambda key: (bucket_of(key), key)):
+        for key in sorted(held_keys(keyspace, database), key=lambda key: (bucket_of(key), key)):
             keyspace.remove(key)
     keyspace.revision += 1

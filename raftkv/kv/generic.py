@@ -22,6 +22,7 @@ from raftkv.kv.arguments import (
     parse_keys,
 )
 from raftkv.kv.commands import OK, Command, CopyFlag, Opcode
+from raftkv.kv.database_counts import held_keys
 from raftkv.kv.databases import (
     DATABASES,
     MARK,
@@ -29,7 +30,6 @@ from raftkv.kv.databases import (
     RESERVED_NAME,
     bare,
     client_name,
-    database_of,
     parse_database,
     prefix_in,
     prefix_of,
@@ -201,10 +201,7 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     first, second = databases
     if first == second:
         return OK
-    names = [
-        sorted(key for bucket in keyspace.buckets for key in bucket if database_of(key) == one)
-        for one in databases
-    ]
+    names = [held_keys(keyspace, one) for one in databases]
     living = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
     if sum(map(len, living)) > SWAPPED_MAX:
         raise CommandError(TOO_MANY_TO_SWAP)
@@ -214,7 +211,7 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     revision = keyspace.revision
     moved = []
     for keys, database in zip(living, (second, first), strict=True):
-        for key in keys:
+        for key in sorted(keys):
             entry = keyspace.find(key)
             assert entry is not None
             lease_id = keyspace.leases.lease_of(bucket_of(key), key)

@@ -207,8 +207,8 @@ class ImageLoader:
         self.meta = meta
 
     def _take_keys(self, body: memoryview) -> None:
-        if not self._keyspace.has_databases:
-            self._keyspace.has_databases = MARK in bytes(body)
+        if self._keyspace.databases is None and MARK in bytes(body):
+            self._keyspace.expect_databases()
         for number, type_code, content in _SECTIONS.decode(body):
             if not 0 <= number < BUCKET_COUNT:
                 raise ProtocolError(f"bucket {number} is not known")
@@ -340,6 +340,8 @@ class ImageLoader:
             size += bytes_of(key, entry[0], entry[1])
             if entry[1]:
                 keyspace.deadlines.add((entry[1], key))
+            if keyspace.databases is not None:
+                keyspace.databases.add(key)
         keyspace.dataset_bytes += size
         if bucket:
             bucket.update(entries)

@@ -28,7 +28,8 @@ from sortedcontainers import SortedList
 from raftkv.kv import levels
 from raftkv.kv.access.judge import Refusal
 from raftkv.kv.access.users import Users
-from raftkv.kv.databases import MARK
+from raftkv.kv.database_index import DatabaseIndex
+from raftkv.kv.databases import MARK, database_of
 from raftkv.kv.dataset import UNLIMITED, bytes_of
 from raftkv.kv.entries import FIELDS, Deadlines, own_deadline
 from raftkv.kv.entries import Bucket as Bucket
@@ -209,10 +210,9 @@ class Keyspace:
         dataset_bytes: What all keys count for, as `dataset` says.
         dataset_bytes_max: The limit of it that the log has set; 0 for none.
         dataset_bound: The same limit; `UNLIMITED` for none.
-        has_databases: There may be keys of other databases than 0. `put` notes it; so must
-            whoever else adds keys to the buckets.
-        database_counts: Keys by database, and the revision up to which that is so; kept by
-            `database_commands`.
+        databases: Which keys each database has; None while there can only be keys of database 0.
+            Whoever adds keys to the buckets without `put` calls `expect_databases` before the
+            first key of another one, and tells it of each.
         copied_bytes: Bytes of values copied into results since the batch, or the
             run of reads, began.
         usage: What the batch has written and returned.
@@ -245,7 +245,7 @@ class Keyspace:
         "awaited",
         "buckets",
         "copied_bytes",
-        "database_counts",
+        "databases",
         "dataset_bound",
         "dataset_bytes",
         "dataset_bytes_max",
@@ -255,7 +255,6 @@ class Keyspace:
         "expired_count",
         "field_deadlines",
         "garbage",
-        "has_databases",
         "history",
         "hits",
         "key_order",
@@ -297,8 +296,7 @@ class Keyspace:
         self.dataset_bytes = 0
         self.dataset_bytes_max = 0
         self.dataset_bound = UNLIMITED
-        self.has_databases = False
-        self.database_counts: tuple[int, dict[int, int]] | None = None
+        self.databases: DatabaseIndex | None = None
         self.copied_bytes = 0
         self.usage = Usage()
         self.undo_intervals = 0
@@ -421,6 +419,12 @@ class Keyspace:
 
     # ------------------------------------------------------------ changing
 
+    def expect_databases(self) -> DatabaseIndex:
+        """Return the index of databases, which is kept from now on."""
+        if self.databases is None:
+            self.databases = DatabaseIndex.of_database_0(self.buckets)
+        return self.databases
+
     def find_for_write(self, key: bytes) -> Entry | None:
         """Return the entry of a live key; a dead one is removed under its own revision."""
         number = crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK
@@ -467,10 +471,10 @@ class Keyspace:
         if self.mortal_hashes or (value.__class__ is not bytes and value.due_ms):
             self.note_fields(key, old, value)
         if old is None:
+            if self.databases is not None or key.startswith(MARK):
+                self.expect_databases().add(key)
             bucket[key] = (value, deadline_ms, revision, revision, 1)
             self.dataset_bytes += size
-            if key.startswith(MARK):
-                self.has_databases = True
             if self.orders:
                 self.orders.pop(number, None)
             if deadline_ms:
@@ -558,10 +562,9 @@ class Keyspace:
         """
         count = self.entry_count()
         if count:
-            self.usage.note_flush()
-            fields = self.field_deadlines, self.mortal_hashes
-            before = (self.buckets, self.deadlines, self.dataset_bytes, *fields)
-            self.undo.append((None, before, 0))
+            self._note_flush()
+            if self.databases is not None:
+                self.databases = DatabaseIndex()
             bindings, lease_keys = self.leases.release_all()
             # Copies of the bindings: open views go on reading those replaced.
             self.garbage.leave_flushed(self.buckets, self.deadlines, list(bindings), lease_keys)
@@ -572,12 +575,29 @@ class Keyspace:
             self.orders.clear()
         return count
 
-    def flush_where(self, goes: Callable[[bytes], bool]) -> None:
-        """Remove the keys for which that holds at once, as `flush` does all."""
+    def _note_flush(self) -> None:
+        """Remember how to take back a flush, of which the history is not told each key."""
         self.usage.note_flush()
-        fields = self.field_deadlines, self.mortal_hashes
-        before = (self.buckets, self.deadlines, self.dataset_bytes, *fields)
-        self.undo.append((None, before, 0))
+        rest = self.field_deadlines, self.mortal_hashes, self.databases
+        self.undo.append((None, (self.buckets, self.deadlines, self.dataset_bytes, *rest), 0))
+
+    def flush_keys(self, keys: list[bytes]) -> None:
+        """Remove some keys that are held, as a flush: the history ends here."""
+        self._note_flush()
+        self.garbage.leave_flushed([], SortedList(), [], {})
+        for key in keys:
+            self.remove(key)
+
+    def flush_database(self, database: int) -> None:
+        """Remove the keys of one database at once, as `flush` does all; walks the whole store."""
+
+        def goes(key: bytes) -> bool:
+            return database_of(key) == database
+
+        databases = self.expect_databases()
+        self._note_flush()
+        self.databases = databases.without(database)
+        self.leases.counted = None
         gone: list[Bucket] = []
         buckets: list[Bucket] = []
         for number, bucket in enumerate(self.buckets):
@@ -703,6 +723,8 @@ class Keyspace:
             self.note(number, key, old)
         self.undo.append((key, old, expiry_revision))
         del bucket[key]
+        if self.databases is not None:
+            self.databases.remove(key)
         self.dataset_bytes -= bytes_of(key, old[0], old[1])
         if type(old[0]) is not bytes and not keeps_value:
             self.garbage.discard(old[0])
@@ -779,8 +801,8 @@ class Keyspace:
         """Take back all changes noted in `undo`; the revision becomes `revision`."""
         for key, before, expiry_revision in reversed(self.undo):
             if key is None:
-                self.buckets, self.deadlines, self.dataset_bytes, *fields = before
-                self.field_deadlines, self.mortal_hashes = fields
+                self.buckets, self.deadlines, self.dataset_bytes, *rest = before
+                self.field_deadlines, self.mortal_hashes, self.databases = rest
                 self.garbage.flushed.pop()
                 self.orders.clear()
             else:
@@ -805,6 +827,8 @@ class Keyspace:
                 self.deadlines.discard((present[1], key))
         if self.mortal_hashes or (before is not None and type(before[0]) is not bytes):
             self.note_fields(key, present, None if before is None else before[0])
+        if self.databases is not None and (before is None) != (present is None):
+            (self.databases.remove if before is None else self.databases.add)(key)
         if before is None:
             bucket.pop(key, None)
         else:

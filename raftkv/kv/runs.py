@@ -76,7 +76,7 @@ def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
     # The hot path of the store: it writes the buckets and the history itself.
     buckets, orders, history = keyspace.buckets, keyspace.orders, keyspace.history
     bindings = keyspace.leases.bindings if keyspace.leases.bound else None
-    frontier = keyspace.frontier()
+    frontier, databases = keyspace.frontier(), keyspace.databases
     before = revision = keyspace.revision
     add_change = history.recent.append
     changed = 0
@@ -94,6 +94,8 @@ def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
                 grown = len(key) + len(value) + ENTRY_BYTES
                 if orders:
                     orders.pop(number, None)
+                if databases is not None:
+                    databases.add(key)
             elif old[1] or old[0].__class__ is not bytes or (bindings and key in bindings[number]):
                 break
             else:

@@ -151,7 +151,7 @@ def _hidden(keyspace: Keyspace, pattern: bytes | None) -> tuple[bytes, ...]:
     release stored in database 0 is found only by a pattern that begins with `MARK`.
     """
     pattern = pattern or b""
-    if not keyspace.has_databases or prefix_in(pattern):
+    if keyspace.databases is None or prefix_in(pattern):
         return ()
     return _OTHER_DATABASES if pattern.startswith(MARK) else (MARK,)
 

@@ -395,9 +395,9 @@ class KvStore:
         if batch.lease_time_ms > keyspace.lease_time_ms:
             keyspace.lease_time_ms = batch.lease_time_ms
         self._failed = True
-        if not keyspace.has_databases:
+        if keyspace.databases is None and MARK in bytes(payload):
             # For `set_run`, which does not look at each key.
-            keyspace.has_databases = MARK in bytes(payload)
+            keyspace.expect_databases()
         keyspace.copied_bytes = 0
         if keyspace.usage.written:
             keyspace.usage = Usage()

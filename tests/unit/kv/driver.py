@@ -75,7 +75,6 @@ def check_invariants(store: KvStore) -> None:
     for number, bucket in enumerate(keyspace.buckets):
         for key, entry in bucket.items():
             assert bucket_of(key) == number
-            assert keyspace.has_databases or not database_of(key)
             _, deadline_ms, create_revision, modify_revision, version = entry
             assert 1 <= create_revision <= modify_revision <= store.revision
             assert version >= 1
@@ -91,12 +90,27 @@ def check_invariants(store: KvStore) -> None:
     assert list(keyspace.field_deadlines) == sorted(with_fields)
     assert keyspace.mortal_hashes == len(with_fields)
     check_leases(keyspace)
+    _check_databases(keyspace)
     assert not keyspace.undo
     assert not keyspace.expired
     for number, (hashes, keys) in keyspace.orders.items():
         assert sorted(keys) == sorted(keyspace.buckets[number])
         assert hashes == sorted(hashes)
     _check_history(keyspace)
+
+
+def _check_databases(keyspace: Keyspace) -> None:
+    """Check that the index of databases agrees with the keys."""
+    held: dict[int, set[bytes]] = {}
+    for bucket in filter(None, keyspace.buckets):
+        for key in bucket:
+            held.setdefault(database_of(key), set()).add(key)
+    index = keyspace.databases
+    if index is None:
+        assert held.keys() <= {0}
+    else:
+        assert index.counts == {database: len(keys) for database, keys in held.items()}
+        assert all(names == held[database] for database, names in index._names.items())
 
 
 def _check_times(value: MortalHash, deadline_ms: int) -> None:

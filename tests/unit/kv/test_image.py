@@ -51,8 +51,7 @@ KEYSPACE_IN_IMAGE = {
 KEYSPACE_DERIVED = {
     "at_checkpoint",  # begins again with each batch
     "awaited",  # by clients of this process
-    "database_counts",  # from the keys
-    "has_databases",  # from the keys, or from what is gone
+    "databases",  # from the keys, or from what is gone
     "copied_bytes",  # begins again with each batch
     "dataset_bound",  # from the limit
     "deadlines",  # from the entries
