@@ -275,7 +275,7 @@ def _read_fields(words: list[bytes], limits: Limits) -> list[int]:
     overflow = Overflow.WRAP
     position = 0
     while position < len(words):
-        name, rest = words[position].upper(), words[position + 1 :]
+        name, rest = words[position].upper(), words[position + 1 : position + 4]
         kind = _KINDS.get(name)
         if name == b"OVERFLOW" and rest:
             chosen = _OVERFLOWS.get(rest[0].upper())

@@ -10,7 +10,7 @@ from typing import Final
 from raftkv.kv.arguments import Parser, parse_key_and_elements, parse_keys
 from raftkv.kv.commands import OK, Command, Opcode
 from raftkv.kv.keyspace import Keyspace
-from raftkv.kv.sketches import REGISTERS, estimate, registers_of, sketch_of, updated
+from raftkv.kv.sketches import REGISTERS, estimate, merged, sketch_of, updated
 from raftkv.kv.strings import Handler, put_string, string_of
 
 _EMPTY: Final = sketch_of(bytes(REGISTERS))
@@ -30,28 +30,19 @@ def pfadd(keyspace: Keyspace, command: Command) -> object:
     return 1
 
 
-def _merged(sketches: list[bytes]) -> bytearray:
-    """Return the registers of what several sketches have counted."""
-    merged = bytearray(REGISTERS)
-    for sketch in sketches:
-        registers = registers_of(sketch)
-        merged = bytearray(map(max, merged, registers)) if any(merged) else registers
-    return merged
-
-
 def pfcount(keyspace: Keyspace, command: Command) -> object:
     """(key, ...)"""
     found = [string_of(keyspace.find(key)) for key in command[1:]]
-    return estimate(_merged([sketch for sketch in found if sketch is not None]))
+    return estimate(merged([sketch for sketch in found if sketch is not None]))
 
 
 def pfmerge(keyspace: Keyspace, command: Command) -> object:
     """(target, key, ...)"""
     keys = command[1:]
     found = [string_of(keyspace.find_for_write(key)) for key in keys]
-    merged = _merged([sketch for sketch in found if sketch is not None])
+    registers = merged([sketch for sketch in found if sketch is not None])
     entry = keyspace.find_for_write(keys[0])
-    put_string(keyspace, keys[0], sketch_of(merged), 0 if entry is None else entry[1])
+    put_string(keyspace, keys[0], sketch_of(registers), 0 if entry is None else entry[1])
     return OK
 
 

@@ -25,6 +25,7 @@ from raftkv.kv.commands import OK, Command, CopyFlag, Opcode
 from raftkv.kv.crc64 import crc64
 from raftkv.kv.entries import value_bytes, with_deadline
 from raftkv.kv.hashes import Hash
+from raftkv.kv.interruptible import dict_from_keys, in_order
 from raftkv.kv.keyspace import Keyspace, Value
 from raftkv.kv.lists import List
 from raftkv.kv.mortal_hashes import MortalHash
@@ -157,11 +158,11 @@ def _checked(kind: str, items: list[Any]) -> list[Any]:
     if kind in ("string", "list"):
         return items
     names = items if kind == "set" else items[::2]
-    if len(set(names)) < len(names):
+    if len(dict_from_keys(names)) < len(names):
         raise ProtocolError("an element is there twice")
     if kind != "zset":
         return items
-    ranked = sorted(zip(items[1::2], names, strict=True))
+    ranked = in_order(zip(items[1::2], names, strict=True))
     return [item for score, member in ranked for item in (member, score)]
 
 

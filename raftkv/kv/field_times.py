@@ -23,6 +23,7 @@ from raftkv.kv.arguments import (
 from raftkv.kv.commands import Command, ExpireFlag, FieldFlag, Opcode
 from raftkv.kv.expiry import is_allowed
 from raftkv.kv.hashes import Hash, hash_of
+from raftkv.kv.interruptible import dict_from_keys, dict_from_pairs
 from raftkv.kv.keyspace import Entry, Keyspace
 from raftkv.kv.mortal_hashes import change_mortal, with_times
 from raftkv.kv.numbers import parse_integer
@@ -281,13 +282,13 @@ def hsetex(keyspace: Keyspace, command: Command) -> object:
     wanted_ms = _deadline(keyspace, ttl_ms, deadline_ms, b"hsetex") if has_time else 0
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
-    fields = dict(zip(words[::2], words[1::2], strict=True))
+    fields = dict_from_pairs(words[::2], words[1::2])
     if flags & FieldFlag.FNX and any(before.get(field) is not None for field in fields):
         return 0
     if flags & FieldFlag.FXX and any(before.get(field) is None for field in fields):
         return 0
     value = before.revalued(fields) if flags & FieldFlag.KEEPTTL else before.updated(fields)
-    _store(keyspace, key, entry, value, dict.fromkeys(fields, wanted_ms) if has_time else {})
+    _store(keyspace, key, entry, value, dict_from_keys(fields, wanted_ms) if has_time else {})
     return 1
 
 

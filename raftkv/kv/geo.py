@@ -34,6 +34,7 @@ from raftkv.kv.geography import (
     score_of,
     text_of,
 )
+from raftkv.kv.interruptible import in_order
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.numbers import format_float, parse_double
 from raftkv.kv.sorted_sets import SortedSet, sorted_set_of
@@ -277,7 +278,7 @@ def _options(words: list[bytes], typed: str, search: _Search) -> _Options:
     position = 0
     try:
         while position < len(words):
-            option, rest = words[position].upper(), words[position + 1 :]
+            option, rest = words[position].upper(), words[position + 1 : position + 4]
             read = None if is_old else _where(found, option, rest)
             found, used = read or _what(found, name, option, rest)
             position += 1 + used
@@ -374,7 +375,7 @@ def _found(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Found]:
             break
     order = search.order or (1 if search.most and not search.flags & GeoFlag.ANY else 0)
     if order:
-        found.sort(reverse=order < 0)
+        found = in_order(found)[::order]
     return found[: search.most] if search.most else found
 
 

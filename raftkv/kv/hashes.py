@@ -32,6 +32,7 @@ from raftkv.kv.arguments import (
 from raftkv.kv.chance import random_positions
 from raftkv.kv.commands import OK, Command, HashFlag, Opcode
 from raftkv.kv.counters import SUM_OVERFLOW, increased
+from raftkv.kv.interruptible import dict_from_pairs
 from raftkv.kv.keyspace import Entry, Keyspace
 from raftkv.kv.numbers import INT64_MAX, INT64_MIN, is_infinite, parse_float, parse_integer
 from raftkv.kv.strings import NOT_A_FLOAT, Handler
@@ -89,7 +90,7 @@ class Hash(Collection):
         """See `Collection`."""
         if not all(type(item) is bytes for item in part):
             raise TypeError("a field or value of a hash is not bytes")
-        fields = dict(zip(part[::2], part[1::2], strict=True))
+        fields = dict_from_pairs(part[::2], part[1::2])
         size = self.size
         root = tries.grown(self.root, fields)
         if 2 * (tries.size_of(root) - size) != len(part):
@@ -173,7 +174,7 @@ def hset(keyspace: Keyspace, command: Command) -> object:
     _, key, flags = command[:3]
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
-    fields = dict(zip(command[3::2], command[4::2], strict=True))
+    fields = dict_from_pairs(command[3::2], command[4::2])
     if flags & HashFlag.NX and before.get(command[3]) is not None:
         return 0
     value = before.updated(fields)

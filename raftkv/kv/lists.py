@@ -33,6 +33,7 @@ from raftkv.kv.arguments import (
 )
 from raftkv.kv.commands import OK, Command, ListFlag, Opcode
 from raftkv.kv.generic import NO_SUCH_KEY
+from raftkv.kv.interruptible import dict_from_keys
 from raftkv.kv.keyspace import Entry, Keyspace
 from raftkv.kv.numbers import INT64_MAX
 from raftkv.kv.strings import Handler
@@ -109,7 +110,7 @@ class List(Collection):
     def without(self, positions: list[int]) -> List:
         """Return the list without the elements at some ascending positions."""
         if len(positions) > self.size // 64:
-            gone = set(positions)
+            gone = dict_from_keys(positions)
             kept = [one for place, one in enumerate(self.part(0, self.size)) if place not in gone]
             return List(sequences.replaced([], 0, 0, kept), sum(map(len, kept)))
         value = self
@@ -371,7 +372,7 @@ def lrem(keyspace: Keyspace, command: Command) -> object:
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
     if count < 0:
-        positions = sorted(islice(before.find_last(element), min(-count, before.size)))
+        positions = list(islice(before.find_last(element), min(-count, before.size)))[::-1]
     else:
         positions = list(islice(before.find(element), min(count, before.size) or None))
     if positions:

@@ -19,6 +19,7 @@ from typing import Any, Final
 from raftkv.kv import sequences, tries
 from raftkv.kv.entries import Entry, own_deadline
 from raftkv.kv.hashes import Hash
+from raftkv.kv.interruptible import dict_from_keys, in_order
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.values import Collection, Part, change
 
@@ -139,7 +140,7 @@ class MortalHash(Hash):
 
     def updated(self, fields: dict[bytes, bytes]) -> Hash:
         """See `Hash`."""
-        return with_times(self._with(super().updated(fields)), dict.fromkeys(fields, 0))
+        return with_times(self._with(super().updated(fields)), dict_from_keys(fields, 0))
 
     def revalued(self, fields: dict[bytes, bytes]) -> Hash:
         """See `Hash`; one that was over is a new one."""
@@ -148,7 +149,7 @@ class MortalHash(Hash):
 
     def without(self, fields: dict[bytes, bytes]) -> Hash:
         """See `Hash`."""
-        return with_times(self._with(super().without(fields)), dict.fromkeys(fields, 0))
+        return with_times(self._with(super().without(fields)), dict_from_keys(fields, 0))
 
     def without_first(self, count: int) -> Hash:
         """Return the hash without the fields whose deadlines are the first."""
@@ -182,7 +183,7 @@ class MortalHash(Hash):
         """See `Collection`."""
         order = self.order
         if not self.due_ms:
-            order = sequences.replaced([], 0, 0, sorted(order))  # type: ignore[arg-type]
+            order = sequences.replaced([], 0, 0, in_order(order))  # type: ignore[arg-type]
             if not order:
                 raise ValueError("no field of a mortal hash has a deadline")
         held = MortalHash(self.root, self.content_bytes, self.times, order, deadline_ms)
@@ -242,7 +243,9 @@ def with_times(value: Hash, deadlines: Mapping[bytes, int]) -> Hash:
     if not before and not after:
         return value
     count = sequences.size_of(order)
-    times = tries.updated(tries.without(times, before.keys() - after.keys()), after)
+    times = tries.updated(
+        tries.without(times, (field for field in before if field not in after)), after
+    )
     order = sequences.updated(
         order,
         [(ms, field) for field, ms in before.items()],

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from raftkv.errors import ProtocolError
 from raftkv.kv import sequences
+from raftkv.kv.interruptible import in_order
 from raftkv.kv.numbers import INT64_MAX
 from raftkv.kv.redis_format import STREAM_1, STREAM_3, Reader, read_length, read_string
 from raftkv.kv.redis_packed import listpack
@@ -196,7 +197,7 @@ def _read_group(code: int, reader: Reader, stream: StoredStream) -> StoredGroup:
             pending.append(Delivery(ms, number, consumer, *held.pop(id_)))
     if held:
         raise ProtocolError("a pending entry has no consumer")
-    return StoredGroup(name, last, read, consumers, sorted(pending))
+    return StoredGroup(name, last, read, consumers, in_order(pending))
 
 
 def _read_until(stream: StoredStream, last: Id) -> int | None:

@@ -32,6 +32,7 @@ from raftkv.kv.arguments import (
 )
 from raftkv.kv.chance import next_random, random_positions
 from raftkv.kv.commands import Command, Opcode
+from raftkv.kv.interruptible import dict_from_keys
 from raftkv.kv.keyspace import Entry, Keyspace
 from raftkv.kv.numbers import parse_integer
 from raftkv.kv.strings import Handler
@@ -61,7 +62,8 @@ class Set(Collection):
     @classmethod
     def of(cls, members: Iterable[bytes]) -> Set:
         """Return the set of some members, in their order."""
-        return cls.empty().updated(members)
+        root = dict_from_keys(members)
+        return cls(tries.updated({}, root), sum(map(len, root)))
 
     @property
     def size(self) -> int:
@@ -87,7 +89,7 @@ class Set(Collection):
         if not all(type(item) is bytes for item in part):
             raise TypeError("a member of a set is not bytes")
         size = self.size
-        root = tries.grown(self.root, dict.fromkeys(part))
+        root = tries.grown(self.root, dict_from_keys(part))
         if tries.size_of(root) - size != len(part):
             raise ValueError("a member is twice in a set")
         return Set(root, self.content_bytes + sum(map(len, part)))
@@ -149,7 +151,7 @@ def srem(keyspace: Keyspace, command: Command) -> object:
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
-    gone = [member for member in dict.fromkeys(command[2:]) if before.has(member)]
+    gone = [member for member in dict_from_keys(command[2:]) if before.has(member)]
     if gone:
         change(keyspace, key, entry, before.without(gone))
     return len(gone)
@@ -259,7 +261,7 @@ def sscan(keyspace: Keyspace, command: Command) -> object:
 
 def _intersection(sets: list[Set], limit: int = 0) -> list[bytes]:
     """Return the members of all sets, in the order of the smallest; at most `limit`, if not 0."""
-    smallest, *others = sorted(sets, key=lambda one: one.size)
+    smallest, *others = sorted(_distinct(sets), key=lambda one: one.size)
     found: list[bytes] = []
     for member, _ in tries.items(smallest.root):
         if all(other.has(member) for other in others):
@@ -269,20 +271,29 @@ def _intersection(sets: list[Set], limit: int = 0) -> list[bytes]:
     return found
 
 
-def _union(sets: list[Set]) -> list[bytes]:
+def _union(sets: list[Set]) -> dict[bytes, None]:
     members: dict[bytes, None] = {}
-    for one in sets:
-        members.update(dict.fromkeys(one.members()))
-    return list(members)
+    for one in _distinct(sets):
+        for leaf in tries.leaves(one.root):
+            members.update(leaf)
+    return members
 
 
 def _difference(sets: list[Set]) -> list[bytes]:
-    first, *others = sets
-    members = first.members()
+    members = sets[0].members()
+    others = _distinct(sets[1:])
+    # Whichever takes fewer steps: the union of the others, or looking in each of them.
+    if sum(other.size for other in others) < len(members) * len(others):
+        unwanted = _union(others)
+        return [member for member in members if member not in unwanted]
     for other in others:
-        if other.size:
-            members = [member for member in members if not other.has(member)]
+        members = [member for member in members if not other.has(member)]
     return members
+
+
+def _distinct(sets: list[Set]) -> list[Set]:
+    """Return each set once; a request may name the same key any number of times."""
+    return list(dict_from_keys(sets))
 
 
 def _sets(keyspace: Keyspace, keys: Iterable[bytes]) -> list[Set]:
@@ -297,7 +308,7 @@ def sinter(keyspace: Keyspace, command: Command) -> object:
 
 def sunion(keyspace: Keyspace, command: Command) -> object:
     """(key, ...)"""
-    return _members(keyspace, _union(_sets(keyspace, command[1:])))
+    return _members(keyspace, list(_union(_sets(keyspace, command[1:]))))
 
 
 def sdiff(keyspace: Keyspace, command: Command) -> object:

@@ -42,6 +42,8 @@ _ZEROS_MAX: Final = 64
 # Registers that are set, in a row.
 _SET: Final = re.compile(rb"[^\0]+")
 
+_TOP_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
+
 # The estimate that the header keeps is not that of the registers.
 _UNKNOWN: Final = b"\0\0\0\0\0\0\0\x80"
 
@@ -98,6 +100,23 @@ def registers_of(sketch: bytes) -> bytearray:
     if len(registers) != REGISTERS:
         raise CommandError(CORRUPTED)
     return registers
+
+
+def merged(sketches: Iterable[bytes]) -> bytes:
+    """Return the registers of what several sketches have counted: the highest of each.
+
+    Raises:
+        CommandError: A string is no sketch.
+    """
+    # All registers are compared at once, as the bytes of two large numbers. A register has six
+    # bits, so a byte with its top bit set keeps that bit unless a higher register is subtracted.
+    highest = 0
+    for sketch in sketches:
+        other = int.from_bytes(registers_of(sketch), "little")
+        stays = ((highest | _TOP_BITS) - other) & _TOP_BITS
+        mask = stays - (stays >> 7)
+        highest = (highest & mask) | (other & ~mask)
+    return highest.to_bytes(REGISTERS, "little")
 
 
 def _runs(sketch: bytes) -> Iterator[tuple[int, int]]:

@@ -24,6 +24,7 @@ from raftkv.kv.arguments import (
     not_negative,
 )
 from raftkv.kv.commands import Aggregate, Command, Opcode
+from raftkv.kv.interruptible import in_order
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.numbers import parse_double
 from raftkv.kv.sets import Set
@@ -112,6 +113,11 @@ def _intersection(sources: list[Source], aggregate: int, limit: int = 0) -> dict
 
 def _difference(sources: list[Source], _aggregate: int) -> dict[bytes, float]:
     first, *others = sources
+    others = list({other.value: other for other in others}.values())
+    # Whichever takes fewer steps: the union of the others, or looking in each of them.
+    if sum(other.value.size for other in others) < first.value.size * len(others):
+        unwanted = {member for other in others for member, _ in tries.items(other.value.root)}
+        return {member: score for member, score in first.scores() if member not in unwanted}
     return {
         member: score
         for member, score in first.scores()
@@ -197,14 +203,14 @@ def _options(
     aggregate, with_scores = int(Aggregate.SUM), 0
     position = 0
     while position < len(words):
-        option, rest = words[position].upper(), words[position + 1 :]
-        if option == b"WEIGHTS" and not only_scores and len(rest) >= count:
-            weights = rest[:count]
+        option, left = words[position].upper(), len(words) - position - 1
+        if option == b"WEIGHTS" and not only_scores and left >= count:
+            weights = words[position + 1 : position + 1 + count]
             if any(parse_double(weight) is None for weight in weights):
                 raise CommandError(NOT_A_WEIGHT)
             position += 1 + count
-        elif option == b"AGGREGATE" and not only_scores and rest:
-            chosen = _AGGREGATES.get(rest[0].upper())
+        elif option == b"AGGREGATE" and not only_scores and left:
+            chosen = _AGGREGATES.get(words[position + 1].upper())
             if chosen is None:
                 raise CommandError(SYNTAX_ERROR)
             aggregate = chosen
@@ -225,7 +231,7 @@ def combine(keyspace: Keyspace, command: Command) -> object:
     """
     scores = _combined(keyspace, command)
     charge(keyspace, 2 * len(scores), sum(map(len, scores)))
-    ranked = sorted((score, member) for member, score in scores.items())
+    ranked = in_order((score, member) for member, score in scores.items())
     return couples(ranked) if command[1] else [member for _, member in ranked]
 
 

@@ -37,6 +37,7 @@ from raftkv.kv.arguments import (
 )
 from raftkv.kv.chance import random_positions
 from raftkv.kv.commands import Command, Opcode, ZaddFlag
+from raftkv.kv.interruptible import dict_from_keys, dict_from_pairs
 from raftkv.kv.keyspace import Entry, Keyspace
 from raftkv.kv.numbers import parse_double
 from raftkv.kv.strings import NOT_A_FLOAT, Handler
@@ -122,7 +123,7 @@ class SortedSet(Collection):
         every = before + ranked
         if any(first >= second for first, second in pairwise(every)):
             raise ValueError("a sorted set is not in order")
-        root = tries.grown(self.root, dict(zip(members, scores, strict=True)))
+        root = tries.grown(self.root, dict_from_pairs(members, scores))
         if tries.size_of(root) != size + len(ranked):
             raise ValueError("a member is twice in a sorted set")
         order = sequences.replaced(self.order, size, size, ranked)
@@ -295,6 +296,8 @@ def _new_score(flags: int, old: float | None, score: float) -> float | None:
 
     Source: zsetAdd() of Redis 7.
     """
+    if not flags:
+        return score
     if old is None:
         return None if flags & ZaddFlag.XX else score
     if flags & ZaddFlag.NX:
@@ -313,7 +316,7 @@ def zrem(keyspace: Keyspace, command: Command) -> object:
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
-    gone = [member for member in dict.fromkeys(command[2:]) if before.get(member) is not None]
+    gone = [member for member in dict_from_keys(command[2:]) if before.get(member) is not None]
     if gone:
         change(keyspace, key, entry, before.without(gone, _update(keyspace)))
     return len(gone)

@@ -19,6 +19,7 @@ from raftkv.kv.arguments import SYNTAX_ERROR, Parser, check_key, check_value, in
 from raftkv.kv.commands import Command, Opcode, SortFlag
 from raftkv.kv.databases import prefix_in
 from raftkv.kv.hashes import Hash
+from raftkv.kv.interruptible import in_order
 from raftkv.kv.keyspace import Entry, Keyspace
 from raftkv.kv.lists import List
 from raftkv.kv.numbers import parse_double
@@ -109,10 +110,10 @@ def _rows(keyspace: Keyspace, words: Command, *, stores: bool) -> list[bytes | N
     charge(keyspace, size)
     is_set = entry is not None and type(entry[0]) is Set
     if by is None or b"*" in by:
-        elements = _in_order(keyspace, elements, by, flags)
+        elements = _sorted(keyspace, elements, by, flags)
     elif is_set and stores:
         # Nothing may be stored in an order that says nothing.
-        elements = _in_order(keyspace, elements, None, flags | SortFlag.ALPHA)
+        elements = _sorted(keyspace, elements, None, flags | SortFlag.ALPHA)
     elif flags & SortFlag.DESCENDING and not is_set:
         elements.reverse()
     start = max(first, 0)
@@ -136,20 +137,23 @@ def _elements_of(entry: Entry | None) -> list[bytes]:
     raise CommandError(WRONG_TYPE)
 
 
-def _in_order(
-    keyspace: Keyspace, elements: list[bytes], by: bytes | None, flags: int
-) -> list[bytes]:
+def _sorted(keyspace: Keyspace, elements: list[bytes], by: bytes | None, flags: int) -> list[bytes]:
     """Sort elements by themselves, or by the values that a pattern leads to."""
     weights: list[bytes | None] = list(elements)
     if by is not None:
         weights = [look_up(keyspace, by, element) for element in elements]
     if not flags & SortFlag.ALPHA:
         scores = [0.0 if weight is None else _score(weight) for weight in weights]
-        ordered = [element for _, element in sorted(zip(scores, elements, strict=True))]
+        ordered = [element for _, element in in_order(zip(scores, elements, strict=True))]
+    elif by is None:
+        ordered = in_order(elements)
     else:
         # What leads nowhere comes first.
-        known = [(weight is not None, weight or b"") for weight in weights]
-        ordered = [element for _, element in sorted(zip(known, elements, strict=True))]
+        rows = (
+            (weight is not None, weight or b"", element)
+            for weight, element in zip(weights, elements, strict=True)
+        )
+        ordered = [row[2] for row in in_order(rows)]
     if flags & SortFlag.DESCENDING:
         ordered.reverse()
     return ordered

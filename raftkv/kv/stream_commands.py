@@ -132,7 +132,7 @@ def _trim_options(words: list[bytes], *, adds: bool) -> tuple[_Options, int]:
     has_limit = is_exact = False
     position = 0
     while position < len(words):
-        option, rest = words[position].upper(), words[position + 1 :]
+        option, rest = words[position].upper(), words[position + 1 : position + 3]
         if option in (b"MAXLEN", b"MINID") and rest:
             if chosen.kind != TrimKind.NONE:
                 raise CommandError(TWO_THRESHOLDS)
@@ -450,7 +450,7 @@ def parse_reading(arguments: list[bytes], limits: Limits) -> Reading:
     group: tuple[bytes, ...] = ()
     position = 1
     while position < len(arguments):
-        option, rest = arguments[position].upper(), arguments[position + 1 :]
+        option, rest = arguments[position].upper(), arguments[position + 1 : position + 3]
         if option == b"BLOCK" and rest:
             parse_timeout_ms(rest[0])
             position += 1
@@ -458,6 +458,7 @@ def parse_reading(arguments: list[bytes], limits: Limits) -> Reading:
             most = max(integer_argument(rest[0]), 0)
             position += 1
         elif option == b"STREAMS" and rest:
+            rest = arguments[position + 1 :]
             if len(rest) % 2:
                 raise CommandError(UNBALANCED)
             half = len(rest) // 2

@@ -17,9 +17,12 @@ Pure functions. Users: `hashes`, `sets`, `sorted_sets`.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypeAlias
 from zlib import crc32
+
+from raftkv.kv.interruptible import dict_from_keys
 
 LEAF_MAX: Final = 256
 _FAN_BITS: Final = 4
@@ -75,6 +78,8 @@ def _updated(node: Node, entries: Leaf, shift: int) -> Node:
         for number, share in _shares(entries, shift):
             children[number] = _updated(children[number], share, shift - _FAN_BITS)
         return Branch(children)
+    if not node and len(entries) > LEAF_MAX and shift >= 0:
+        return _split(entries, shift)
     leaf = node | entries  # type: ignore[operator]
     return leaf if len(leaf) <= LEAF_MAX or shift < 0 else _split(leaf, shift)
 
@@ -112,15 +117,15 @@ def _shares(entries: Leaf, shift: int) -> Iterable[tuple[int, Leaf]]:
     if len(entries) == 1:
         (key,) = entries
         return [(crc32(key) >> shift & _FAN_MASK, entries)]
-    shares: dict[int, Leaf] = {}
+    shares: defaultdict[int, Leaf] = defaultdict(dict)
     for key, value in entries.items():
-        shares.setdefault(crc32(key) >> shift & _FAN_MASK, {})[key] = value
+        shares[crc32(key) >> shift & _FAN_MASK][key] = value
     return shares.items()
 
 
 def without(node: Node, keys: Iterable[bytes]) -> Node:
     """Return the map without some keys, all of which it has."""
-    return _without(node, dict.fromkeys(keys), _TOP_SHIFT)
+    return _without(node, dict_from_keys(keys), _TOP_SHIFT)
 
 
 def _without(node: Node, keys: Leaf, shift: int) -> Node:
@@ -160,10 +165,10 @@ def keys(node: Node) -> list[bytes]:
     return [key for leaf in leaves(node) for key in leaf]
 
 
-def keys_at(node: Node, positions: Iterable[int]) -> list[bytes]:
+def keys_at(node: Node, positions: list[int]) -> list[bytes]:
     """Return the keys at some positions in the order of the map."""
-    if type(node) is not Branch:
-        ordered = list(node)  # type: ignore[arg-type]
+    if type(node) is not Branch or len(positions) * _FAN > node.size:
+        ordered = keys(node)
         return [ordered[position] for position in positions]
     # Keys of the dicts that were looked at, because positions may come by the thousand.
     seen: dict[int, list[bytes]] = {}

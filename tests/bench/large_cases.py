@@ -149,7 +149,7 @@ DATA_SETS = {
         LREM equal -{n} same
         SORT k
         SORT k ALPHA DESC STORE new
-        SORT_RO k BY weight:* GET # GET name:*
+        SORT_RO k BY weight:* GET name:*
         DUMP k
         RESTORE new 0 {dump}
         """,

@@ -44,7 +44,7 @@ REPLY_TIMEOUT_S = 120.0
 TICK_S = 0.004
 PIPELINE = 500
 # An error that names a limit, as opposed to a mistake in a case or an unknown outcome.
-_REFUSAL = re.compile(r"_max\b|too (large|many)|at most")
+_REFUSAL = re.compile(r"_max\b|too (large|many)|at most|exceed")
 
 
 class Outcome(NamedTuple):
@@ -109,9 +109,10 @@ class BareStore:
             ticks.append(time.thread_time())
             signal.setitimer(signal.ITIMER_PROF, 0)
             signal.signal(signal.SIGPROF, before)
-        longest_s = max(later - earlier for earlier, later in pairwise(ticks))
+        gap_s, from_s = max((later - one, one - ticks[0]) for one, later in pairwise(ticks))
         text = result.message if isinstance(result, ErrorReply) else ""
-        return Outcome(ticks[-1] - ticks[0], text, f"{1000 * longest_s:5.0f} ms without a signal")
+        remark = f"{1000 * gap_s:4.0f} ms without a signal after {from_s:.2f} s"
+        return Outcome(ticks[-1] - ticks[0], text, remark)
 
 
 class Nodes:
