@@ -6,7 +6,7 @@ import pytest
 
 from tests.integration.cluster import Cluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 # A node that sends itself a signal at a chosen moment.
 SIGNALLED_NODE = """
@@ -41,10 +41,7 @@ def node(tmp_path):
         yield node
 
 
-@pytest.mark.parametrize(
-    "moment",
-    ["recovery", *(pytest.param(one, marks=pytest.mark.long) for one in ("import", "exit"))],
-)
+@pytest.mark.parametrize("moment", ["import", "recovery", "exit"])
 def test_a_reload_never_ends_a_node(node, moment):
     node.environment = {"MOMENT": moment, "SIGNAL": str(signal.SIGHUP.value)}
     node.cluster.start()
@@ -52,7 +49,6 @@ def test_a_reload_never_ends_a_node(node, moment):
     assert node.stop() == 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("moment", "number"), [("import", signal.SIGTERM), ("recovery", signal.SIGINT)]
 )
@@ -62,3 +58,19 @@ def test_a_stop_before_the_node_serves_is_a_clean_exit(node, moment, number):
     node.module = "raftkv"
     node.cluster.start()
     assert node.call("GET", "k") == b"v"
+
+
+def test_a_reload_while_serving_reads_the_files(tmp_path):
+    (tmp_path / "patient_node.py").write_text(
+        "import runpy, raftkv.node\n"
+        "raftkv.node.LOOK_S = 3600\n"
+        "runpy.run_module('raftkv', run_name='__main__')\n"
+    )
+    with Cluster(tmp_path, size=1) as cluster:
+        (node,) = cluster.nodes
+        node.module = "patient_node"
+        cluster.start()
+        cluster.peer_secret.write_text("s" * 64)
+        node.signal(signal.SIGHUP)
+        cluster.wait_until(lambda: "credentials_changed" in node.log_since_start(), "a reload")
+        assert node.stop() == 0

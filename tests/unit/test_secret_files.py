@@ -12,6 +12,7 @@ from raftkv.secret_files import SecretFile, older_passwords_of, password_of, pas
 from raftkv.server.first_password import read_password_file
 from raftkv.storage.data_keys import add_data_key, load_data_keys
 from raftkv.transport.secret import load_secrets, sign
+from tests.cases import first_short
 from tests.free_ports import free_port
 from tests.unit.cli.runner import run_command
 from tests.unit.transport.wiring import HELLO, SECRET, Cluster, Node, run, until
@@ -113,7 +114,9 @@ def check(tmp_path, monkeypatch):
     return lambda: run_command(["config", "check", str(config), *(f"--set={s}" for s in settings)])
 
 
-@pytest.mark.parametrize("name", ["data/peer.secret", "password", "keys", "node1-key.pem"])
+@pytest.mark.parametrize(
+    "name", first_short(["password", "data/peer.secret", "keys", "node1-key.pem"])
+)
 def test_the_group_may_read_a_secret_and_others_may_not(check, tmp_path, name):
     (tmp_path / name).chmod(0o440)
     result = check()
