@@ -7,12 +7,14 @@ format; validate wholly, then change under one new revision.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
 from raftkv.config import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.arguments import SYNTAX_ERROR, Parser, check_key, integer_argument
 from raftkv.kv.commands import BitfieldKind, BitOperation, Command, Opcode, Overflow
+from raftkv.kv.interruptible import in_order
 from raftkv.kv.keyspace import Keyspace
 from raftkv.kv.numbers import parse_integer
 from raftkv.kv.strings import Handler, put_string, string_of
@@ -224,11 +226,15 @@ def parse_bitop(arguments: list[bytes], limits: Limits) -> Command:
 def bitop(keyspace: Keyspace, command: Command) -> object:
     """(BitOperation, target, key, ...)"""
     _, operation, target, *keys = command
-    values = [string_of(keyspace.find(key)) or b"" for key in keys]
-    size = max(map(len, values))
-    numbers = [int.from_bytes(value.ljust(size, b"\0"), "big") for value in values]
-    result = numbers[0]
-    for number in numbers[1:]:
+    values = {key: string_of(keyspace.find(key)) or b"" for key in keys}
+    size = max(map(len, values.values()))
+    if operation == BitOperation.XOR:
+        values = {key: values[key] for key, count in Counter(keys).items() if count % 2}
+    # One number at a time, each key once, and short ones first: with the first byte lowest,
+    # they need no padding, and a step costs no more than the length of its own value.
+    result = -1 if operation == BitOperation.AND else 0
+    for _, key in in_order((len(value), key) for key, value in values.items()):
+        number = int.from_bytes(values[key], "little")
         if operation == BitOperation.AND:
             result &= number
         elif operation == BitOperation.OR:
@@ -240,7 +246,7 @@ def bitop(keyspace: Keyspace, command: Command) -> object:
     if size:
         keyspace.find_for_write(target)
         keyspace.release(target)
-        put_string(keyspace, target, result.to_bytes(size, "big"), 0)
+        put_string(keyspace, target, result.to_bytes(size, "little"), 0)
     elif keyspace.find_for_write(target) is not None:
         keyspace.remove(target)
         keyspace.revision += 1

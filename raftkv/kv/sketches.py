@@ -17,6 +17,7 @@ from math import inf, sqrt
 from typing import Final
 
 from raftkv.errors import CommandError
+from raftkv.kv.interruptible import dict_from_keys
 
 NOT_A_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
 CORRUPTED: Final = "INVALIDOBJ Corrupted HLL object detected"
@@ -111,7 +112,7 @@ def merged(sketches: Iterable[bytes]) -> bytes:
     # All registers are compared at once, as the bytes of two large numbers. A register has six
     # bits, so a byte with its top bit set keeps that bit unless a higher register is subtracted.
     highest = 0
-    for sketch in sketches:
+    for sketch in dict_from_keys(sketches):
         other = int.from_bytes(registers_of(sketch), "little")
         stays = ((highest | _TOP_BITS) - other) & _TOP_BITS
         mask = stays - (stays >> 7)

@@ -307,7 +307,7 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
         ends = [sequences.element_at(group.pending, place) for place in (0, size - 1)]
         holders = [
             [one, b"%d" % sequences.size_of(group.consumers[one].pending)]
-            for one in sorted(group.consumers)
+            for one in in_order(group.consumers)
             if sequences.size_of(group.consumers[one].pending)
         ]
         return [size, shown_id(ends[0]), shown_id(ends[1]), holders]
@@ -701,7 +701,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
                 b"name", one, b"pending", sequences.size_of(consumer.pending),
                 b"idle", max(now_ms - consumer.seen_ms, 0),
             ))
-            for one, consumer in sorted(group.consumers.items())
+            for one, consumer in in_order(group.consumers.items())
         ]  # fmt: skip
     if kind == InfoKind.LAST:
         return shown_id(stream.last)
@@ -753,7 +753,7 @@ def _described(stream: Stream, name: bytes, group: Group, most: int) -> Pairs:
             b"pending", [[shown_id(held[:2]), held.since_ms, held.times]
                          for held in first(consumer.pending)],
         ))
-        for one, consumer in sorted(group.consumers.items())
+        for one, consumer in in_order(group.consumers.items())
     ]  # fmt: skip
     return Pairs((
         b"name", name, b"last-delivered-id", shown_id(group.last),

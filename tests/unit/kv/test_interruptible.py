@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import random
 import re
+import tracemalloc
 
 import pytest
 
@@ -94,3 +95,20 @@ def test_merged_sketches_have_the_highest_of_each_register():
     every = [*dense, bytes(REGISTERS - 1) + b"\x20"]
     assert merged(map(sketch_of, every)) == bytes(map(max, *every))
     assert merged([]) == bytes(REGISTERS)
+
+
+@pytest.mark.parametrize(
+    ("operation", "first", "rest"), [(b"AND", 1, 0), (b"OR", 7, 3), (b"XOR", 5, 0)]
+)
+def test_bitop_holds_few_copies_of_a_long_string(operation, first, rest):
+    size, store = 100_000, BareStore()
+    short = [b"%d" % number for number in range(101)]
+    store.send([[b"SET", b"long", b"\3" * size], *([b"SET", key, b"\5"] for key in short)])
+    tracemalloc.start()
+    try:
+        store.send([[b"BITOP", operation, b"new", *[b"long"] * 100, *short]])
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 6 * size
+    assert store.send([[b"GET", b"new"]]) == [bytes([first] + [rest] * (size - 1))]
