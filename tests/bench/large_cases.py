@@ -30,7 +30,7 @@ _COLLECTION_GROUPS = {
 }
 _OTHER_DATA_GROUPS = {"string", "bitmap", "scripting", "transactions"}
 # Elements in one request that loads data.
-_LOADED_AT_ONCE = 2000
+_LOADED_AT_ONCE = 25_000
 # The sketches of a year, one a day.
 SKETCHES = 365
 LIBRARY = (
