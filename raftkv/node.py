@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import gc
 import importlib
+import logging
 import os
 import random
 import sys
@@ -42,6 +43,7 @@ from raftkv.observe.loop_lag import LoopLag
 from raftkv.observe.roster import member_events
 from raftkv.replica.allocator import give_back
 from raftkv.replica.collector import CollectorTimer
+from raftkv.replica.entries import EntryFailedError, report_failed_entry
 from raftkv.replica.ports import Stopped, Stopwatches
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
@@ -141,7 +143,9 @@ async def _open(key: str, address: str, start: Callable[[], Awaitable[None]]) ->
 
 
 def _tell(text: str) -> None:
-    """Say why the node ends, in words, beside the log."""
+    """Say why the node ends, in words, after what the log has so far."""
+    for handler in logging.getLogger().handlers:
+        handler.flush()
     sys.stderr.write(f"raftkv: {text}\n")
 
 
@@ -206,6 +210,10 @@ class Node:
             return self._report(EXIT_INTERNAL, "disk_failed", error)
         except StorageError as error:
             return self._report(EXIT_INTERNAL, "disk_failed", error)
+        except EntryFailedError as error:
+            reason = report_failed_entry(error, self._disk, self._observer)
+            self._observer.event("stopped", exit_code=EXIT_INTERNAL, reason=reason)
+            return EXIT_INTERNAL
         loop = asyncio.get_running_loop()
         soon = loop.call_soon_threadsafe
         with (
@@ -224,10 +232,13 @@ class Node:
             return self._report(EXIT_IN_USE, "address_in_use", error)
         await self._ended.wait()
         if self._stopped is not None:
-            _tell(self._stopped.reason)
             if not self._stopped.orderly:
-                await self._abandon()
+                try:
+                    await self._abandon()
+                finally:
+                    _tell(self._stopped.reason)
                 return self._stopped.exit_code
+            _tell(self._stopped.reason)
         await self._stop()
         return EXIT_DONE if self._stopped is None else self._stopped.exit_code
 
@@ -425,6 +436,7 @@ class Node:
             level=hello.level,
             level_required=self.replica.level_required,
             misplaced=hello.misplaced,
+            skipped=hello.skipped,
             version=__version__,
             client_tls=self._client_tls,
             is_tls_only=not self._config.listen.client,

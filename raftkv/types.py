@@ -16,6 +16,10 @@ Index = NewType("Index", int)
 # Number of one write to the WAL, from 1, never reused. Durability is tracked by
 # it and never by an index: a truncation reuses indexes.
 WriteSequence = NewType("WriteSequence", int)
+# Index and term of a log entry.
+EntryId = tuple[int, int]
+# Limit: entries that a cluster can skip in its life; a handshake names them all.
+SKIPPED_ENTRIES_MAX = 16
 
 
 class Pairs(list[object]):

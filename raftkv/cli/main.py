@@ -27,6 +27,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     "init": ("node_commands:init", "Nodes", "Write the config files of a new cluster."),
     "certs": ("certs:certs", "Nodes", "Make a CA and certificates for the nodes."),
     "data-key": ("data_keys:data_key", "Nodes", "Make and change the keys of encrypted data."),
+    "wal": ("wal:wal", "Nodes", "Skip a log entry that stops every node."),
     "acl": ("acl:acl", "Nodes", "Restore access when nobody can log in."),
     "config": ("node_commands:config", "Nodes", "Check or show the settings of a node."),
     "status": ("admin:status", "Cluster", "Show the role, term, log and lag of each node."),

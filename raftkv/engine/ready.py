@@ -26,6 +26,7 @@ from typing import NamedTuple
 from raftkv.engine.evicted import EvictedEntries
 from raftkv.types import (
     Configuration,
+    EntryId,
     HardState,
     Index,
     Member,
@@ -140,6 +141,7 @@ class PeerHello(NamedTuple):
             not say it (version 2 and below).
         version: Of its program; empty where it does not say it.
         misplaced: Its config file gives it other addresses than the cluster does.
+        skipped: Entries that it does not apply (`raftkv wal skip`).
     """
 
     disk_id: str
@@ -151,6 +153,7 @@ class PeerHello(NamedTuple):
     level: int = 0
     version: str = ""
     misplaced: bool = False
+    skipped: tuple[EntryId, ...] = ()
 
 
 class PeerUp(NamedTuple):

@@ -129,7 +129,9 @@ def _modify_revision(entry: Entry | None) -> int:
 
 
 def commands_inside(command: Command) -> list[Command]:
-    """Return all commands of an EXEC or TXN, those of both branches."""
+    """Return all commands of an EXEC, SCRIPTED or TXN, those of both branches."""
+    if command[0] == Opcode.SCRIPTED:
+        return _commands_at(command, 2)[0]
     if command[0] == Opcode.EXEC:
         return _commands_at(command, 2 + 2 * command[1])[0]
     chosen, end = _commands_at(command, 2 + _COMPARE_SIZE * command[1])

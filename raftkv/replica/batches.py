@@ -26,6 +26,7 @@ from raftkv.engine.ready import Proposal
 from raftkv.kv.codec import decodes_alike
 from raftkv.kv.commands import Opcode
 from raftkv.kv.rehearsal import SCRIPTING_OPCODES, Rehearsal, has_script
+from raftkv.replica.answers import deliver
 from raftkv.replica.large_runs import LargeRuns, asker_of, bytes_of
 from raftkv.replica.ports import Stopwatch
 from raftkv.seams import TIMEOUT, Failure, Slot
@@ -422,9 +423,9 @@ class Batches:
         position = 0
         for slot, count in batch.runs:
             # Why contain: an answer that cannot be delivered says nothing about
-            # the entry, which is applied on every node alike (finding AP).
+            # the entry, which is applied on every node alike.
             try:
-                slot.resolve(results[position : position + count])
+                deliver(slot, results[position : position + count])
             except Exception as error:
                 self._errors.append(f"{type(error).__name__}: {error}")
             position += count

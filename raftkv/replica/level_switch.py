@@ -76,6 +76,11 @@ class LevelSwitch(LeaderProposal):
         """A member has said what it knows."""
         self._linked[node] = hello
 
+    @property
+    def linked_nodes(self) -> tuple[NodeId, ...]:
+        """The members that are linked."""
+        return tuple(self._linked)
+
     def lost(self, node: NodeId) -> None:
         """It may come back as another version."""
         self._linked.pop(node, None)

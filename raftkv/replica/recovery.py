@@ -18,7 +18,6 @@ from typing import Protocol
 from raftkv.config import Config
 from raftkv.engine.core import EngineSettings, RaftCore, SafetyViolationError, join_log
 from raftkv.engine.ready import (
-    KIND_COMMANDS,
     KIND_CONFIGURATION,
     KINDS,
     RecoveredLog,
@@ -28,6 +27,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.image_loader import ImageLoader
 from raftkv.kv.store import KvStore
 from raftkv.replica.agreement import check_not_diverged
+from raftkv.replica.entries import replay_entry
 from raftkv.replica.standing import Standing
 from raftkv.seams import Clock, Disk, Observer
 from raftkv.storage.damage import damaged
@@ -104,6 +104,7 @@ def recover(
         DamagedDataError: Something that was durable is damaged or missing.
         IdentityRefusedError: The directory belongs to another node.
         DiskFullError, DiskFailedError: The disk cannot be used.
+        EntryFailedError: A committed entry cannot be applied.
     """
     check_not_diverged(disk)
     identity = _identity(config, disk, random, observer)
@@ -127,7 +128,7 @@ def recover(
         identity = replace(identity, wal_created=True)
         save_identity(disk, identity)
     log = _join(disk, wal, log, newest)
-    log, applied_bytes = _apply_evicted(disk, wal, log, store)
+    log, applied_bytes = _apply_evicted(disk, wal, log, store, identity)
     core = core_class(
         node_id=config.node.id,
         disk_id=identity.disk_id,
@@ -219,7 +220,7 @@ def _join(disk: Disk, wal: Wal, log: RecoveredLog, newest: SnapshotMeta | None) 
 
 
 def _apply_evicted(
-    disk: Disk, wal: Wal, log: RecoveredLog, store: KvStore
+    disk: Disk, wal: Wal, log: RecoveredLog, store: KvStore, identity: Identity
 ) -> tuple[RecoveredLog, int]:
     """Apply the committed entries that did not fit into memory, some at a time.
 
@@ -237,10 +238,7 @@ def _apply_evicted(
                 raise damaged(disk, DIRECTORY, 0, f"entry {index} was read at another place before")
             if command[0] not in KINDS:
                 raise SafetyViolationError(f"entry {index} is of unknown kind {command[0]}")
-            if command[0] == KIND_COMMANDS:
-                store.apply(index, memoryview(command)[1:])
-            else:
-                store.skip(index)
+            replay_entry(store, (index, term), command, identity.skipped)
             if command[0] == KIND_CONFIGURATION:
                 configurations.append((command, index, term))
             size += len(command) - 1

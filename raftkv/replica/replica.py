@@ -20,7 +20,9 @@ Who calls: the one owning thread. Tests: tests/unit/replica, tests/sim.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Sequence
+from traceback import clear_frames
 from typing import cast
 
 from raftkv.config import Config
@@ -29,6 +31,7 @@ from raftkv.engine.core import ContradictionError, RaftCore
 from raftkv.engine.ready import (
     KIND_COMMANDS,
     KIND_CONFIGURATION,
+    CommittedEntry,
     DiskSpace,
     EntriesRead,
     Inbound,
@@ -42,7 +45,7 @@ from raftkv.engine.ready import (
     SnapshotTaken,
     Synced,
 )
-from raftkv.errors import DamagedDataError, ProtocolError, StorageError
+from raftkv.errors import DamagedDataError, IdentityRefusedError, ProtocolError, StorageError
 from raftkv.kv import levels
 from raftkv.kv.codec import encode_batch
 from raftkv.kv.store import KvStore
@@ -56,6 +59,7 @@ from raftkv.replica.compaction import Compactor
 from raftkv.replica.dataset_limit import DatasetLimit
 from raftkv.replica.disk_space import DiskSpaceGuard, needed_bytes
 from raftkv.replica.durability import Durability
+from raftkv.replica.entries import EntryFailedError, report_failed_entry
 from raftkv.replica.follower_reads import FollowerReads
 from raftkv.replica.gathering import GATHER_CLIENTS_MIN, STOP_RETURN_MS, Gathering
 from raftkv.replica.guarded_worker import GuardedWorker
@@ -307,12 +311,28 @@ class Replica(ReadLevels):
 
     def peer_up(self, node: NodeId, hello: PeerHello) -> None:
         """A link to a member is established."""
+        if hello.skipped and hello.skipped != self._standing.identity.skipped:
+            self._adopt_skipped(node, hello)
         self._membership.linked(node)
         self._levels.linked(node, hello)
         self._time_keeper.note_old(hello.last_index)
         self._placement.linked(node, hello)
         self._arrivals.add(PeerUp(node, hello))
         self._wake()
+
+    def _adopt_skipped(self, node: NodeId, hello: PeerHello) -> None:
+        """Skip what a peer skips. The handshake allows the difference only for a new node."""
+        if self._standing.identity.skipped or not self._core.hello().founding:
+            # Another link has brought entries or a list since that handshake.
+            self.fail(IdentityRefusedError(f"{node}: {RefusalReason.OTHER_SKIPS.text}"))
+            return
+        try:
+            self._standing.adopt_skipped(hello.skipped)
+        except StorageError as error:
+            self.fail(error)
+            return
+        for other in self._levels.linked_nodes:
+            self._network.drop(other, "this node has adopted the entries that its cluster skips")
 
     def peer_down(self, node: NodeId) -> None:
         """A link to a member is lost."""
@@ -629,46 +649,68 @@ class Replica(ReadLevels):
 
     def _apply(self, ready: Ready) -> None:
         store, batches, agreement = self.store, self._batches, self._agreement
-        stamped, level = 0, store.level
+        stamped, level, skipped = 0, store.level, self._standing.identity.skipped
         for entry in ready.committed:
             self._compactor.note_applied(len(entry.payload))
-            if entry.kind == KIND_COMMANDS:
-                stamped = entry.index
-                batch = entry.token
-                if type(batch) is Batch:
-                    # Its own entry, since index and term are: no need to decode it.
-                    results = store.apply(entry.index, entry.payload, batch.commands)
-                    batches.resolve(batch, results)
-                    if batch.messages and self.listener is not None:
-                        self.listener.publish(batch.messages)
-                else:
-                    results = store.apply(entry.index, entry.payload)
-                    if store.marks and self.listener is not None:
-                        self.listener.carried_out(store.marks, results)
-            else:
+            if entry.kind != KIND_COMMANDS:
+                self._apply_own(entry)
+            elif skipped and (entry.index, entry.term) in skipped:
                 store.skip(entry.index)
-                if entry.kind == KIND_CONFIGURATION:
-                    self._standing.note_committed(self._core.committed_configuration)
-                    self._placement.compare(self._core.committed_configuration)
-                if type(entry.token) is PendingChange:
-                    entry.token.resolve()
+                self._observer.event("entry_skipped", log_index=entry.index)
+            else:
+                stamped = entry.index
+                self._apply_commands(entry)
             if store.level != level:
                 level = store.level
                 self._levels.raised(level, entry.index)
             self.applied_term = entry.term
             agreement.note_applied(entry.index, store.state_hash)
             if store.at_checkpoint:
-                now_ms = self._clock.now_ms()
-                self._checkpoints.reached(store, now_ms, self._core.commit_index)
+                self._reach_checkpoint(entry)
         self._core.pace_applying(slowly=store.is_expiring)
         if stamped:
             self._time_keeper.note(stamped, store.log_time_ms, self._clock.now_ms())
         for detail in batches.take_errors():
             self._observer.event("answer_failed", detail=detail)
-        if store.alarms:
-            for alarm in store.alarms:
-                self._observer.event("command_failed", **alarm._asdict())
-            store.alarms.clear()
+
+    def _apply_commands(self, entry: CommittedEntry) -> None:
+        """Apply a batch, and hand its results to those who wait for them."""
+        store, batch = self.store, entry.token
+        try:
+            # Its own entry, since index and term are: no need to decode it.
+            commands = batch.commands if type(batch) is Batch else None
+            results = store.apply(entry.index, entry.payload, commands)
+        except Exception as error:
+            raise EntryFailedError((entry.index, entry.term), error) from error
+        if type(batch) is Batch:
+            self._batches.resolve(batch, results)
+            if batch.messages and self.listener is not None:
+                self.listener.publish(batch.messages)
+        elif store.marks and self.listener is not None:
+            self.listener.carried_out(store.marks, results)
+
+    def _apply_own(self, entry: CommittedEntry) -> None:
+        """Apply an entry of the consensus itself: a configuration or a no-op."""
+        self.store.skip(entry.index)
+        if entry.kind == KIND_CONFIGURATION:
+            self._standing.note_committed(self._core.committed_configuration)
+            self._placement.compare(self._core.committed_configuration)
+        if type(entry.token) is PendingChange:
+            entry.token.resolve()
+
+    def _reach_checkpoint(self, entry: CommittedEntry) -> None:
+        try:
+            self._checkpoints.reached(self.store, self._clock.now_ms(), self._core.commit_index)
+        except StorageError:
+            raise
+        except Exception as error:
+            raise EntryFailedError((entry.index, entry.term), error) from error
+
+    def _report_alarms(self) -> None:
+        """Log the defects that commands and reads have run into."""
+        alarms, self.store.alarms = self.store.alarms, []
+        for alarm in alarms:
+            self._observer.event("command_failed", **alarm._asdict())
 
     def _answer(self, ready: Ready, now_ms: int) -> None:
         for outcome in ready.outcomes:
@@ -709,6 +751,8 @@ class Replica(ReadLevels):
         ):
             self._upkeep_ms = now_ms + UPKEEP_INTERVAL_MS
             self._upkeep(ready, now_ms)
+        if self.store.alarms:
+            self._report_alarms()
         if self.store.free_slice():
             self._wake()
 
@@ -829,6 +873,12 @@ class Replica(ReadLevels):
             error = DamagedDataError(self._disk.path(WAL_DIRECTORY), 0, str(error), advice)
         self.stalls.close()
         self.stopped = stopped_by(error)
+        if isinstance(error, EntryFailedError):
+            # Its frames hold what has exhausted the memory, if anything has.
+            clear_frames(error.cause.__traceback__)
+            with contextlib.suppress(MemoryError):
+                reason = report_failed_entry(error, self._disk, self._observer)
+                self.stopped = Stopped(self.stopped.exit_code, reason)
         # First: without memory the report may fail, and this must not.
         self._on_stop(self.stopped)
         self._observer.event(

@@ -12,6 +12,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Any
 
 from raftkv.kv.commands import ErrorReply, Opcode
+from raftkv.replica.answers import deliver
 from raftkv.replica.batches import Batches
 from raftkv.replica.gathering import Gathering
 from raftkv.replica.handover import Handover
@@ -171,7 +172,7 @@ class ReplicaRequests(ReplicaViews):
             else:
                 others.append(read)
         for slot, result in zip(slots, self.store.execute_all(gets), strict=True):
-            slot.resolve([result])
+            deliver(slot, [result])
         for read in others:
             self._execute_one(read)
 
@@ -180,7 +181,7 @@ class ReplicaRequests(ReplicaViews):
             self._slices.add(self.store.sliced(read.commands[0]), read.slot)
             self._wake()
         else:
-            read.slot.resolve(self.store.execute_all(read.commands))
+            deliver(read.slot, self.store.execute_all(read.commands))
 
 
 class _Refusal:

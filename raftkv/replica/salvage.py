@@ -9,16 +9,19 @@ Works on a copy of the log, and only reads snapshots. Who calls: cli.stored. Blo
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import sys
 import tempfile
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from raftkv.engine.core import join_log
-from raftkv.engine.ready import KIND_COMMANDS, RecoveredLog
+from raftkv.engine.ready import RecoveredLog
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.store import KvStore
+from raftkv.replica.entries import EntryFailedError, replay_entry
 from raftkv.replica.recovery import load_store
 from raftkv.storage.data_keys import NO_KEYS, DataKeys
 from raftkv.storage.disk import LOCK_NAME, RealDisk
@@ -62,6 +65,22 @@ def salvage(directory: str, keys: DataKeys = NO_KEYS) -> Salvaged:
         DamagedDataError: The identity or the newest snapshot is damaged.
         RaftKvError: This is not the directory of a node.
     """
+    with _copy_of(directory, keys) as (disk, identity):
+        return _read(disk, identity)
+
+
+def read_log(directory: str, keys: DataKeys) -> tuple[int, RecoveredLog]:
+    """Return the index of a stopped node's newest snapshot, or 0, and its log; raises as above."""
+    with _copy_of(directory, keys) as (disk, identity):
+        newest = SnapshotStore(disk).newest()
+        wal, log = _recover(disk, identity)
+        wal.close()
+        return 0 if newest is None else newest.index, log
+
+
+@contextlib.contextmanager
+def _copy_of(directory: str, keys: DataKeys) -> Iterator[tuple[RealDisk, Identity]]:
+    """Lock a data directory, and give a temporary copy of it."""
     if not os.path.isfile(os.path.join(directory, IDENTITY_NAME)):
         raise RaftKvError(f"{directory} is no data directory of a node")
     lock = RealDisk(directory)
@@ -72,7 +91,10 @@ def salvage(directory: str, keys: DataKeys = NO_KEYS) -> Salvaged:
         with tempfile.TemporaryDirectory(prefix="raftkv-") as place:
             disk = RealDisk(_copied(directory, os.path.join(place, "data")))
             disk.keys = keys
-            return _read(disk)
+            identity = read_identity(disk)
+            if identity is None:
+                raise RaftKvError("the directory belongs to no node: it has no identity")
+            yield disk, identity
     finally:
         if has_lock:
             lock.unlock()
@@ -90,10 +112,7 @@ def _copied(directory: str, target: str) -> str:
     return target
 
 
-def _read(disk: RealDisk) -> Salvaged:
-    identity = read_identity(disk)
-    if identity is None:
-        raise RaftKvError("the directory belongs to no node: it has no identity")
+def _read(disk: RealDisk, identity: Identity) -> Salvaged:
     snapshots = SnapshotStore(disk)
     newest = snapshots.newest()
     store = KvStore() if newest is None else load_store(disk, snapshots, newest)
@@ -111,7 +130,7 @@ def _read(disk: RealDisk) -> Salvaged:
             cuts.add(place)
     wal.close()
     log, _ = join_log(log, newest)
-    _apply(store, log)
+    _apply(store, log, identity)
     return Salvaged(identity.node_id, store, damage)
 
 
@@ -142,13 +161,16 @@ def _cut(error: DamagedDataError) -> bool:
     return True
 
 
-def _apply(store: KvStore, log: RecoveredLog) -> None:
-    for command, index, _ in log.entries:
+def _apply(store: KvStore, log: RecoveredLog, identity: Identity) -> None:
+    for command, index, term in log.entries:
         if index <= store.applied_index:
             continue
-        if command[0] == KIND_COMMANDS:
-            store.apply(index, memoryview(command)[1:])
-        else:
-            store.skip(index)
+        try:
+            replay_entry(store, (index, term), command, identity.skipped)
+        except EntryFailedError as error:
+            raise RaftKvError(
+                f"{error}: {type(error.cause).__name__}. To read a copy of the directory without "
+                f"it: raftkv wal skip COPY --index {index} --term {term}"
+            ) from error
         while store.free_slice():
             pass

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Generator
 
 from raftkv.kv.store import KvStore
+from raftkv.replica.answers import deliver
 from raftkv.seams import Failure, Slot
 
 
@@ -43,7 +44,7 @@ class Slices:
             try:
                 next(generator)
             except StopIteration as stop:
-                slot.resolve([stop.value])
+                deliver(slot, [stop.value])
             else:
                 self._reads.append((generator, slot))
         if self._retired:

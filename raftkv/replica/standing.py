@@ -17,7 +17,7 @@ from raftkv.errors import DiskFullError, IdentityRefusedError
 from raftkv.seams import Disk, Observer
 from raftkv.storage.identity import Identity, save_identity
 from raftkv.storage.wal import Wal
-from raftkv.types import Configuration, Member, WriteSequence
+from raftkv.types import Configuration, EntryId, Member, WriteSequence
 
 
 class Standing:
@@ -83,6 +83,16 @@ class Standing:
         self._wal.set_cluster_id(cluster_id)
         if self._save(replace(self.identity, cluster_id=cluster_id)):
             self._observer.event("cluster_joined", cluster_id=cluster_id)
+
+    def adopt_skipped(self, skipped: tuple[EntryId, ...]) -> None:
+        """Skip the same entries as the cluster that this new directory joins.
+
+        Raises:
+            StorageError: That cannot be made durable, so the node must take no entry.
+        """
+        identity = replace(self.identity, skipped=skipped)
+        save_identity(self._disk, identity)
+        self.identity = identity
 
     def _save(self, identity: Identity) -> bool:
         """Replace the file; False where there is no space for it at present.

@@ -125,7 +125,9 @@ class ReplicaViews:
     def hello(self) -> PeerHello:
         """What to tell a peer when a link comes up."""
         return self._core.hello()._replace(
-            level=self._levels.newest, misplaced=bool(self._placement.warning)
+            level=self._levels.newest,
+            misplaced=bool(self._placement.warning),
+            skipped=self._standing.identity.skipped,
         )
 
     @property

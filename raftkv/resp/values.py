@@ -62,6 +62,26 @@ class _NullArray:
 NULL_ARRAY = _NullArray()
 
 
+class ReplyTooLargeError(Exception):
+    """Encoding a reply would copy more than its client may be sent."""
+
+
+def copied_bytes(value: object) -> int:
+    """Return the bytes of the strings in a reply that encoding it copies.
+
+    A reply may hold one string a million times, so this can be far more than the store holds.
+    """
+    size = 0
+    if isinstance(value, list):
+        for element in value:
+            if element.__class__ is bytes:
+                if len(element) < LARGE_BYTES:
+                    size += len(element)
+            elif isinstance(element, list):
+                size += copied_bytes(element)
+    return size
+
+
 def encode_error(message: str) -> bytes:
     """Return an error reply; line ends inside the text become spaces."""
     if "\r" in message or "\n" in message:
@@ -75,7 +95,11 @@ def encode_bulk(value: bytes) -> bytes:
 
 
 def encode_results(
-    results: Sequence[object], protocol: int, parts: list[bytes], room: int = _ENDLESS
+    results: Sequence[object],
+    protocol: int,
+    parts: list[bytes],
+    room: int = _ENDLESS,
+    bytes_max: int = _ENDLESS,
 ) -> tuple[int, int]:
     """Append the replies to the commands of one run, until they are large.
 
@@ -85,9 +109,13 @@ def encode_results(
         parts: Receives the bytes; their concatenation is what goes to the client.
         room: Bytes of large values and of collections, at least one reply of them,
             behind which to stop. What is small does not count.
+        bytes_max: Limit of `copied_bytes` of one reply.
 
     Returns:
         How many results were encoded, and the room that is left.
+
+    Raises:
+        ReplyTooLargeError: A reply exceeds `bytes_max`.
     """
     if results and results[0].__class__ is str and results.count("OK") == len(results):
         parts.append(OK_BYTES * len(results))
@@ -120,6 +148,8 @@ def encode_results(
         elif value.__class__ is int:
             append(b":%d\r\n" % value)
         else:
+            if copied_bytes(value) > bytes_max:
+                raise ReplyTooLargeError
             _join_into(small, parts)
             before = len(parts)
             encode_into(value, protocol, parts)

@@ -56,7 +56,7 @@ def choose_replies(connection: ClientConnection, kind: type[Replies]) -> None:
         return
     if before.ready:
         connection.send(before.take_ready())
-    stream.replies = kind(connection.service.config.limits.pipeline_commands_max)
+    stream.replies = before.empty_copy(kind)
     stream.replies.has_messages = before.has_messages
 
 

@@ -6,6 +6,8 @@ pay nothing for them. Messages go on, as in Redis.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from raftkv.resp.elements import split_values
 from raftkv.server.replies import Replies
 
@@ -32,9 +34,11 @@ class SkippedReply(Replies):
 
     __slots__ = ("_left",)
 
-    def __init__(self, pipeline_max: int) -> None:
+    def __init__(
+        self, pipeline_max: int, bytes_max: int, report: Callable[[Exception], None]
+    ) -> None:
         """Start with nothing unanswered."""
-        super().__init__(pipeline_max)
+        super().__init__(pipeline_max, bytes_max, report)
         self._left = 2
 
     def add(self, reply: bytes, *, slow: bool = False) -> None:

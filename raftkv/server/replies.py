@@ -14,10 +14,11 @@ Pure: knows neither sockets nor who carries requests out. Owner: `stream`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftkv.resp.values import encode_error, encode_results
+from raftkv.kv.commands import RESULT_LOST, ErrorReply
+from raftkv.resp.values import ReplyTooLargeError, encode_error, encode_results
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
 from raftkv.server.runs import Run
 
@@ -53,9 +54,11 @@ class Replies:
     """
 
     __slots__ = (
+        "_bytes_max",
         "_messages",
         "_pipeline_max",
         "_ready_bytes",
+        "_report",
         "goes_on",
         "has_messages",
         "has_unknown",
@@ -68,8 +71,21 @@ class Replies:
         "writes_pending",
     )
 
-    def __init__(self, pipeline_max: int) -> None:
-        """Start empty; `pipeline_max` commands may wait for their answers."""
+    def __init__(
+        self,
+        pipeline_max: int,
+        bytes_max: int = 1 << 62,
+        report: Callable[[Exception], None] = lambda _error: None,
+    ) -> None:
+        """Start empty.
+
+        Args:
+            pipeline_max: Commands that may wait for their answers.
+            bytes_max: What encoding one reply may copy.
+            report: Hears of a result of the log that cannot be encoded.
+        """
+        self._bytes_max = bytes_max
+        self._report = report
         # Why not a union type: the casts it needs are calls, once a reply.
         self.queue: deque[Any] = deque()
         self._pipeline_max = pipeline_max
@@ -82,6 +98,10 @@ class Replies:
         self.returned: tuple[Run, list[list[bytes]]] | None = None
         self._messages: list[bytes] = []  # after a reply of which a part was sent
         self.has_messages = False
+
+    def empty_copy(self, kind: type[Replies]) -> Replies:
+        """Return an empty queue of some kind, with the same limits."""
+        return kind(self._pipeline_max, self._bytes_max, self._report)
 
     @property
     def is_full(self) -> bool:
@@ -155,7 +175,15 @@ class Replies:
             else:
                 results = head.results
                 if results is not None:
-                    done, room = encode_results(results, head.protocol, ready, room)
+                    count = len(ready)
+                    try:
+                        done, room = encode_results(
+                            results, head.protocol, ready, room, self._bytes_max
+                        )
+                    except Exception:
+                        del ready[count:]
+                        results = [self._encodable(head, result) for result in results]
+                        done, room = encode_results(results, head.protocol, ready, room)
                     if done < len(results):
                         head.results = results[done:]
                         head.first += done
@@ -176,6 +204,26 @@ class Replies:
             queue.popleft()
         self.goes_on = room <= 0
         return ready
+
+    def _encodable(self, run: Run, result: object) -> object:
+        """Return a result, or the error that answers in its place.
+
+        Raises:
+            Exception: It is the result of a read and has no encoding, or memory is exhausted.
+        """
+        try:
+            encode_results([result], run.protocol, [], bytes_max=self._bytes_max)
+        except ReplyTooLargeError:
+            start = "UNKNOWN the command was executed, but its" if run.logged else "ERR the"
+            return ErrorReply(
+                f"{start} reply exceeds limits.output_buffer_bytes_max ({self._bytes_max} bytes)"
+            )
+        except Exception as error:
+            if not run.logged or isinstance(error, MemoryError):
+                raise
+            self._report(error)
+            return RESULT_LOST
+        return result
 
     def take_ready(self) -> list[bytes]:
         """Return only what is ready: the client does not take its replies."""

@@ -10,11 +10,11 @@ Called only on the thread that owns the state.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Generic, Protocol, TypeVar
 
 from raftkv.config import Config
-from raftkv.errors import CommandError
+from raftkv.errors import CommandError, format_traceback
 from raftkv.kv.acts import ScriptAct
 from raftkv.kv.history import Change, History
 from raftkv.resp.parser import Request
@@ -379,7 +379,26 @@ class Service(Generic[C]):
 
         Before anybody is told of a change of rights, it counts for all clients.
         """
+        # Outside the guard: a node that does not know the present rights must stop.
         self.accounts.follow()
+        try:
+            self._end_turn()
+        except Exception as error:
+            self._disconnect(error, lambda _client: True)
+
+    def _disconnect(self, error: Exception, is_affected: Callable[[C], bool]) -> None:
+        """Close the connections that a defect may have left waiting or misinformed.
+
+        Raises:
+            MemoryError: It is no defect, and stops the node.
+        """
+        if isinstance(error, MemoryError):
+            raise error
+        self.observer.event("listener_failed", traceback=format_traceback(error))
+        for client in [*filter(is_affected, self.clients.all())]:
+            client.stream.disconnect()
+
+    def _end_turn(self) -> None:
         for user, refusal in self.replica.store.take_denied():
             self.denials.add(refusal, user=user, context="lua")
         if self.situation.is_catching_up and self.situation.catch_up():
@@ -392,7 +411,10 @@ class Service(Generic[C]):
             self.forwarder.settle()
         if (self.watches.count or self.watches.on_change is not None) and not self._watches_rest:
             self._tell_watches()
-        self.blocked.serve()
+        try:
+            self.blocked.serve()
+        except Exception as error:
+            self._disconnect(error, lambda client: client.stream.blocked is not None)
         if self.tracking.clients:
             self._tell_tracked()
         if self.slow_runs.slow_ms is not None and self.agenda.dirty:
@@ -403,15 +425,22 @@ class Service(Generic[C]):
 
     def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
         """Remember what became of requests that this node has forwarded."""
-        self.forwarder.lost.carried_out(marks, results)
+        try:
+            self.forwarder.lost.carried_out(marks, results)
+        except Exception as error:
+            # They might be told later that their requests were not executed.
+            self._disconnect(error, lambda client: not client.stream.is_idle)
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:
         """Publish what scripts have published that have taken effect, and note their acts."""
         for words in messages:
-            if isinstance(words, ScriptAct):
-                note_script(self.observer, words)
-            else:
-                self.publications.publish_words(words)
+            try:
+                if isinstance(words, ScriptAct):
+                    note_script(self.observer, words)
+                else:
+                    self.publications.publish_words(words)
+            except Exception as error:
+                self._disconnect(error, lambda client: client.session.is_subscribed)
 
     def leader_changed(self) -> None:
         """Close redirected clients of a node that stepped down; route held requests."""
@@ -439,7 +468,9 @@ class Service(Generic[C]):
             self.watches.turn()
         except Exception as error:
             # What was told is uncertain: whoever watches has to ask anew from where he is.
-            self.observer.event("watches_failed", error=repr(error))
+            self.observer.event(
+                "watches_failed", error=repr(error), traceback=format_traceback(error)
+            )
             self.watches.forget_all()
             self.tracking.changes_missed()
             for client in self.clients.all():
@@ -452,7 +483,9 @@ class Service(Generic[C]):
         try:
             self.tracking.turn()
         except Exception as error:
-            self.observer.event("tracking_failed", error=repr(error))
+            self.observer.event(
+                "tracking_failed", error=repr(error), traceback=format_traceback(error)
+            )
             # What they keep may be out of date: without their connection they forget it.
             for client in self.clients.all():
                 if self.tracking.of(client) is not None:

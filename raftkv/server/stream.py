@@ -18,14 +18,15 @@ client of its own. Called only on the thread that owns the state.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final, Protocol
 
-from raftkv.errors import CommandError
+from raftkv.errors import CommandError, format_traceback
 from raftkv.kv import levels
 from raftkv.kv.access.judge import Judge
 from raftkv.kv.commands import Command
 from raftkv.resp.values import encode_error
-from raftkv.seams import NOT_LEADER, Slot
+from raftkv.seams import NOT_LEADER, Observer, Slot
 from raftkv.server.blocking import BlockedRun
 from raftkv.server.client import Client, GoneClient
 from raftkv.server.command_table import WRONG, CommandSpec, Kind
@@ -160,7 +161,8 @@ class RequestStream:
         self._words = context.table.in_runs
         self._limits = context.config.limits
         self._pipeline_max = self._limits.pipeline_commands_max
-        self.replies = Replies(self._pipeline_max)
+        report = partial(_report_reply, context.observer)
+        self.replies = Replies(self._pipeline_max, self._limits.output_buffer_bytes_max, report)
         self._backlog: list[list[bytes]] = []
         self._has_kv_requests = False
         self._exclusive = False  # a run that holds up everything after it
@@ -618,8 +620,17 @@ class RequestStream:
 
     def break_off(self, error: Exception) -> None:
         """End at once because of a defect, which must not disturb other streams."""
+        self.context.observer.event(
+            "connection_failed",
+            client=self.client.origin,
+            error=repr(error),
+            traceback=format_traceback(error),
+        )
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Close the connection at once, without the replies that it is owed."""
         client = self.client
-        self.context.observer.event("connection_failed", client=client.origin, error=repr(error))
         self.quit()
         self.replies.forget()
         client.fail()
@@ -633,3 +644,7 @@ class RequestStream:
             self._write()
         if not self.replies.queue:
             self.client.all_answered()
+
+
+def _report_reply(observer: Observer, error: Exception) -> None:
+    observer.event("reply_failed", traceback=format_traceback(error))

@@ -22,17 +22,21 @@ from raftkv.framing import HEADER_SIZE, decode_frame_header, encode_frame, verif
 from raftkv.seams import Disk
 from raftkv.storage.damage import damaged, too_new
 from raftkv.storage.spread_syncs import sync_unpromised
+from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
 
 IDENTITY_NAME = "identity"
 KIND_IDENTITY = 64
-VERSION = 1
+VERSION = 2
+# Written unless entries are skipped, which a version that does not know it must not ignore.
+_VERSION_WITHOUT_SKIPS = 1
 
 _TEMPORARY_NAME = "identity.new"
-_FIXED = struct.Struct("<HBBBBH")  # version, flags, three lengths, zero
+_FIXED = struct.Struct("<HBBBBH")  # version, flags, three lengths, skipped entries
+_SKIPPED = struct.Struct("<QQ")  # index, term
 _FLAG_ADMITTED = 1
 _FLAG_WAL_CREATED = 2
-# Limit: ids are at most 255 bytes, so the whole file is below 1 KiB.
-_SIZE_MAX = HEADER_SIZE + _FIXED.size + 3 * 255
+# Limit: ids are at most 255 bytes, so the whole file is about 1 KiB.
+_SIZE_MAX = HEADER_SIZE + _FIXED.size + 3 * 255 + SKIPPED_ENTRIES_MAX * _SKIPPED.size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +49,7 @@ class Identity:
         disk_id: 32 hex digits, random, made with the directory.
         admitted: The cluster counts this disk's votes and acknowledgements.
         wal_created: The WAL exists; if it is missing later, data was lost.
+        skipped: Entries that are not applied, in order (`raftkv wal skip`).
     """
 
     cluster_id: str
@@ -52,6 +57,7 @@ class Identity:
     disk_id: str
     admitted: bool = False
     wal_created: bool = False
+    skipped: tuple[EntryId, ...] = ()
 
 
 def load_identity(disk: Disk, *, node_id: str) -> Identity | None:
@@ -119,8 +125,11 @@ def _encode(identity: Identity) -> bytes:
     node_id = identity.node_id.encode()
     disk_id = identity.disk_id.encode()
     flags = _FLAG_ADMITTED * identity.admitted | _FLAG_WAL_CREATED * identity.wal_created
-    fixed = _FIXED.pack(VERSION, flags, len(cluster_id), len(node_id), len(disk_id), 0)
-    return encode_frame(KIND_IDENTITY, fixed + cluster_id + node_id + disk_id)
+    version = VERSION if identity.skipped else _VERSION_WITHOUT_SKIPS
+    lengths = (len(cluster_id), len(node_id), len(disk_id), len(identity.skipped))
+    skipped = b"".join(_SKIPPED.pack(*entry) for entry in identity.skipped)
+    fixed = _FIXED.pack(version, flags, *lengths)
+    return encode_frame(KIND_IDENTITY, fixed + cluster_id + node_id + disk_id + skipped)
 
 
 def _decode(disk: Disk, data: bytes) -> Identity:
@@ -140,8 +149,9 @@ def _decode(disk: Disk, data: bytes) -> Identity:
 
 def _decode_body(body: bytes) -> Identity:
     """Read what a verified frame holds; struct.error or ValueError if it does not add up."""
-    _version, flags, *lengths, _zero = _FIXED.unpack_from(body)
-    if len(body) != _FIXED.size + sum(lengths):
+    version, flags, *lengths, count = _FIXED.unpack_from(body)
+    skipped_bytes = count * _SKIPPED.size if version > _VERSION_WITHOUT_SKIPS else 0
+    if len(body) != _FIXED.size + sum(lengths) + skipped_bytes:
         raise ValueError("its lengths differ")
     texts = []
     position = _FIXED.size
@@ -154,4 +164,5 @@ def _decode_body(body: bytes) -> Identity:
         disk_id=texts[2],
         admitted=bool(flags & _FLAG_ADMITTED),
         wal_created=bool(flags & _FLAG_WAL_CREATED),
+        skipped=tuple(_SKIPPED.iter_unpack(body[position:])),
     )

@@ -30,7 +30,7 @@ from typing import NamedTuple
 
 from raftkv.engine.ready import PeerHello
 from raftkv.framing import encode_frame
-from raftkv.types import NodeId
+from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId, NodeId
 
 # Kinds from 240 on are the link's own and never reach the replica.
 KIND_CHALLENGE = 240
@@ -46,12 +46,14 @@ _VERSION_WITH_LEVEL = 3
 _VERSION_WITH_TLS = 4
 # From this one on, it accepts a side link; an older peer would give up its link for it.
 _VERSION_WITH_SIDE_LINKS = 5
+# From this one on, it names the entries that it skips.
+_VERSION_WITH_SKIPS = 5
 
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16
 PROOF_SIZE = 32
-# Limit: the longest hello has 1610 bytes: 36, four names of 256 with their lengths,
-# what versions 2 to 4 add, and the proof. The rest is room for a later version.
+# Limit: the longest hello has 1866 bytes: 36, four names of 256 with their lengths,
+# what versions 2 to 5 add, and the proof. The rest is room for a later version.
 HANDSHAKE_BODY_BYTES_MAX = 2048
 
 _PROTOCOL = b"raftkv-peer\0"
@@ -61,12 +63,15 @@ _HELLO = struct.Struct("<HBxQQ16s")
 _HELLO_2 = struct.Struct("<I")
 # What one of version 3 adds to that, before the version of the program.
 _HELLO_3 = struct.Struct("<H")
+# Index and term of each skipped entry end a hello that has their flag.
+_SKIPPED = struct.Struct("<QQ")
 _REFUSED = struct.Struct("<B3x32s")
 _FLAG_FOUNDING = 1
 _FLAG_ADMITTED = 2
 _FLAG_MISPLACED = 4
 _FLAG_TLS_ONLY = 8
 _FLAG_SIDE_LINK = 16
+_FLAG_SKIPS = 32
 _NO_PROOF = bytes(PROOF_SIZE)
 
 
@@ -91,6 +96,7 @@ class RefusalReason(enum.Enum):
     ALREADY_LINKED = (9, "another process with this id is linked")
     TOO_OLD = (10, "it must be upgraded: the cluster uses what its version does not know")
     WRONG_CERTIFICATE = (11, "its certificate is for another node or cluster")
+    OTHER_SKIPS = (12, "the nodes skip different entries: run `raftkv wal skip` for each")
 
     def __init__(self, code: int, text: str) -> None:
         self.code = code
@@ -140,6 +146,7 @@ class LocalHello:
     level_required: int = 0
     version: str = ""
     misplaced: bool = False
+    skipped: tuple[EntryId, ...] = ()
     client_tls: str = ""
     is_tls_only: bool = False
 
@@ -349,6 +356,8 @@ class Handshake:
         theirs = hello.identity.cluster_id
         if own_cluster_id and theirs and own_cluster_id != theirs:
             return RefusalReason.OTHER_CLUSTER
+        if not _skip_alike(own, hello):
+            return RefusalReason.OTHER_SKIPS
         if not self._local.is_member(node_id):
             # One that is news may dial in either direction: its address is not
             # known here.
@@ -423,6 +432,15 @@ def _digest(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()
 
 
+def _skip_alike(own: LocalHello, hello: _Hello) -> bool:
+    """Whether two nodes skip the same entries, or one is new and will adopt the other's list."""
+    peer = hello.identity.hello
+    if own.skipped == peer.skipped:
+        return True
+    is_peer_new = peer.founding and not peer.skipped and hello.version >= _VERSION_WITH_SKIPS
+    return is_peer_new or (own.founding and not own.skipped)
+
+
 def _encode_hello(
     version: int, sender: LocalIdentity, target: NodeId, *, is_side_link: bool
 ) -> bytes:
@@ -431,6 +449,8 @@ def _encode_hello(
     flags |= _FLAG_MISPLACED * local.misplaced | _FLAG_SIDE_LINK * is_side_link
     if version >= _VERSION_WITH_TLS:
         flags |= _FLAG_TLS_ONLY * local.is_tls_only
+    skipped = local.skipped if version >= _VERSION_WITH_SKIPS else ()
+    flags |= _FLAG_SKIPS * bool(skipped)
     parts = [_HELLO.pack(version, flags, local.term, local.last_index, sender.incarnation)]
     for name in (sender.node_id, target, local.cluster_id, local.disk_id):
         encoded = name.encode()
@@ -443,6 +463,7 @@ def _encode_hello(
     if version >= _VERSION_WITH_TLS:
         address = local.client_tls.encode()
         parts += (bytes((len(address),)), address)
+    parts += (_SKIPPED.pack(*entry) for entry in skipped)
     return b"".join(parts)
 
 
@@ -473,10 +494,13 @@ def _decode_hello(said: bytes) -> _Hello | None:
             program, position = _text_at(said, position + _HELLO_3.size)
         if version >= _VERSION_WITH_TLS:
             client_tls, position = _text_at(said, position)
+        skipped: tuple[EntryId, ...] = ()
+        if version >= _VERSION_WITH_SKIPS and flags & _FLAG_SKIPS:
+            skipped, position = tuple(_SKIPPED.iter_unpack(said[position:])), len(said)
     except (struct.error, ValueError):
         return None
     node_id, target, cluster_id, disk_id = names
-    if position != len(said) or not node_id:
+    if position != len(said) or not node_id or len(skipped) > SKIPPED_ENTRIES_MAX:
         return None
     hello = PeerHello(
         disk_id=disk_id,
@@ -488,6 +512,7 @@ def _decode_hello(said: bytes) -> _Hello | None:
         level=level,
         version=program,
         misplaced=bool(flags & _FLAG_MISPLACED),
+        skipped=skipped,
     )
     identity = PeerIdentity(
         NodeId(node_id),

@@ -47,6 +47,8 @@ IDENTITY = Identity(
     cluster_id=CLUSTER_ID, node_id="n1", disk_id=DISK_ID, admitted=True, wal_created=True
 )
 
+IDENTITY_WITH_SKIPS = dataclasses.replace(IDENTITY, skipped=((7, 2), (300, 5)))
+
 META = SnapshotMeta(
     index=Index(9),
     term=Term(2),
@@ -146,5 +148,5 @@ if __name__ == "__main__":
     write_all(data)
     (directory / "identity").rename(directory / "identity.bin")
     if "encrypted" in sys.argv:
-        # It has no second version.
-        (directory / "identity.bin").unlink()
+        save_identity(data, IDENTITY_WITH_SKIPS)
+        (directory / "identity").replace(directory / "identity.bin")

@@ -34,6 +34,11 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> RealDisk:
     return disk
 
 
+def test_identity_with_skipped_entries(tmp_path: Path) -> None:
+    shutil.copy(VERSION_2 / "identity.bin", tmp_path / "identity")
+    assert load_identity(RealDisk(str(tmp_path)), node_id="n1") == golden.IDENTITY_WITH_SKIPS
+
+
 def test_identity(tmp_path: Path) -> None:
     shutil.copy(VERSION_1 / "identity.bin", tmp_path / "identity")
     assert load_identity(RealDisk(str(tmp_path)), node_id="n1") == golden.IDENTITY

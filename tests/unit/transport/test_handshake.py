@@ -228,6 +228,7 @@ def test_codes_of_reasons_never_change() -> None:
         "ALREADY_LINKED": 9,
         "TOO_OLD": 10,
         "WRONG_CERTIFICATE": 11,
+        "OTHER_SKIPS": 12,
     }
 
 
@@ -425,7 +426,7 @@ def test_a_hello_made_from_the_documentation_passes() -> None:
     proven_hello(accepting, FIXED + names(b"n2", b"n1", CLUSTER.encode(), b"d"))
     assert accepting.state is HandshakeState.PROVEN
     assert accepting.peer is not None
-    assert accepting.peer.hello == ("d", 7, 9, False, True, 0, 0, "", False)
+    assert accepting.peer.hello == ("d", 7, 9, False, True, 0, 0, "", False, ())
 
 
 @pytest.mark.parametrize(
@@ -527,6 +528,8 @@ def said_in_version(version: int) -> list[list[str]]:
     dialers = [dialer(identity("n2", hello=them), version=version) for them in (hello, other)]
     if version >= 5:
         dialers.append(side_dialer(identity("n2", hello=hello)))
+        skipping = dataclasses.replace(hello, skipped=((7, 2), (300, 5)))
+        dialers.append(dialer(identity("n2", hello=skipping), version=version))
     return [
         [side.value, encode_frame(kind, body).hex()]
         for dialing in dialers
@@ -616,6 +619,32 @@ def test_a_node_that_knows_too_little_must_be_upgraded() -> None:
     Conversation(dialing, accepting)
     assert dialing.refusal is not None
     assert dialing.refusal == (RefusalReason.TOO_OLD, True, True)
+
+
+SKIPS = ((7, 2),)
+
+
+@pytest.mark.parametrize(
+    ("theirs", "version", "links"),
+    [
+        ({"skipped": SKIPS}, 5, True),
+        ({}, 5, False),
+        ({"skipped": ((7, 3),)}, 5, False),
+        ({"founding": True}, 5, True),
+        ({"founding": True}, 4, False),
+        ({"founding": True, "skipped": ((8, 2),)}, 5, False),
+    ],
+)
+def test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new(theirs, version, links):
+    old = dataclasses.replace(HELLO_3, founding=False)
+    dialing = dialer(identity("n2", hello=dataclasses.replace(old, **theirs)), version=version)
+    accepting = acceptor(identity("n1", hello=dataclasses.replace(old, skipped=SKIPS)))
+    Conversation(dialing, accepting)
+    if links:
+        assert dialing.refusal is None
+        assert dialing.peer.hello.skipped == SKIPS
+    else:
+        assert dialing.refusal.reason is RefusalReason.OTHER_SKIPS
 
 
 def test_a_certificate_proves_one_node_only() -> None:

@@ -1,0 +1,107 @@
+"""A node with a defect planted in each step between commit and reply.
+
+A defect fires when its step meets a key or value that begins with `defect:` and its name.
+"""
+
+from raftkv.__main__ import main
+from raftkv.kv import families, once, store, transactions
+from raftkv.kv.commands import Opcode
+from raftkv.kv.history import History
+from raftkv.kv.keyspace import Keyspace
+from raftkv.kv.sessions import Sessions
+from raftkv.server.blocking import BlockedClients
+from raftkv.server.lost_forwards import LostForwards
+from raftkv.server.publications import Publications
+from raftkv.server.runs import Run
+from raftkv.server.watches import WatchHub
+
+payload_being_applied = b""
+
+
+def has(name, *values):
+    return f"defect:{name}:" in repr(values)
+
+
+def plant(owner, attribute, fires):
+    """Let a function fail after it has done its work, if `fires` says so of its arguments."""
+    original = getattr(owner, attribute)
+
+    def defective(*arguments, **options):
+        fired = fires(*arguments)
+        result = original(*arguments, **options)
+        if fired:
+            raise ZeroDivisionError
+        return result
+
+    setattr(owner, attribute, defective)
+
+
+def in_entry(name):
+    return lambda *_: b"defect:%b:" % name.encode() in payload_being_applied
+
+
+def plant_in_apply():
+    apply = store.KvStore.apply
+
+    def noting(self, index, payload, commands=None):
+        global payload_being_applied
+        payload_being_applied = bytes(payload)
+        if in_entry("memory")():
+            raise MemoryError
+        return apply(self, index, payload, commands)
+
+    store.KvStore.apply = noting
+    plant(store, "decode_batch", in_entry("decode"))
+    plant(Keyspace, "expire_due", in_entry("expire_keys"))
+    plant(Sessions, "expire_due", in_entry("expire_sessions"))
+    plant(store, "set_run", in_entry("set_run"))
+    plant(Keyspace, "record", in_entry("record"))
+    plant(Keyspace, "roll_back", in_entry("roll_back"))
+    plant(History, "enforce", in_entry("enforce"))
+    plant(store, "hash_results", in_entry("hash"))
+
+
+def with_defects(handler):
+    def defective(keyspace, command):
+        result = handler(keyspace, command)
+        if has("handler", command) or has("roll_back", command):
+            raise ZeroDivisionError
+        if has("unhashable", command):
+            return [1 << 70]
+        # MessagePack has a form for it, RESP has none.
+        return [bytearray(1)] if has("unencodable", command) else result
+
+    return defective
+
+
+def plant_in_commands():
+    for opcode in (Opcode.APPEND, Opcode.STRLEN):
+        defective = with_defects(families.HANDLERS[opcode])
+        for table in (families.HANDLERS, store._HANDLERS, transactions._INSIDE, once._INSIDE):
+            if opcode in table:
+                table[opcode] = defective
+    plant(store, "get_run", lambda _keyspace, commands, first, _: has("get_run", commands[first]))
+    keys = families.SLICED_HANDLERS[Opcode.KEYS]
+
+    def sliced(keyspace, command):
+        result = yield from keys(keyspace, command)
+        if has("sliced", command):
+            raise ZeroDivisionError
+        return result
+
+    families.SLICED_HANDLERS[Opcode.KEYS] = sliced
+
+
+def plant_in_server():
+    plant(Run, "resolve", lambda run, _: has("slot", run.requests[run.first : run.end]))
+    plant(Publications, "publish_words", lambda _, words: has("publish", words))
+    plant(LostForwards, "carried_out", in_entry("carried_out"))
+    plant(WatchHub, "turn", in_entry("watches"))
+    plant(BlockedClients, "serve", in_entry("blocked"))
+
+
+if __name__ == "__main__":
+    plant_in_apply()
+    plant_in_commands()
+    plant_in_server()
+    main()
