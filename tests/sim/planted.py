@@ -54,6 +54,7 @@ from tests.sim import (
     planted_rights,
     planted_scripts,
     planted_sessions,
+    planted_stalls,
     planted_versions,
     planted_watches,
 )
@@ -647,3 +648,8 @@ planted_encryption.plant_all(_mutant, patched)
 # ----------------------------------------------------------------- large commands
 
 planted_parts.plant_all(_mutant, patched)
+
+
+# ------------------------------------------------------------------ long commands
+
+planted_stalls.plant_all(_engine, _mutant, patched)

@@ -24,7 +24,8 @@ SILENT = "stall_silent"
 LOSSY = "stall_with_lost_frames"
 CUT_OFF = "stall_cut_off"
 LONG_ENTRY = "stall_long_entry"
-KINDS = (ANNOUNCED, SILENT, LOSSY, CUT_OFF, LONG_ENTRY)
+WRITING = "stall_with_writes_under_way"
+KINDS = (ANNOUNCED, SILENT, LOSSY, CUT_OFF, LONG_ENTRY, WRITING)
 
 TICK_MS = 25.0
 
@@ -101,6 +102,21 @@ def _watch_busy_frames(node: SimNode) -> None:
     engine.on_busy = watched
 
 
+def _watch_own_stalls(node: SimNode) -> None:
+    """Check the lease directly: a read seldom meets one that is too long."""
+    engine, invariant = node.replica._core._engine, "a_stall_extends_no_read_lease"
+    excuse_stall = engine.excuse_stall
+
+    def watched(stalled_ms: int) -> None:
+        node.cluster.invariants.checks[invariant] += 1
+        before_ms = engine.lease_end_ms()
+        excuse_stall(stalled_ms)
+        if engine.lease_end_ms() > before_ms:
+            raise Violation(f"{node.name} keeps its lease for {stalled_ms} ms", invariant=invariant)
+
+    engine.excuse_stall = watched
+
+
 class StallNemesis:
     """Gives a node a long command now and then, and all of them a long entry.
 
@@ -117,6 +133,8 @@ class StallNemesis:
         self._lives: dict[str, int] = {}
         # The newest long entry: its index, how long it takes, and who has not applied it yet.
         self._entry: tuple[int, float, set[str]] = (0, 0.0, set())
+        # How long the next leader stalls that has proposed something; 0 for not at all.
+        self._writing_ms = 0.0
         self.fired: Counter[str] = Counter()
         cluster.turn_listeners.append(self._turned)
         self._next()
@@ -150,6 +168,8 @@ class StallNemesis:
             stall(node, duration_ms, lost_share=dice.choice([0.3, 0.9, 1.0]))
         elif kind == CUT_OFF:
             self._cut_off(node, dice.uniform(800, 2000))
+        elif kind == WRITING:
+            self._writing_ms = duration_ms
         else:
             self._entry = (node.replica._core.log.last_index + 1, duration_ms, set(cluster.nodes))
 
@@ -179,9 +199,14 @@ class StallNemesis:
         if self._lives.get(node.name) != node.life:
             self._lives[node.name] = node.life
             _watch_busy_frames(node)
+            _watch_own_stalls(node)
+        # A sync on the loop may have paused it for a moment.
+        is_free = self._running and node.frozen_for_ms < 1
         index, duration_ms, waiting = self._entry
         if node.name in waiting and node.replica.store.applied_index >= index:
             waiting.remove(node.name)
-            # A sync on the loop may have paused it for a moment.
-            if self._running and node.frozen_for_ms < 1:
+            if is_free:
                 stall(node, duration_ms * self._dice.uniform(0.7, 1.3), applying=True)
+        elif self._writing_ms and is_free and node.replica._batches.pending:
+            stall(node, self._writing_ms)
+            self._writing_ms = 0.0

@@ -53,6 +53,9 @@ QUICK = {
     "rights late": 2,
     "nonce by place": 4,
     "received plain": 4,
+    "tick raises": 0,
+    "busy confirms": 1,
+    "busy frees vote": 0,
 }
 MORE_SEEDS = 15
 
