@@ -43,6 +43,13 @@ TOO_EARLY: Final = "ERR not available before all members have been upgraded"
 _WHOLE: Final = {b"DBSIZE": 1, b"RANDOMKEY": 2, b"FLUSHDB": 1}
 # Carried out here, and not by the store.
 _OWN: Final = frozenset((b"PING", b"ECHO", b"TIME", b"SELECT", b"PUBLISH", b"SPUBLISH"))
+# Subcommands that the parser of their command does not know.
+_ANSWERED_BY_NODE: Final = frozenset(
+    (
+        *(b"ACL|HELP", b"FUNCTION|HELP", b"SCRIPT|HELP"),
+        *(b"MEMORY|DOCTOR", b"MEMORY|MALLOC-STATS", b"MEMORY|PURGE", b"MEMORY|STATS"),
+    )
+)
 # They wait only if they are asked to, and say so where they cannot. Others try once.
 _BLOCKING_PERHAPS: Final = frozenset((b"XREAD", b"XREADGROUP"))
 _CONTAINERS: Final = frozenset(row.name.encode() for row in ROWS if row.is_container)
@@ -534,7 +541,8 @@ def _all_words() -> dict[bytes, Word]:
         name = row.name.encode()
         container = name.partition(b"|")[0]
         arity = shape_of(row).arity
-        parse = None if "noscript" in row.flags else PARSERS.get(container)
+        is_refused = "noscript" in row.flags or name in _ANSWERED_BY_NODE
+        parse = None if is_refused else PARSERS.get(container)
         special = name in _OWN or name in _BLOCKING_PERHAPS or name in _WHOLE
         word = Word(
             container,

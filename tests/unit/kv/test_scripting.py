@@ -340,3 +340,11 @@ def test_what_the_leader_itself_proposes_may_be_in_front_of_a_script(leader: Lea
 def test_apply_scripts_is_what_the_leader_does(leader: Leader) -> None:
     asked = [command("EVAL", "return redis.call('INCR', 'k')", 0)]
     assert apply_scripts(KvStore(), scripting(), (1, 1, 1), asked) == leader.take(*asked)
+
+
+@pytest.mark.parametrize("words", ["SCRIPT HELP", "FUNCTION HELP", "ACL HELP", "MEMORY STATS"])
+def test_a_subcommand_that_the_node_answers_is_refused(leader: Leader, words: str) -> None:
+    [digest] = leader.take(command("SCRIPT", "LOAD", "return 1"))
+    reply = leader.run("return redis.pcall(unpack(ARGV))", *words.split())
+    assert reply == ErrorReply("ERR This Redis command is not allowed from script")
+    assert leader.take(command("EVALSHA", digest, 0)) == [1]
