@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from raftkv.errors import CommandError
 from raftkv.kv.arguments import integer_argument
+from raftkv.kv.numbers import parse_integer
 from raftkv.resp.values import Verbatim
 from raftkv.server.client_line import describe
 from raftkv.server.connection import ClientConnection
@@ -72,9 +73,10 @@ def check_client_name(name: bytes) -> None:
 
 
 def _parse_number(word: bytes, error: str) -> int:
-    if not word.isdigit() or int(word) == 0:
+    number = parse_integer(word.lstrip(b"0"))
+    if number is None or number < 0:
         raise CommandError(error)
-    return int(word)
+    return number
 
 
 def _check_type(word: bytes) -> bytes:

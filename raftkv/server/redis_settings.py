@@ -44,12 +44,16 @@ class Setting(NamedTuple):
     prepare: Callable[[ClientService, str], Change]
 
 
+# Python does not convert thousands of digits.
+_DIGITS_MAX: Final = 100
+
+
 def _keep() -> None:
     """Change nothing."""
 
 
 def _parse_number(text: str, low: int, high: int) -> int:
-    if not text.removeprefix("-").isdecimal() or not text.isascii():
+    if not text.removeprefix("-").isdecimal() or not text.isascii() or len(text) > _DIGITS_MAX:
         raise ValueError("argument couldn't be parsed into an integer")
     if not low <= int(text) <= high:
         raise ValueError(f"argument must be between {low} and {high} inclusive")

@@ -578,3 +578,15 @@ def test_a_client_is_listed_with_its_bytes_and_commands() -> None:
     node = Node()
     node.client().send(b"PING\r\nPING\r\n")
     assert b" tot-net-in=12 tot-net-out=14 tot-cmds=2\n" in node.client().ask("CLIENT LIST")
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("CLIENT KILL ID", "client-id should be greater than 0"),
+        ("CLIENT LIST ID", "Invalid client ID"),
+        ("CONFIG SET slowlog-max-len", "argument couldn't be parsed into an integer"),
+    ],
+)
+def test_a_number_with_thousands_of_digits_is_refused(words: str, error: str) -> None:
+    assert Node().client().ask(f"{words} {'9' * 5000}").endswith(error)
