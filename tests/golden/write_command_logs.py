@@ -25,10 +25,10 @@ from raftkv.kv.access_commands import PreparedRequest
 from raftkv.kv.codec import encode_batch
 from raftkv.kv.commands import ONCE_OPCODES, Opcode
 from raftkv.kv.databases import prefix_of
-from raftkv.kv.key_places import qualify
 from raftkv.kv.rehearsal import has_script
 from raftkv.kv.slots import key_slot
 from raftkv.kv.store import KvStore
+from raftkv.kv.stored_requests import qualify
 from raftkv.server.command_set import standard_commands
 from tests.differential.catalog import CATALOG
 from tests.differential.draw import Draw
