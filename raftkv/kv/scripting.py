@@ -95,7 +95,8 @@ class Scripting:
         self._limits = limits
         self._clockwork = clockwork
         self._lua: Runner | None = None
-        self._result_bytes_max = self._entry_room = self._begun_ms = 0
+        self._result_bytes_max = self._entry_room = 0
+        self._begun_ms: int | None = None
         self.reply_bytes = 0
         self.done: list[Done] = []
         self.messages: list[list[bytes]] = []
@@ -115,6 +116,7 @@ class Scripting:
             command_bytes: What the other commands of its transaction take of the entry.
         """
         self.done = []
+        self._begun_ms = None
         self._result_bytes_max = result_bytes_max
         self._entry_room = self._limits.request_bytes_max - command_bytes
 
@@ -129,7 +131,7 @@ class Scripting:
         calls.asker = self.asker
         budget = self._budget(keyspace, self.reply_bytes)
         if self._result_bytes_max:
-            self._check_time()
+            budget = budget._replace(time_ms=min(budget.time_ms, self._time_left_ms()))
         revision, chance, known = keyspace.revision, keyspace.random_state, keyspace.scripts
         copied, usage = keyspace.copied_bytes, keyspace.usage.save()
         published, intervals = len(calls.messages), keyspace.undo_intervals
@@ -168,22 +170,29 @@ class Scripting:
         if self._result_bytes_max:
             size += size_of(result) + _SCRIPT_BYTES
             self._take_room(size + calls.published_bytes)
+            self._time_left_ms()
         elif stays:
             self.reply_bytes += runner.reply_bytes
         self.done.append(Done(result, tuple(calls.effects), size))
         return result
 
-    def _check_time(self) -> None:
-        """Raise `AbortError` if the scripts of a transaction have used up their time."""
+    def _time_left_ms(self) -> int:
+        """Return how long the scripts of a transaction may still run.
+
+        Raises:
+            AbortError: They have used up their time.
+        """
         now_ms = self._clockwork.now_ms()
-        if not self.done:
+        if self._begun_ms is None:
             self._begun_ms = now_ms
         most_ms = TRANSACTION_TIME_FACTOR * self._clockwork.limit_ms
-        if now_ms - self._begun_ms > most_ms:
+        left_ms = self._begun_ms + most_ms - now_ms
+        if left_ms < 0:
             raise AbortError(
                 f"ERR its scripts took longer than {most_ms} ms together "
                 f"({TRANSACTION_TIME_FACTOR} x timing.script_timeout_ms)"
             )
+        return left_ms
 
     def _take_room(self, size: int) -> None:
         """Raise `AbortError` if what the scripts of a transaction did no longer fits an entry."""

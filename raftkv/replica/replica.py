@@ -48,6 +48,7 @@ from raftkv.engine.ready import (
 from raftkv.errors import DamagedDataError, IdentityRefusedError, ProtocolError, StorageError
 from raftkv.kv import levels
 from raftkv.kv.codec import encode_batch
+from raftkv.kv.scripting import TRANSACTION_TIME_FACTOR
 from raftkv.kv.store import KvStore
 from raftkv.replica import transfer
 from raftkv.replica.agreement import Agreement
@@ -300,7 +301,10 @@ class Replica(ReadLevels):
         self._loaded: tuple[SnapshotMeta, KvStore] | None = None
         self._election_ms = config.timing.election_timeout_ms[0]
         self._long_stall_ms = self._election_ms // _LONG_STALL_DIVISOR
-        self.stalls = Stalls(recovered.core, clock, network, observer, self._election_ms)
+        scripts_ms = TRANSACTION_TIME_FACTOR * config.timing.script_timeout_ms
+        self.stalls = Stalls(
+            recovered.core, clock, network, observer, self._election_ms, scripts_ms
+        )
         self._upkeep_ms = 0
         self._was_accepting = True
         self._draining = False

@@ -45,8 +45,11 @@ def lost_commands(directory: str, keys: DataKeys, entry: EntryId) -> list[Comman
             "other nodes what it has, such as more memory, or start it with an empty directory"
         )
     record = next((one[0] for one in log.entries if (one[1], one[2]) == (index, term)), None)
-    if record is None:
-        return None
+    return None if record is None else commands_of(index, record)
+
+
+def commands_of(index: int, record: bytes) -> list[Command]:
+    """Return the commands of an entry as the WAL holds it; raises as `lost_commands` does."""
     if record[0] != KIND_COMMANDS:
         raise RaftKvError(f"entry {index} cannot be skipped: it is a configuration or a no-op")
     try:

@@ -35,6 +35,8 @@ HOLD_MS_MAX: Final = 1500
 # apply the same entry.
 APPLY_MS_MAX: Final = 60_000
 OTHER_MS_MAX: Final = 10_000
+# What that bound leaves for other work beside the scripts of a transaction.
+_BESIDE_SCRIPTS_MS: Final = 1000
 # A stall of this length is logged.
 LOGGED_MS: Final = 1000
 
@@ -68,6 +70,7 @@ class _Stall:
         ticked_ms: Time of the latest tick.
         announced_ms: Time of the latest frame; that of the first tick before there is one.
         patience_ms: How long after that the peers wait at least.
+        other_ms_max: The bound for work other than applying.
         applying_ms: How much of the stall went into applying entries.
         has_notified: The followers were told what is being applied.
         failure: Why a frame could not be sent.
@@ -77,6 +80,7 @@ class _Stall:
     ticked_ms: int
     announced_ms: int
     patience_ms: int
+    other_ms_max: int
     applying_ms: int = 0
     is_announced: bool = False
     has_notified: bool = False
@@ -86,7 +90,7 @@ class _Stall:
     def is_past_bound(self) -> bool:
         """Whether it has lasted too long to be announced."""
         other_ms = self.ticked_ms - self.begun_ms - self.applying_ms
-        return self.applying_ms > APPLY_MS_MAX or other_ms > OTHER_MS_MAX
+        return self.applying_ms > APPLY_MS_MAX or other_ms > self.other_ms_max
 
 
 class Stalls:
@@ -97,7 +101,13 @@ class Stalls:
     """
 
     def __init__(
-        self, core: RaftCore, clock: Clock, network: Network, observer: Observer, timeout_ms: int
+        self,
+        core: RaftCore,
+        clock: Clock,
+        network: Network,
+        observer: Observer,
+        timeout_ms: int,
+        scripts_ms: int = 0,
     ) -> None:
         """Start without a stall.
 
@@ -107,6 +117,7 @@ class Stalls:
             network: Carries the frames.
             observer: Hears of long stalls when they end.
             timeout_ms: The shortest election timeout.
+            scripts_ms: How long scripts may run at once, if that needs more than the usual bound.
         """
         self.is_applying = False
         self._core = core
@@ -114,6 +125,7 @@ class Stalls:
         self._network = network
         self._observer = observer
         self._timeout_ms = timeout_ms
+        self._other_ms_max = max(OTHER_MS_MAX, scripts_ms + _BESIDE_SCRIPTS_MS)
         self._stall: _Stall | None = None
         self._covered_ms = 0
         self._is_closed = False
@@ -139,7 +151,7 @@ class Stalls:
         try:
             now_ms = self._clock.now_ms()
             if stall is None:
-                self._stall = _Stall(now_ms, now_ms, now_ms, self._timeout_ms)
+                self._stall = _Stall(now_ms, now_ms, now_ms, self._timeout_ms, self._other_ms_max)
             else:
                 self._continue(stall, now_ms)
         except Exception as error:

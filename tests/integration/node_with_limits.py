@@ -1,6 +1,7 @@
 """`raftkv` in a process that the system gives less than usual.
 
-[DESCRIPTORS=N] [DATA_BYTES=N] [USER_ID=N] python -m tests.integration.node_with_limits start ...
+[DESCRIPTORS=N] [DATA_BYTES=N] [ADDRESS_BYTES=N] [USER_ID=N]
+    python -m tests.integration.node_with_limits start ...
 """
 
 from __future__ import annotations
@@ -42,6 +43,10 @@ if __name__ == "__main__":
     if "DATA_BYTES" in os.environ:
         size = int(os.environ["DATA_BYTES"])
         resource.setrlimit(resource.RLIMIT_DATA, (size, size))
+    if "ADDRESS_BYTES" in os.environ:
+        # As after `ulimit -v`.
+        size = int(os.environ["ADDRESS_BYTES"])
+        resource.setrlimit(resource.RLIMIT_AS, (size, size))
     if "USER_ID" in os.environ:
         become(int(os.environ["USER_ID"]))
         signal.signal(signal.SIGUSR1, take_threads)

@@ -36,4 +36,5 @@ if __name__ == "__main__":
         store._HANDLERS[opcode] = slowed(store._HANDLERS[opcode])
     if "BUSY_BOUND_MS" in os.environ:
         stalls.APPLY_MS_MAX = stalls.OTHER_MS_MAX = int(os.environ["BUSY_BOUND_MS"])
+        os.environ["RAFTKV_TIMING_SCRIPT_TIMEOUT_MS"] = "100"
     main()

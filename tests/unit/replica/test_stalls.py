@@ -28,10 +28,10 @@ GOLDEN = Path(__file__).parents[2] / "golden" / "peer-busy-v5.txt"
 class Busy:
     """The stalls of a leader."""
 
-    def __init__(self) -> None:
+    def __init__(self, scripts_ms: int = 0) -> None:
         self.clock, self.network, self.observer = FakeClock(5000), FakeNetwork(), FakeObserver()
         core = Cluster.led_by_first()["A"].core
-        self.stalls = Stalls(core, self.clock, self.network, self.observer, TIMEOUT_MS)
+        self.stalls = Stalls(core, self.clock, self.network, self.observer, TIMEOUT_MS, scripts_ms)
 
     def work(self, duration_ms: int, tick_ms: int = 10) -> None:
         self.stalls.tick()
@@ -93,6 +93,12 @@ def test_past_the_bound_a_node_is_silent(busy: Busy, applying: bool, bound_ms: i
     busy.work(bound_ms + 5000, tick_ms=100)
     assert busy.stalls.take_ms() == bound_ms + HOLD_MS_MAX + TIMEOUT_MS
     assert len(busy.holds()) == bound_ms // 100
+
+
+def test_the_bound_outlasts_the_scripts_that_are_allowed() -> None:
+    busy = Busy(scripts_ms=30_000)
+    busy.work(30_500, tick_ms=100)
+    assert busy.stalls.take_ms() == 30_500
 
 
 def test_encoding_the_result_of_a_long_apply_has_its_own_bound(busy: Busy) -> None:

@@ -644,7 +644,7 @@ def test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new(theirs, ver
         assert dialing.refusal is None
         assert dialing.peer.hello.skipped == SKIPS
     else:
-        assert dialing.refusal.reason is RefusalReason.OTHER_SKIPS
+        assert dialing.refusal == (RefusalReason.OTHER_SKIPS, True, True)
 
 
 def test_a_certificate_proves_one_node_only() -> None:
