@@ -6,7 +6,8 @@ command of a batch, so no crash comes between. A result that is too large to be 
 worth nothing as a promise: what it came from is undone, and that is the result.
 
 From level 4 on, a session belongs to the user who opened it. The field *session* is its id if
-user 0 asks, and otherwise what `session_of_user` returns.
+user 0 asks, and otherwise what `session_of_user` returns. Such a session keeps results without
+database prefixes, for OUTCOME; ONCE always returns stored names, as any command does.
 
 The layouts in the docstrings are part of the log format. Called by `store` only.
 Tests: tests/unit/kv/test_once.py.
@@ -15,23 +16,32 @@ Tests: tests/unit/kv/test_once.py.
 from __future__ import annotations
 
 import struct
+from functools import partial
 from typing import Any, Final
 
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv import levels, transactions
+from raftkv.kv import transactions
 from raftkv.kv.commands import (
     GROWING_OPCODES,
     INTERNAL_ERROR,
     MACHINE_ERRORS,
+    OK,
     ONCE_OPCODES,
     OUT_OF_MEMORY,
     Command,
     ErrorReply,
     Opcode,
 )
+from raftkv.kv.databases import client_name, prefix_of
 from raftkv.kv.families import HANDLERS as FAMILIES
 from raftkv.kv.keyspace import Keyspace
-from raftkv.kv.result_keys import of_transaction, popped, streams_read
+from raftkv.kv.result_keys import (
+    may_hold_keys,
+    of_transaction,
+    of_unknown_command,
+    popped,
+    streams_read,
+)
 from raftkv.kv.sessions import FENCED, RESULT_BYTES_MAX, Session, size_of
 from raftkv.kv.strings import Handler
 from raftkv.kv.usage import WRITTEN_BYTES_FREE, AbortError
@@ -55,6 +65,8 @@ _POPS: Final = frozenset(
     map(int, (Opcode.LIST_POP_FIRST, Opcode.ZPOP_FIRST, Opcode.LMPOP, Opcode.ZMPOP))
 )
 _STREAM_READS: Final = frozenset(map(int, (Opcode.XREAD, Opcode.XREADGROUP)))
+_TRANSACTIONS: Final = frozenset(map(int, (Opcode.EXEC, Opcode.TXN)))
+_RANDOM_KEY: Final = int(Opcode.RANDOMKEY)
 _KNOWN_OPCODES: Final = frozenset(map(int, Opcode))
 _INSIDE: Final[dict[int, Handler]] = {
     int(opcode): handler
@@ -82,7 +94,8 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     sessions.free_below(session, lowest)
     kept = _answer_of(session, number)
     if kept is not None:
-        return FENCED_REPLY if kept[0] is FENCED else kept[0]
+        answer = FENCED_REPLY if kept[0] is FENCED else kept[0]
+        return answer if session.owner is None else _renamed(inner, answer, to_stored=True)
     if not sessions.has_room(session, number):
         raise CommandError(WINDOW_FULL)
     result: object
@@ -109,39 +122,44 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     if size_bytes > RESULT_BYTES_MAX:
         keyspace.roll_back(revision)
         result, size_bytes = RESULT_TOO_LARGE, 0
-    elif (stored := utf8_result(result)) != result:
+    elif size_bytes and result is not OK and (stored := utf8_result(result)) != result:
         # Keep what a snapshot will hold, or a node that loads one would count another size and
         # answer a retry differently. The limit above applies to the original, as in 0.2.0.
         result, size_bytes = stored, size_of(stored)
     kept_result = result
-    if isinstance(result, list) and keyspace.level >= levels.VERSION_4:
+    if session.owner is not None and isinstance(result, list):
         # OUTCOME does not know the command, so it could not tell keys from values.
-        kept_result = _without_prefixes(inner, result)
+        kept_result = _renamed(inner, result, to_stored=False)
         if kept_result is not result:
             size_bytes = size_of(kept_result)
     sessions.keep(session, number, kept_result, size_bytes)
     return result
 
 
-def _without_prefixes(command: Command, result: Any) -> Any:
-    """Return the result of a pop or stream read, also in a transaction, with clients' names."""
+def _renamed(command: Command, result: Any, *, to_stored: bool) -> Any:
+    """Give the keys in a result their clients' names, or their stored names again."""
     opcode = command[0]
+    if opcode == _RANDOM_KEY and type(result) is bytes and len(command) > 2:
+        return prefix_of(command[2]) + result if to_stored else client_name(result)
     if not isinstance(result, list) or not result:
         return result
-    if opcode in _POPS:
-        return popped(result, command)
-    if opcode in _STREAM_READS:
-        return streams_read(result, frozenset(command))
-    if opcode == Opcode.EXEC:
-        return of_transaction(result, [transactions.commands_inside(command)], _without_prefixes)
+    if opcode in _POPS or opcode in _STREAM_READS:
+        # Keys are the last names in these commands, so they win over a group of the same name.
+        stored = {client_name(field): field for field in command if type(field) is bytes}
+        names = stored if to_stored else {name: own for own, name in stored.items()}
+        return popped(result, names) if opcode in _POPS else streams_read(result, names)
+    if opcode not in _TRANSACTIONS or not (to_stored or may_hold_keys(result)):
+        return result
+    commands = transactions.commands_inside(command)
+    branches = [commands]
     if opcode == Opcode.TXN:
-        both, count = transactions.commands_inside(command), len(result[1])
-        return of_transaction(result, [both[:count], both[len(both) - count :]], _without_prefixes)
-    return result
+        count = len(result[1]) if len(result) == 3 and isinstance(result[1], list) else 0
+        branches = [commands[:count], commands[len(commands) - count :]]
+    return of_transaction(result, branches, partial(_renamed, to_stored=to_stored))
 
 
 def outcome(keyspace: Keyspace, command: Command) -> object:
-    """(session, number)"""
+    """(session, number; from level 4, the client's database unless it is 0)"""
     number = command[2]
     if number < 1:
         raise TypeError("no number of a write")
@@ -153,7 +171,11 @@ def outcome(keyspace: Keyspace, command: Command) -> object:
             raise CommandError(WINDOW_FULL)
         sessions.keep(session, number, FENCED)
         return ["fenced"]
-    return ["fenced"] if kept[0] is FENCED else ["applied", kept[0]]
+    if kept[0] is FENCED:
+        return ["fenced"]
+    if session.owner is None and len(command) > 3:
+        return ["applied", of_unknown_command(kept[0], command[3])]
+    return ["applied", kept[0]]
 
 
 def _own_session(keyspace: Keyspace, field: object) -> Session | None:

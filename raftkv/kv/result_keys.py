@@ -1,19 +1,20 @@
 """Removes the database prefix from the keys in results, and from nothing else.
 
 The command says where its result holds keys, so a value is never changed, whatever its bytes.
-Results are not modified in place: a session may still hold them.
+Results are not modified in place: a session may still hold them. A retry of KV ONCE may hold
+another command than the one that was executed, so a result can have any shape.
 
 Pure. Tests: tests/unit/server/test_database_isolation.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from typing import Any, Final
 
 from raftkv.kv.commands import ErrorReply
-from raftkv.kv.databases import client_name, prefix_in, prefix_of
+from raftkv.kv.databases import MARK, client_name, prefix_in, prefix_of
 from raftkv.kv.key_places import (
     CONDITION_WORDS,
     ONCE_WORDS,
@@ -27,6 +28,7 @@ _POPS: Final = frozenset(
     (b"BLPOP", b"BRPOP", b"BZPOPMIN", b"BZPOPMAX", b"LMPOP", b"BLMPOP", b"ZMPOP", b"BZMPOP")
 )
 _STREAM_READS: Final = frozenset((b"XREAD", b"XREADGROUP"))
+_WITHOUT_KEYS: Final = frozenset((int, float, str, type(None)))
 
 
 def client_result(words: Sequence[bytes], result: Any, database: int) -> Any:
@@ -35,8 +37,10 @@ def client_result(words: Sequence[bytes], result: Any, database: int) -> Any:
     Args:
         words: The request, with stored names.
         result: What the store returned for it.
-        database: The one that the client has selected.
+        database: The one that the client has selected; database 0 sees stored names.
     """
+    if not database:
+        return result
     if isinstance(result, list):
         return _of_list(name_of(words), words, result, database) if result else result
     if type(result) is ErrorReply:
@@ -44,6 +48,14 @@ def client_result(words: Sequence[bytes], result: Any, database: int) -> Any:
     if type(result) is bytes and prefix_in(result):
         return client_name(result) if name_of(words) in (b"RANDOMKEY", b"KV|RANDOMKEY") else result
     return result
+
+
+def may_hold_keys(results: Iterable[object]) -> bool:
+    """Whether any of some results may need converting; a quick test without their commands."""
+    for one in results:
+        if type(one) not in _WITHOUT_KEYS and (type(one) is not bytes or one.startswith(MARK)):
+            return True
+    return False
 
 
 def _of_list(name: bytes, words: Sequence[bytes], result: list[Any], database: int) -> Any:
@@ -57,7 +69,7 @@ def _of_list(name: bytes, words: Sequence[bytes], result: list[Any], database: i
     if name == b"KV|ONCE" and len(words) > ONCE_WORDS:
         inner = words[ONCE_WORDS:]
         return client_result(inner, result, database) if may_wrap(name, name_of(inner)) else result
-    if name in CONDITION_WORDS:
+    if name in CONDITION_WORDS and may_hold_keys(result):
         branches = transaction_parts(name, words).branches
         return of_transaction(
             result,
@@ -68,8 +80,9 @@ def _of_list(name: bytes, words: Sequence[bytes], result: list[Any], database: i
     return result if rule is None else rule(result, database)
 
 
-def _keys(words: Sequence[bytes]) -> set[bytes]:
-    return {words[place] for place in key_places(words)}
+def _keys(words: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Return the client's names of the keys of a request, by their stored names."""
+    return {words[place]: client_name(words[place]) for place in key_places(words)}
 
 
 def _of_error(words: Sequence[bytes], error: ErrorReply) -> ErrorReply:
@@ -98,19 +111,30 @@ def _refilled(result: list[Any], elements: Iterable[object]) -> list[Any]:
     return changed
 
 
-def popped(result: list[Any], keys: Container[bytes]) -> list[Any]:
-    """Convert `[key, element, ...]`, where the key is one of `keys`."""
-    key = result[0]
-    return _replaced(result, 0, client_name(key)) if type(key) is bytes and key in keys else result
+def popped(result: Any, names: Mapping[bytes, bytes]) -> Any:
+    """Rename the key in `[key, element, ...]`, if it is in `names`."""
+    key = result[0] if isinstance(result, list) and result else None
+    return _replaced(result, 0, names[key]) if type(key) is bytes and key in names else result
 
 
-def streams_read(result: list[Any], keys: Container[bytes]) -> list[Any]:
-    """Convert `[key, entries, key, entries, ...]`, or the pairs that RESP2 makes of it."""
+def streams_read(result: list[Any], names: Mapping[bytes, bytes]) -> list[Any]:
+    """Rename the keys in `[key, entries, key, entries, ...]`, or in the pairs of RESP2."""
     if isinstance(result[0], list):
-        return _refilled(result, (popped(pair, keys) for pair in result))
-    return _refilled(
-        result, (client_name(one) if type(one) is bytes and one in keys else one for one in result)
-    )
+        return _refilled(result, (popped(pair, names) for pair in result))
+    return _refilled(result, (names.get(one, one) if type(one) is bytes else one for one in result))
+
+
+def of_unknown_command(result: Any, database: int) -> Any:
+    """Remove the prefix from the first element of every list, where pops have their key.
+
+    For sessions without an owner: they keep stored names, and not the commands.
+    """
+    if not isinstance(result, list) or not result:
+        return result
+    converted = _refilled(result, (of_unknown_command(one, database) for one in result))
+    if type(result[0]) is bytes:
+        converted[0] = result[0].removeprefix(prefix_of(database))
+    return converted
 
 
 def of_transaction(
@@ -118,7 +142,6 @@ def of_transaction(
 ) -> list[Any]:
     """Convert the results of a transaction, given the commands of its one or two branches."""
     if len(branches) == 1:
-        # A retry of KV ONCE may hold other commands than those that were executed.
         fits = len(branches[0]) == len(result)
         return _refilled(result, map(convert, branches[0], result)) if fits else result
     if len(result) != 3 or not isinstance(result[1], list):

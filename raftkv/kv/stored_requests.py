@@ -38,7 +38,7 @@ _SCRIPTS: Final = {
 # They name their database themselves, and their scripts get keys without a prefix.
 SCRIPTS_IN_DATABASE: Final = frozenset((b"KV|EVAL", b"KV|EVAL_RO"))
 # The common case: the first argument is the only name, in either spelling of the command.
-_ONE_KEY: Final = frozenset(
+ONE_KEY: Final = frozenset(
     spelling
     for name in (row.name.encode() for row in ROWS)
     if has_one_key(name) and name != b"SORT_RO"
@@ -57,7 +57,7 @@ def qualify(words: Words, database: int) -> Words:
     Raises:
         CommandError: In database 0, it uses a reserved name.
     """
-    if database and words[0] in _ONE_KEY and len(words) > 1:
+    if database and words[0] in ONE_KEY and len(words) > 1:
         return [words[0], prefix_of(database) + words[1], *words[2:]]
     name = name_of(words)
     if name == b"KV|ONCE":

@@ -450,7 +450,6 @@ class ClientConnection(asyncio.Protocol):
         session = self.session
         session.database = database
         if database:
-            session.removes_prefixes = True
             self.translate_keys()
 
     def translate_keys(self) -> SelectedDatabase:

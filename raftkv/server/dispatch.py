@@ -39,7 +39,7 @@ from raftkv.server.parting import Parting
 from raftkv.server.replies import NO_LEADER_REPLY, NOT_LEADER_REPLY
 from raftkv.server.router import Way, looks, route
 from raftkv.server.runs import JudgedRun, Later, Run, SlicedRun
-from raftkv.server.stream import KV_GROUPS, RequestStream
+from raftkv.server.stream import RequestStream
 from raftkv.server.topology import redis_address
 from raftkv.server.transactions import (
     ABORTED,
@@ -194,8 +194,6 @@ class RequestDispatcher:
             )
         if spec.kind == _LOCAL:
             return spec, ()
-        if spec.group in KV_GROUPS:
-            stream.note_kv_request()
         command = spec.parse(arguments, self._limits)
         judge = session.judge
         if judge is None:
@@ -292,7 +290,7 @@ class RequestDispatcher:
             value = replica.read_local(command, session.bound_ms, session.floor_index)
         else:
             value = replica.read_stale(command)
-        if session.removes_prefixes:
+        if session.database:
             value = client_result(requests[position], value, session.database)
         stream.replies.add(encode(value, session.protocol), slow=spec.kind == _ALONE)
         return 1

@@ -44,7 +44,7 @@ from raftkv.types import NodeId
 PEER_FORWARD = 16
 PEER_FORWARD_REPLY = 17
 
-# Body of a forward: version, RESP version of the replies, the client's database plus 1 or 0
+# Body of a forward: version, RESP version of the replies, the client's database or 0
 # (see `_head`), a zero byte, forward number; then the requests as RESP arrays of bulk strings.
 _FORWARD = struct.Struct("<BBBxQ")
 # In front of the requests in version 2: the number of their user, or `_NOBODY` where none has
@@ -193,7 +193,7 @@ class Forwarder:
         session = run.asker.session
         user = session.user_number if session.is_logged_in else _NOBODY
         run.has_stored_names = self._context.replica.store.level < levels.VERSION_4
-        database = run.database + 1 if session.removes_prefixes and not run.has_stored_names else 0
+        database = 0 if run.has_stored_names else run.database
         head = _FORWARD.pack(_WITH_ORIGIN, run.protocol, database, self._number)
         return [head, _ORIGIN.pack(user, self._context.replica.term)]
 
@@ -335,16 +335,15 @@ class Forwarder:
         version, protocol, database, number = _FORWARD.unpack_from(body)
         if version not in (_VERSION, _WITH_ORIGIN) or protocol not in (2, 3):
             raise ValueError(f"version {version} of a forward, protocol {protocol}")
-        if database > DATABASES:
-            raise ValueError(f"database {database - 1} in a forward")
+        if database >= DATABASES:
+            raise ValueError(f"database {database} in a forward")
         if len(body) == _FORWARD.size:
             self._cancelled(node, number)
             return
         start = _FORWARD.size
         config = self._context.config
         session = relayed_session(config, protocol)
-        if database:
-            session.database, session.removes_prefixes = database - 1, True
+        session.database = database
         accounts = self._context.accounts
         user_number, term, mark = _NOBODY, 0, b""
         if version == _WITH_ORIGIN:

@@ -16,6 +16,7 @@ from raftkv.kv.once import ONCE_HEAD, session_of_user
 from raftkv.server.session import Session
 
 _ONCE: Final = int(Opcode.ONCE)
+_OUTCOME: Final = int(Opcode.OUTCOME)
 _OPEN: Final = int(Opcode.SESSION_OPEN)
 _INFO: Final = int(Opcode.SESSION_INFO)
 _LIST: Final = int(Opcode.SESSION_LIST)
@@ -32,6 +33,8 @@ def on_behalf_of(session: Session, command: Command) -> Command:
     opcode, user = command[0], session.user_number
     if opcode == _OPEN:
         return (*command, user)
+    if opcode == _OUTCOME and session.database:
+        command = (*command, session.database)
     if opcode in _FOR_THE_OWNER and user:
         command = (opcode, session_of_user(command[1], user), *command[2:])
     if session.judge is None:

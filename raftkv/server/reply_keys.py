@@ -8,34 +8,32 @@ Pure. Caller: `stream`. Tests: tests/unit/server/test_database_isolation.py.
 
 from __future__ import annotations
 
-from copy import copy
-from typing import Any, Final
+from typing import Any
 
 from raftkv.kv import levels
 from raftkv.kv.commands import ErrorReply
-from raftkv.kv.databases import MARK, prefix_of
+from raftkv.kv.databases import MARK
 from raftkv.kv.key_places import name_of
-from raftkv.kv.result_keys import client_result
+from raftkv.kv.result_keys import client_result, may_hold_keys, of_unknown_command
 from raftkv.resp.elements import split_values
 from raftkv.resp.values import encode
 from raftkv.server.runs import Run
 
-_WITHOUT_KEYS: Final = frozenset((int, float, str, type(None)))
-
 
 def remove_prefixes(run: Run, level: int) -> None:
-    """Convert the results or replies of a finished run, in a cluster of this level."""
-    if run.results is not None and _WITHOUT_KEYS.issuperset(map(type, run.results)):
-        return
-    requests = run.requests[run.first : run.end]
+    """Convert the results or replies of a finished run of database 1 to 15, at this level."""
     if run.results is not None:
-        run.results = [
-            _converted(words, result, run.database, level)
-            for words, result in zip(requests, run.results, strict=True)
-        ]
+        if may_hold_keys(run.results):
+            run.results = [
+                _converted(words, result, run.database, level)
+                for words, result in zip(
+                    run.requests[run.first : run.end], run.results, strict=True
+                )
+            ]
     elif run.has_stored_names and run.replies and MARK in (data := b"".join(run.replies)):
+        requests = run.requests[run.first : run.end]
         run.replies = [
-            _encoded(_converted(words, _decoded(reply, 0)[0], run.database, level))
+            _encoded(_converted(words, _decoded(reply, 0)[0], run.database, levels.SAID))
             if MARK in reply
             else reply
             for words, reply in zip(requests, split_values(data), strict=False)
@@ -44,21 +42,9 @@ def remove_prefixes(run: Run, level: int) -> None:
 
 def _converted(words: list[bytes], result: Any, database: int, level: int) -> Any:
     result = client_result(words, result, database)
-    if level < levels.VERSION_4 and database and name_of(words) == b"KV|OUTCOME":
-        # Below level 4, sessions keep results with prefixes, and not what they are results of.
-        return _without(prefix_of(database), result)
+    if level < levels.VERSION_4 and name_of(words) == b"KV|OUTCOME":
+        return of_unknown_command(result, database)
     return result
-
-
-def _without(prefix: bytes, result: Any) -> Any:
-    """Remove a prefix from the first element of every list, which is where pops have their key."""
-    if not isinstance(result, list) or not result:
-        return result
-    converted = copy(result)
-    converted[:] = (_without(prefix, one) for one in result)
-    if type(result[0]) is bytes:
-        converted[0] = result[0].removeprefix(prefix)
-    return converted
 
 
 class _Aggregate(list[Any]):

@@ -9,21 +9,32 @@ when tracking is turned on, or when the input could hold a reserved name.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.databases import MARK, parse_database
-from raftkv.kv.stored_requests import qualify
+from raftkv.kv.access.requests import ReadByStoredName
+from raftkv.kv.catalog import ROWS
+from raftkv.kv.databases import MARK, parse_database, prefix_of
+from raftkv.kv.key_places import name_of
+from raftkv.kv.stored_requests import ONE_KEY, qualify
 from raftkv.resp.parser import Request
 from raftkv.server.command_table import RefusedRequest
 
-# How much of a reserved name can be in one read, with the rest in the next.
-SEAM_BYTES: Final = len(MARK) - 1
+# The `raftkv export` of release 0.2.0 reads all databases from database 0, by stored names.
+_READS: Final = frozenset(row.name.encode() for row in ROWS if "readonly" in row.flags)
+# The first three bytes of a reserved name, which an inline command may quote or escape. Two
+# patterns, because one that begins with a fixed byte is searched for much faster.
+_SECOND_AND_THIRD: Final = rb"""["']?(?:\\?\x00|\\x00)(?:\\?d|\\x64)"""
+_RAW: Final = re.compile(rb"\xfe" + _SECOND_AND_THIRD)
+_ESCAPED: Final = re.compile(rb"\\x[fF][eE]" + _SECOND_AND_THIRD)
+# How much of that can be in one read, with the rest in the next.
+SEAM_BYTES: Final = 12
 
 
 def may_hold_prefix(data: bytes) -> bool:
-    """Whether input holds the start of a reserved name, or an inline escape that may spell it."""
-    return MARK in data or b"\\x" in data
+    """Whether input may hold the start of a reserved name, however it is spelled."""
+    return _RAW.search(data) is not None or _ESCAPED.search(data) is not None
 
 
 class SelectedDatabase:
@@ -39,8 +50,9 @@ class SelectedDatabase:
         """Return requests as the store understands them, or refusals in their place."""
         renamed: list[Request] = []
         for words in requests:
-            database = database_chosen_by(words)
-            if database is not None:
+            if self._database and words[0] in ONE_KEY and len(words) > 1:
+                words = [words[0], prefix_of(self._database) + words[1], *words[2:]]
+            elif (database := database_chosen_by(words)) is not None:
                 self._database = database
             elif self._database or any(word.startswith(MARK) for word in words):
                 words = self._qualified(words)
@@ -53,6 +65,8 @@ class SelectedDatabase:
         try:
             return qualify(words, self._database)
         except CommandError as error:
+            if name_of(words) in _READS:
+                return ReadByStoredName(words)
             return RefusedRequest(error.message)
 
 

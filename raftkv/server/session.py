@@ -32,7 +32,6 @@ class Session:
         is_subscribed: It has subscriptions or watches, and messages may come.
         database: What SELECT has chosen.
         selected: Translates the keys of its requests; None as long as none can need it.
-        removes_prefixes: Its results may hold stored names, whose prefix this node removes.
         is_relayed: Another node sent the requests, for a client of its own.
         user: The name of its user.
         user_number: That of the user, which tells him from a later one of the same name.
@@ -60,7 +59,6 @@ class Session:
         "protocol",
         "proxied",
         "readonly",
-        "removes_prefixes",
         "selected",
         "stale_reads",
         "user",
@@ -73,7 +71,6 @@ class Session:
         self.library_name = self.library_version = b""
         self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
         self.selected: SelectedDatabase | None = None
-        self.removes_prefixes = False
         self.judge: Judge | None = None
         self.reset()
 

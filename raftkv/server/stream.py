@@ -46,8 +46,8 @@ _WRITE = int(Kind.WRITE)
 # The words of a stream of which no request may be in a run.
 _NO_WORDS: Final[dict[bytes, CommandSpec]] = {}
 
-# The groups of the KV commands.
-KV_GROUPS: Final = frozenset(("kv", "sessions"))
+# The groups of the KV commands, some of which need their user in the log.
+_KV_GROUPS: Final = frozenset(("kv", "sessions"))
 _HOLDERS: Final = frozenset(("kv|exec", "kv|once", "kv|eval", "kv|eval_ro"))
 
 # Reads in front of a write that arrived in the same chunk go through the log
@@ -101,7 +101,6 @@ class RequestStream:
         "_backlog",
         "_dispatcher",
         "_exclusive",
-        "_has_kv_requests",
         "_limits",
         "_pipeline_max",
         "_replica",
@@ -164,7 +163,6 @@ class RequestStream:
         report = partial(_report_reply, context.observer)
         self.replies = Replies(self._pipeline_max, self._limits.output_buffer_bytes_max, report)
         self._backlog: list[list[bytes]] = []
-        self._has_kv_requests = False
         self._exclusive = False  # a run that holds up everything after it
         self._rerouting = False  # such a run is routed again once those before it are answered
 
@@ -220,6 +218,7 @@ class RequestStream:
             end = self._end_of_allowed(session.judge, requests, first, end)
         position = first
         logged = replies.writes_pending > 0
+        needs_user = False
         commands: list[Command] = []
         append = commands.append
         while position < end:
@@ -227,6 +226,10 @@ class RequestStream:
             spec = words.get(arguments[0])
             if spec is None or not spec.low <= len(arguments) <= spec.high:
                 spec = self._find_unusual(arguments)
+                # The log does not name user 0 in KV ONCE, the most common of these commands.
+                needs_user |= spec.group in _KV_GROUPS and (
+                    spec.name != "kv|once" or session.user_number != 0 or session.judge is not None
+                )
             kind = spec.kind
             if kind == _WRITE:
                 if not logged:
@@ -259,7 +262,7 @@ class RequestStream:
         if logged:
             run.logged = True
             replies.expect(run)
-            self.propose(self.for_log(commands) if self._has_kv_requests else commands, slot)
+            self.propose(self.for_log(commands) if needs_user else commands, slot)
         elif session.lease_reads and not replies.reads_pending:
             # One that waits for its round must not be overtaken.
             replies.expect(run)
@@ -301,17 +304,9 @@ class RequestStream:
             spec = self.context.table.resolve(arguments)
         except CommandError:
             return WRONG
-        if spec.group in KV_GROUPS:
-            self.note_kv_request()
         return WRONG if spec.is_audited or type(arguments) is AuditedRequest else spec
 
     # ------------------------------------------------------------ for the dispatcher
-
-    def note_kv_request(self) -> None:
-        """Expect KV commands from now on: they need their user, and reach all databases."""
-        self._has_kv_requests = True
-        if not self.session.is_relayed:
-            self.session.removes_prefixes = True
 
     def for_log(self, commands: list[Command]) -> list[Command]:
         """Return commands with their user, where the store has to know it."""
@@ -441,7 +436,7 @@ class RequestStream:
 
     def run_finished(self, run: Run) -> None:
         """Take note that a run has its results or a failure; `flush` writes them."""
-        if self.session.removes_prefixes:
+        if run.database:
             remove_prefixes(run, self._replica.store.level)
         if self.announcements is not None:
             self.announcements.run_finished(run)

@@ -24,6 +24,7 @@ from raftkv.kv.access.requests import (
     MALFORMED,
     PATTERNS,
     WITHOUT_LOGIN,
+    ReadByStoredName,
     requests_in,
     wide_reads,
 )
@@ -255,6 +256,8 @@ class Judge:
                 refusal = self._refusal_of(inner_name, inner)
                 if refusal is not None:
                     return refusal
+        if type(words) is ReadByStoredName and not self.may_read_all_keys:
+            return Refusal(KEY, b"*")
         return None
 
     def _refusal_of(self, name: bytes, words: Sequence[bytes]) -> Refusal | None:

@@ -42,6 +42,12 @@ _DEPTH_MAX: Final = 32
 _RANGE_WORDS: Final = 4
 
 
+class ReadByStoredName(list[bytes]):
+    """A read in database 0 that names keys of another; its user must be able to read all keys."""
+
+    __slots__ = ()
+
+
 def requests_in(name: bytes, words: Sequence[bytes], depth: int = 0) -> Iterator[Named]:
     """Yield what has to be allowed for a request; mostly that is the request itself."""
     inside = _HOLDERS.get(name)

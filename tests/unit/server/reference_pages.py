@@ -217,8 +217,11 @@ sessions, revisions and users are shared.
 
 * A refused `SELECT` closes the connection. `SWAPDB` handles
   [up to 10,000 keys](../adr/0039-a-database-is-a-part-of-the-name.md).
-* In database 0, key names that begin with the bytes `fe 00 64 62 00 fe 9d 8e` are reserved, and
-  refused. Values may hold any bytes.
+* In database 0, key names that begin with the bytes `fe 00 64 62 00 fe 9d 8e` are reserved: such
+  keys cannot be created. Values may hold any bytes.
+* For the `raftkv export` of 0.2.0, a user who may read all keys can read those of other databases
+  from database 0 by their [stored names](store-formats.md#opcodes), though not in scripts. There,
+  `KV LEASE TTL ... KEYS` and `KV RANDOMKEY` return such names too.
 * If an earlier release stored such a key, and its next byte is `81` to `8f`, it is in database 1 to
   15, without these nine bytes. Any other stays in database 0, where it can be read, renamed and
   deleted; `KEYS` and `SCAN` find it by a pattern that begins with the eight bytes.

@@ -136,12 +136,12 @@ class TestReplies:
         assert waiting.told() == [[b"l", P3 + b"x"]]
 
     def test_a_reply_is_converted_for_the_database_of_its_request(self, cluster):
-        session = Session(cluster, "KV LEASE GRANT 9000 ID 7", "KV SET zero v LEASE 7")
+        session = Session(cluster, "SELECT 1", "KV LEASE GRANT 9000 ID 7", "KV SET one v LEASE 7")
         session.all("SELECT 3", "KV SET three v LEASE 7")
-        replies = session.all("KV LEASE TTL 7 KEYS", "SELECT 0", "KV LEASE TTL 7 KEYS")
+        replies = session.all("KV LEASE TTL 7 KEYS", "SELECT 1", "KV LEASE TTL 7 KEYS")
         assert [replies[0][7:], replies[2][7:]] == [
             [2, b"keys", [b"three"]],
-            [2, b"keys", [b"zero"]],
+            [2, b"keys", [b"one"]],
         ]
 
     def test_the_slow_log_shows_keys_as_they_were_sent(self, cluster):
@@ -155,23 +155,44 @@ class TestReplies:
 class TestReservedNames:
     @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.long)])
     @pytest.mark.parametrize("line", [
-        "SET <1>k other", "GET <1>k", "DEL <1>k", "RENAME a <1>k", "SET <M>x v", "RENAME a <M>",
-        "KEYS <1>*", "SCAN 0 MATCH <1>*", "SORT l GET <1>*", "KV WATCH PREFIX <1>",
+        "SET <1>k other", "GETDEL <1>k", "DEL <1>k", "RENAME a <1>k", "SET <M>x v", "RENAME a <M>",
+        "SORT l GET <1>*", "KV WATCH PREFIX <1>",
         "kv lease attach 7 <1>k", "KV ONCE 1 1 1 KV EXEC 0 1 2 DEL <1>k",
         "KV TXN 1 <1>k VALUE = v 0 0",
         "EVAL \"return redis.pcall('DEL', KEYS[1])\" 1 <1>k",
     ])  # fmt: skip
-    def test_database_0_cannot_name_a_key_of_another(self, cluster, line, node):
+    def test_database_0_cannot_change_a_key_of_another(self, cluster, line, node):
         one = Session(cluster, "SET a 0", "SELECT 1", "SET k v")
         assert Session(cluster, node=node).all(line, "GET a") == [RESERVED_NAME, b"0"]
         assert one.all("GET k", "DBSIZE") == [b"v", 1]
 
-    def test_however_the_name_arrives(self, cluster):
-        data = encode("SET", P1 + b"k", "v")
-        inline = b'SET "%b" v\r\n' % b"".join(b"\\x%02x" % byte for byte in P1)
+    @pytest.mark.parametrize(("node", "level"), ROUTES)
+    def test_the_export_of_0_2_0_reads_other_databases_by_stored_names(self, node, level):
+        cluster = cluster_at(level)
+        Session(cluster, "SELECT 1", "SET k v", "KV LEASE GRANT 9000 ID 7", "KV SET l v LEASE 7")
+        replies = Session(cluster, "KV DBSIZE 1", node=node).all(
+            "SCAN 0 MATCH <1>k* COUNT 99", "TYPE <1>k", "GET <1>k", "KV LEASE TTL 7 KEYS"
+        )
+        assert replies[:3] == [[b"0", [P1 + b"k"]], b"string", b"v"]
+        assert replies[3][9] == [P1 + b"l"]
+
+    @pytest.mark.parametrize("line", ["GET <1>app:k", "SCAN 0 MATCH <1>*", "KEYS <1>*"])
+    def test_only_a_user_who_may_read_all_keys_can(self, cluster, line):
+        admin = Session(cluster, "SELECT 1", "SET app:k v", "SELECT 0")
+        admin.all("ACL SETUSER app on >pw ~app:* +@all", "ACL SETUSER all on >pw %R~* +@read")
+        assert Session(cluster).all("AUTH app pw", line)[1] == NO_KEY
+        assert Session(cluster).all("AUTH all pw", line)[1] == admin.ask(line)
+
+    @pytest.mark.parametrize("data", [
+        encode("SET", P1 + b"k", "v"),
+        b'SET "%b" v\r\n' % b"".join(b"\\x%02X" % byte for byte in P1),
+        b'SET "%b" v\r\n' % P1.replace(b"\0d", b"\\\0\\d"),
+        b'SET "%b" v\r\n' % P1.replace(b"\x9d", b"\\x9d"),
+        b"SET %b'%b' v\r\n" % (P1[:1], P1[1:]),
+    ])  # fmt: skip
+    def test_however_the_name_arrives(self, cluster, data):
         ways = [[data[:cut], data[cut:]] for cut in range(1, len(data))]
-        ways += [[whole[at : at + 1] for at in range(len(whole))] for whole in (data, inline)]
-        for pieces in [*ways, [inline]]:
+        for pieces in [*ways, [data], [data[at : at + 1] for at in range(len(data))]]:
             client = cluster["n1"].client()
             for piece in pieces:
                 client.send(piece)
@@ -291,4 +312,4 @@ def test_randomkey_finds_every_key_of_its_database(database):
     for line in ("SELECT 7", "SET other v", f"SELECT {database}", "MSET a 1 b 2 c 3 d 4"):
         client.ask(line)
     assert {client.ask("RANDOMKEY") for _ in range(80)} == {b"a", b"b", b"c", b"d"}
-    assert client.ask("KV RANDOMKEY 7") == b"other"
+    assert client.ask("KV RANDOMKEY 7") == (b"" if database else prefix_of(7)) + b"other"

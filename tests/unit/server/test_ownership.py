@@ -94,15 +94,48 @@ class TestSessions:
 
     @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.long)])
     @pytest.mark.parametrize("level", [levels.SAID, levels.NEWEST])
-    @pytest.mark.parametrize(
-        "wrapper", ["", "KV EXEC 0 1 4", "KV TXN 1 l EXISTS = 0 1 2 DEL l 1 4"]
-    )
+    @pytest.mark.parametrize("wrapper", [
+        "", "KV EXEC 0 1 4", "KV TXN 1 l EXISTS = 0 1 2 DEL l 1 4",
+        "KV EXEC 0 2 3 EVAL 'return 1' 0 4",
+    ])  # fmt: skip
     def test_a_retry_and_an_outcome_name_keys_as_the_first_reply(self, wrapper, level, node):
         three = Session(cluster_at(level), "SELECT 3", "KV SESSION OPEN", "RPUSH l a", node=node)
         write = f"KV ONCE 1 1 1 {wrapper} LMPOP 1 l LEFT"
         first, retry, outcome = three.all(write, write, "KV OUTCOME 1 1")
         assert repr([b"l", [b"a"]]) in repr(first)
         assert (retry, outcome) == (first, [b"applied", first])
+
+    @pytest.mark.parametrize(
+        "pop", ["LMPOP 2 l <3>l LEFT", "XREADGROUP GROUP g c STREAMS s <3>s > >"]
+    )
+    def test_a_retry_removes_the_prefix_only_once(self, cluster, pop):
+        three = Session(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH <3>l a", "XADD <3>s 1 f v")
+        three.all("XGROUP CREATE s g 0 MKSTREAM", "XGROUP CREATE <3>s g 0")
+        write = f"KV ONCE 1 1 1 KV EXEC 0 1 {len(pop.split())} {pop}"
+        first, retry, outcome = three.all(write, write, "KV OUTCOME 1 1")
+        assert repr(prefix_of(3))[:-1] in repr(first)
+        assert (retry, outcome) == (first, [b"applied", first])
+
+    def test_a_random_key_has_no_prefix_in_an_outcome(self, cluster):
+        three = Session(cluster, "SELECT 3", "KV SESSION OPEN", "SET k v")
+        write = "KV ONCE 1 1 1 KV EXEC 0 1 1 RANDOMKEY"
+        assert three.all(write, write, "KV OUTCOME 1 1") == [[b"k"], [b"k"], [b"applied", [b"k"]]]
+
+    def test_a_result_from_before_the_upgrade_has_no_prefix_after_it(self):
+        cluster = cluster_at(levels.SAID)
+        write = "KV ONCE 1 1 1 LMPOP 1 l LEFT"
+        three = Session(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH l a", write)
+        cluster["n1"].shared.apply([(int(Opcode.SET_LEVEL), levels.VERSION_4)])
+        popped = [b"l", [b"a"]]
+        assert three.all(write, "KV OUTCOME 1 1") == [popped, [b"applied", popped]]
+
+    @pytest.mark.parametrize(
+        "other", ["KV EXEC 0 1 4 XREAD STREAMS s 0", "KV TXN 0 0 0", "LMPOP 1 l LEFT"]
+    )
+    def test_a_retry_with_another_command_gets_the_first_result(self, cluster, other):
+        three = Session(cluster, "SELECT 3", "KV SESSION OPEN")
+        first = three.ask("KV ONCE 1 1 1 KV EXEC 0 1 3 EVAL 'return {{}, 1}' 0")
+        assert three.ask(f"KV ONCE 1 1 1 {other}") == first == [[[], 1]]
 
     def test_an_outcome_leaves_values_alone(self, cluster):
         three = Session(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH l <3>l b")
