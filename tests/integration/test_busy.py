@@ -64,6 +64,17 @@ def test_long_commands_keep_the_term_and_the_links(tmp_path: Path, tls: bool) ->
             assert "duration_ms" in node.log_text()
 
 
+def test_a_long_script_keeps_the_term(tmp_path: Path) -> None:
+    script = "for _ = 1, 5e7 do end return redis.call('INCR', KEYS[1])"
+    with Cluster(tmp_path, overrides=["timing.script_timeout_ms=3500"]) as cluster:
+        leader = start(cluster)
+        before = terms(cluster)
+        with Wire(leader.client, timeout_s=WAIT_S) as wire:
+            assert "took longer" in str(wire.call("EVAL", "while true do end", 0))
+            assert wire.call("EVAL", script, 1, "count") == 1
+        assert terms(cluster) == before
+
+
 def test_a_leader_that_is_stuck_is_replaced_after_the_bound(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = start(cluster, BUSY_BOUND_MS="3000")
