@@ -104,7 +104,7 @@ def same(name: str, expected: Any, actual: Any) -> bool:
     if name == "dump" and isinstance(actual, bytes):
         return bool(expected == actual) or restored(expected) == restored(actual)
     if name in _UNORDERED and isinstance(actual, list):
-        return sorted(expected) == sorted(actual)
+        return sorted(expected, key=repr) == sorted(actual, key=repr)
     if name in _UNORDERED_PAIRS and isinstance(actual, list):
         return sorted(pairs(expected)) == sorted(pairs(actual))
     if isinstance(actual, Map):

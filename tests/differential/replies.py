@@ -56,15 +56,28 @@ class Set(list[Any]):
     """A set of RESP3."""
 
 
-_LISTS = {b"*": list, b"%": Map, b"~": Set}
+class Push(list[Any]):
+    """A message of RESP3 that answers no request."""
+
+
+_LISTS = {b"*": list, b"%": Map, b"~": Set, b">": Push}
 
 
 def read_reply(reader: Reader) -> Any:
-    """Read one reply."""
+    """Read one reply.
+
+    Raises:
+        EOFError: There is none.
+        ValueError: It is not valid RESP.
+    """
     line = reader.readline()
+    if not line:
+        raise EOFError("the connection was closed")
     kind, rest = line[:1], line[1:-2]
+    if line[-2:] != b"\r\n" or b"\r" in rest:
+        raise ValueError(f"a broken line: {line!r}")
     if kind == b"+":
-        return Simple(rest.decode())
+        return Simple(rest.decode("utf-8", "surrogateescape"))
     if kind == b"-":
         return Failed(rest.decode("utf-8", "surrogateescape"))
     if kind == b":":
@@ -77,8 +90,17 @@ def read_reply(reader: Reader) -> Any:
         return Simple(f"#{rest.decode()}")
     size = int(rest)
     if kind in (b"$", b"="):
-        return None if size < 0 else reader.read(size + 2)[:-2]
+        return None if size < 0 else _read_string(reader, size)
+    if kind not in _LISTS:
+        raise ValueError(f"an unknown type: {line!r}")
     if size < 0:
         return NullArray()
     count = 2 * size if kind == b"%" else size
     return _LISTS[kind](read_reply(reader) for _ in range(count))
+
+
+def _read_string(reader: Reader, size: int) -> bytes:
+    data = reader.read(size + 2)
+    if data[size:] != b"\r\n":
+        raise ValueError(f"a string that does not have {size} bytes: {data[:200]!r}")
+    return data[:size]

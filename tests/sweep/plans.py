@@ -1,0 +1,60 @@
+"""Which cases are sent in which context.
+
+Every case in every context is about 400,000 requests with their keys, too many for a test. The
+plan of the long test deals the odd cases out to the contexts in turn.
+"""
+
+from __future__ import annotations
+
+from itertools import cycle, islice
+from random import Random
+
+from raftkv.kv.catalog import ROWS
+from tests.sweep.cases import NOT_UTF8, ODD_NUMBERS, Case, all_cases, cases_of
+from tests.sweep.contexts import COMBINED, CONTEXTS, PLAIN, Context
+
+Plan = dict[Context, list[Case]]
+EVERYWHERE = (*CONTEXTS, *COMBINED)
+
+
+def exhaustive_plan() -> Plan:
+    """Return every case in every context."""
+    others = [case for case in all_cases() if not _is_slow(case)]
+    return dict.fromkeys(EVERYWHERE, others) | {PLAIN: all_cases()}
+
+
+def full_plan() -> Plan:
+    """Return every case plain, the examples in all `CONTEXTS`, and the odd cases in some."""
+    plan: Plan = {context: [] for context in EVERYWHERE}
+    turns = cycle(EVERYWHERE[1:])
+    for number, case in enumerate(all_cases()):
+        if case.odd is None:
+            contexts = CONTEXTS[1:]
+        elif _is_slow(case):
+            contexts = ()
+        elif case.odd in ODD_NUMBERS:
+            # The parser decides about most numbers, in the same way in every context.
+            contexts = tuple(islice(turns, number % 3 == 0))
+        else:
+            contexts = tuple(islice(turns, 2 if case.odd == NOT_UTF8 else 1))
+        for context in (PLAIN, *contexts):
+            plan[context].append(case)
+    return plan
+
+
+def short_plan() -> Plan:
+    """Return three cases of each command, each in one context."""
+    plan: Plan = {context: [] for context in EVERYWHERE}
+    for row in ROWS:
+        # Of its own, so that a new command changes nothing for the others.
+        dice = Random(row.name)
+        cases = [case for case in cases_of(row) if not _is_slow(case)]
+        binary = [case for case in cases if case.odd == NOT_UTF8] or cases
+        for case in dict.fromkeys((cases[0], dice.choice(binary), dice.choice(cases))):
+            plan[dice.choice(EVERYWHERE)].append(case)
+    return plan
+
+
+def _is_slow(case: Case) -> bool:
+    """Whether it may be a wrong login, after each of which a node answers later."""
+    return case.row.name in ("AUTH", "HELLO") and case.odd is not None

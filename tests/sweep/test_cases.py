@@ -1,0 +1,66 @@
+"""The sweep reaches every command, and its judge notices what it is there for."""
+
+from io import BytesIO
+
+import pytest
+
+from raftkv.kv import levels
+from raftkv.kv.catalog import ROWS, Opcode
+from tests.differential.replies import Failed, Simple, read_reply
+from tests.differential.store_under_test import StoreUnderTest
+from tests.sweep.cases import NOT_UTF8, PREFIXED, Case, cases_of
+from tests.sweep.client import Outcome
+from tests.sweep.contexts import PLAIN, Context
+from tests.sweep.examples import FIXTURES, examples
+from tests.sweep.judge import faults
+from tests.unit.kv.driver import apply
+
+ON_KEYS = [row for row in ROWS if row.group in (*FIXTURES, "bitmap", "generic")]
+GET = next(row for row in ROWS if row.name == "GET")
+
+
+def test_the_examples_of_commands_on_keys_succeed():
+    """One that is refused would keep its odd variations from reaching the handler."""
+    store, failed = StoreUnderTest(), {}
+    apply(store.store, [(int(Opcode.SET_LEVEL), levels.NEWEST)])
+    for row in ON_KEYS:
+        for case in cases_of(row, varied=False):
+            *_, reply = store.call_all([(b"FLUSHALL",), *case.fixtures(), case.words])
+            if isinstance(reply, Failed):
+                failed[case.words] = reply.text
+    # Access frequencies are not tracked.
+    assert list(failed) == [(b"OBJECT", b"FREQ", b"k:1")], failed
+
+
+def test_every_word_of_every_syntax_is_in_an_example():
+    for row in ON_KEYS:
+        used = {word.text.decode("latin-1") for example in examples(row) for word in example}
+        words = row.syntax.translate(str.maketrans("[]()|", "     ")).split()
+        assert {word for word in words if word.isupper()} <= used, row.name
+
+
+def test_a_key_is_varied_in_name_and_type():
+    variations = {case.keys for case in cases_of(GET)}
+    for key in [(NOT_UTF8, "string"), (NOT_UTF8, None), (b"k:1", None), (b"k:1", "stream")]:
+        assert (key,) in variations
+
+
+@pytest.mark.parametrize(
+    ("context", "outcome"),
+    [
+        (PLAIN, Outcome([[1, Failed("ERR internal error")]], [], [])),
+        (PLAIN, Outcome([Failed("NOTAPPLIED not leader")], [], [])),
+        (PLAIN, Outcome([[PREFIXED]], [], [])),
+        (PLAIN, Outcome([], [], [], "EOFError")),
+        (PLAIN, Outcome([None], [Failed("OOM")], [])),
+        (Context("once", "once"), Outcome([Simple("OK"), None], [], [])),
+    ],
+)
+def test_a_fault_is_noticed(context, outcome):
+    assert len(list(faults(Case(GET, (b"GET", b"k:1"), ()), context, outcome))) == 1
+
+
+@pytest.mark.parametrize("reply", [b"$17\r\nheadtail\r\n", b"-ERR a\rb\r\n", b"+OK\n", b"?1\r\n"])
+def test_a_broken_reply_is_noticed(reply):
+    with pytest.raises(ValueError, match=r"a string|a broken line|an unknown type"):
+        read_reply(BytesIO(reply))

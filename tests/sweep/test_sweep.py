@@ -1,0 +1,29 @@
+"""Every command with odd arguments, in every context, on real nodes; `run` has the rules."""
+
+import pytest
+
+from tests.sweep.differences import ACCEPTED
+from tests.sweep.plans import full_plan, short_plan
+from tests.sweep.run import running_sweep
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_sample_of_every_command(tmp_path, redis_server):
+    with running_sweep(tmp_path, redis_server) as sweep:
+        sweep.run(short_plan())
+        sweep.restart(everything=False)
+    assert not sweep.findings, "\n".join(sweep.findings)
+    assert sweep.compared > sweep.sent / 2
+
+
+@pytest.mark.long
+def test_every_odd_argument_of_every_command(tmp_path, redis_server):
+    with running_sweep(tmp_path, redis_server) as sweep:
+        sweep.run(full_plan())
+        sweep.restart(everything=True)
+    assert not sweep.findings, "\n".join(sweep.findings)
+    assert sweep.compared > sweep.sent / 2
+    # Whether a snapshot is still under way depends on the machine.
+    unused = [one for one in ACCEPTED if not sweep.used[one] and "SAVE|BGSAVE" not in one.commands]
+    assert not unused, "these differences are gone: remove their entries"
