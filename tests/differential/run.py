@@ -2,9 +2,9 @@
 
     python -m tests.differential.run --commands 200000 [--seed 1]
 
-Draws requests over eight keys from `catalog`, in RESP2 and RESP3, alone, in
-pipelines, inside MULTI and called by scripts, compares every reply and, every thousand
-requests, the whole content.
+Draws requests over eight keys from `catalog`, some with an odd argument of `tests.sweep`. Sends
+them in RESP2 and RESP3, in databases 0 and 3, alone, in KV ONCE, in pipelines, inside MULTI and
+from scripts. Compares every reply and, every thousand requests, the whole content.
 Ends with 1 at a difference, and prints the seed and how far it came; ends with 2
 when too few requests met a key of their type or an option was drawn too seldom.
 """
@@ -20,9 +20,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
+from raftkv.kv.catalog import ROWS
 from tests.differential.catalog import CATALOG, PLACES, WEIGHTS
 from tests.differential.compare import EXCEPTIONS
-from tests.differential.draw import Draw, Words
+from tests.differential.draw import BLOCKING, Draw, Words
 from tests.differential.redis_process import RedisConnection, running_redis
 from tests.differential.side_by_side import (
     ALONE,
@@ -31,9 +32,14 @@ from tests.differential.side_by_side import (
     Difference,
     SideBySide,
 )
+from tests.sweep.cases import NOT_UTF8, PREFIXED
 
 CONTENT_EVERY = 1000
 PROTOCOL_EVERY = 500
+DATABASE_EVERY = 330
+DATABASES = (0, 3)
+ODD_SHARE = 0.05
+ONCE_SHARE = 0.1  # of the single writes
 CLEAR_EVERY = 20_000
 PIPELINE_SHARE = 0.15
 PIPELINE_MAX = 12
@@ -45,6 +51,19 @@ OPTION_COUNT_MIN = 100
 # Not those on places: members with other scores are in corners of the map, where Redis does not
 # find everything.
 EVERYWHERE = CATALOG.keys() - PLACES.keys()
+# No key of database 0 may begin with a database prefix, so it comes in the middle.
+ODD_TEXTS = (NOT_UTF8, b"", b"m" + PREFIXED)
+ODD_NUMBERS = (b"-9223372036854775807", b"18446744073709551615", b"1e308", b"9" * 30)
+# Parts of the names of commands whose numbers have other limits, errors or precision here.
+_WITHOUT_ODD_NUMBERS = ("RAND", "INCRBYFLOAT", "GEO", "SWAPDB", "MOVE", "COPY")
+_WRITES = (
+    frozenset(
+        row.name.encode()
+        for row in ROWS
+        if row.logged and "may_grow" not in row.traits and row.name.lower() not in (*ALONE, "getex")
+    )
+    - BLOCKING
+)
 
 
 @dataclass
@@ -56,6 +75,7 @@ class Outcome:
     transactions: int = 0
     scripts: int = 0
     scripted: int = 0
+    numbered: int = 0
     hit_share: float = 0.0
     calls: Counter[str] = field(default_factory=Counter)
     options: Counter[tuple[str, str]] = field(default_factory=Counter)
@@ -75,7 +95,21 @@ class Stream:
         (name,) = self.draw.random.choices(self._names, self._weights)
         self.calls[name] += 1
         self.draw.begin(name)
-        return self.draw.spoiled([name.upper().encode(), *CATALOG[name](self.draw)])
+        request = self.draw.spoiled([name.upper().encode(), *CATALOG[name](self.draw)])
+        return self._with_odd_word(request) if self.draw.chance(ODD_SHARE) else request
+
+    def _with_odd_word(self, request: Words) -> Words:
+        place = self.draw.random.randrange(len(request))
+        if request[0] == b"RESTORE":
+            # A bad payload takes precedence over other errors here.
+            return request
+        choices = [request[place].swapcase()]
+        if place:
+            choices += ODD_TEXTS
+            name = request[0].decode()
+            if request[0] not in BLOCKING and not any(one in name for one in _WITHOUT_ODD_NUMBERS):
+                choices += ODD_NUMBERS
+        return [*request[:place], self.draw.pick(choices), *request[place + 1 :]]
 
     def requests(self) -> list[Words]:
         """Return one request, or several for a pipeline."""
@@ -102,6 +136,7 @@ def compare(
         while outcome.commands < commands:
             before = outcome.commands
             sides.use(2 + before // PROTOCOL_EVERY % 2)
+            sides.select(DATABASES[before // DATABASE_EVERY % len(DATABASES)])
             requests = stream.requests()
             if len(requests) > 1 and stream.draw.chance(MULTI_SHARE):
                 outcome.transactions += 1
@@ -113,6 +148,11 @@ def compare(
                 called = [one for one in requests if one[0].decode().lower() not in NOT_SCRIPTED]
                 outcome.scripted += len(called)
                 sides.check_script(called, stream.draw.random.choice((2, 3)))
+            elif (
+                len(requests) == 1 and requests[0][0] in _WRITES and stream.draw.chance(ONCE_SHARE)
+            ):
+                outcome.numbered += 1
+                sides.check_once(requests[0])
             else:
                 sides.check(requests)
             outcome.commands += len(requests)
@@ -121,7 +161,9 @@ def compare(
                 sides.check_content()
             if before // CLEAR_EVERY != outcome.commands // CLEAR_EVERY:
                 sides.clear()
-        sides.check_content()
+        for database in reversed(DATABASES):
+            sides.select(database)
+            sides.check_content()
     except Difference as difference:
         raise Difference(f"seed {seed}, command {outcome.commands}: {difference}") from None
     draw = stream.draw
@@ -168,6 +210,7 @@ def main() -> int:
     print(f"{len(outcome.calls)} names, the rarest {outcome.calls.most_common()[-1]}")
     print(f"{outcome.pipelines} pipelines, {outcome.transactions} of them inside MULTI")
     print(f"{outcome.scripts} scripts, which called {outcome.scripted} of the commands")
+    print(f"{outcome.numbered} writes in KV ONCE")
     print(f"{sides.compared} replies compared")
     print(f"{outcome.hit_share:.1%} of the keys held the right type")
     print(f"{len(outcome.options)} options, the rarest {rarest}")

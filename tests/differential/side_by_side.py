@@ -80,6 +80,13 @@ class SideBySide:
         """Go on in RESP2 or RESP3."""
         self.protocol = self.ours.protocol = protocol
 
+    def select(self, database: int) -> None:
+        """Go on in a database."""
+        if database != self.ours.database:
+            self.ours.database = database
+            for connection in self.redis.values():
+                connection.call(b"SELECT", b"%d" % database)
+
     def type_of(self, key: bytes) -> str:
         """Return the type that a key has here."""
         text: str = self.ours.call(b"TYPE", key).text
@@ -98,6 +105,12 @@ class SideBySide:
         actual = self.ours.call_all(requests)
         for request, theirs, our in zip(requests, expected, actual, strict=True):
             self._expect(request, theirs, our)
+
+    def check_once(self, request: Words) -> None:
+        """Send a write to Redis once, and to us twice in KV ONCE, and compare the replies."""
+        self._expect(
+            [*request, b"(in KV ONCE)"], self.their(*request), self.ours.call_once(request)
+        )
 
     def check_multi(self, requests: Sequence[Words]) -> None:
         """Send requests to both between MULTI and EXEC and compare the replies."""

@@ -12,7 +12,9 @@ from raftkv.config import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.codec import encode_batch
 from raftkv.kv.rehearsal import has_script
+from raftkv.kv.result_keys import client_result
 from raftkv.kv.store import KvStore
+from raftkv.kv.stored_requests import qualify
 from raftkv.resp.values import encode
 from raftkv.server.command_set import standard_commands
 from raftkv.server.command_table import Kind, check_inside
@@ -31,6 +33,7 @@ class StoreUnderTest:
         self.limits = limits or Limits()
         self.table = standard_commands()
         self.protocol = 2
+        self.database = 0
         self.seeds = Random(1)
         self.scripts = scripting(self.limits)
 
@@ -49,7 +52,8 @@ class StoreUnderTest:
     def call_all_at(self, log_time_ms: int, requests: Sequence[Sequence[bytes]]) -> list[Any]:
         """Execute requests in one batch; a parser's error takes its place in the replies."""
         seed = self.seeds.getrandbits(63)
-        understood = [self._understand(list(arguments)) for arguments in requests]
+        stored = [self._stored(list(arguments)) for arguments in requests]
+        understood = [self._understand(arguments) for arguments in stored]
         commands = [one for one in understood if isinstance(one, tuple)]
         if any(map(has_script, commands)):
             results = iter(
@@ -59,10 +63,31 @@ class StoreUnderTest:
             payload = encode_batch(log_time_ms, 0, seed, commands)
             results = iter(self.store.apply(self.store.applied_index + 1, payload))
         values = [next(results) if isinstance(one, tuple) else one for one in understood]
+        if self.database:
+            values = [
+                client_result(words, value, self.database)
+                for words, value in zip(stored, values, strict=True)
+            ]
         return [
             self._reply(NoList() if value is None and self._waits(request) else value)
             for request, value in zip(requests, values, strict=True)
         ]
+
+    def _stored(self, arguments: list[bytes]) -> list[bytes]:
+        """Return a request with its keys named as in the selected database."""
+        if not self.database:
+            return arguments
+        try:
+            self.table.resolve(arguments)
+        except CommandError:
+            return arguments
+        return qualify(arguments, self.database)
+
+    def call_once(self, arguments: Sequence[bytes]) -> Any:
+        """Execute a write in KV ONCE twice, and return the reply to the second copy."""
+        session = b"%d" % self.call(b"KV", b"SESSION", b"OPEN")
+        once = [b"KV", b"ONCE", session, b"1", b"1", *arguments]
+        return self.call_all([once, once, [b"KV", b"SESSION", b"CLOSE", session]])[1]
 
     def _waits(self, arguments: Sequence[bytes]) -> bool:
         """Whether a client of this request would wait, and get a null array at its timeout."""

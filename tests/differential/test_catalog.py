@@ -26,6 +26,7 @@ def test_a_sample_of_random_requests_gets_the_replies_of_redis(redis_server: str
         outcome = compare(sides, 1000, 3)
     assert outcome.transactions > 0
     assert outcome.scripts > 0
+    assert outcome.numbered > 0
 
 
 @pytest.mark.long
