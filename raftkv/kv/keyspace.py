@@ -227,8 +227,8 @@ class Keyspace:
         sessions: Of clients whose writes are executed once.
         scripts: The texts that are known by their digests.
         users: Who may log in, and what they may do.
-        denied: What scripts were refused because of their user, until the server takes note: his
-            name and why.
+        denied: What users were refused in scripts, sessions and leases, until the server takes
+            note: the name and why.
         marks: Names of forwards that the last entry carried out (`marks`).
         parts: What has come of commands that are too large for one entry (`parts`); never
             changed, but replaced.
@@ -550,7 +550,7 @@ class Keyspace:
         self._remove(key, 0, keeps_value=keeps_value)
 
     def note_denied(self, user: bytes, refusal: Refusal) -> None:
-        """Remember what a script was refused; no part of the state."""
+        """Remember what a user was refused; no part of the state."""
         if len(self.denied) < DENIED_MAX:
             self.denied.append((user, refusal))
 

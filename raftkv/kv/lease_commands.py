@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.access.judge import may_write_all
+from raftkv.kv.access.judge import LEASE, Refusal, may_write_all
 from raftkv.kv.chance import next_random
 from raftkv.kv.commands import Command, Opcode, ValueCondition
 from raftkv.kv.keyspace import Keyspace
@@ -84,6 +84,7 @@ def revoke(keyspace: Keyspace, command: Command) -> object:
     if len(command) > 2:
         user = keyspace.users.by_name.get(command[2])
         if user is None or not may_write_all(user, keyspace.leases.keys_of(lease_id)):
+            keyspace.note_denied(command[2], Refusal(LEASE, b"%d" % lease_id))
             raise CommandError(MAY_NOT_REVOKE)
     keyspace.revoke(lease_id)
     return len(keyspace.leases.keys_of(lease_id))

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv import transactions
+from raftkv.kv.access.judge import SESSION, Refusal
 from raftkv.kv.commands import (
     GROWING_OPCODES,
     INTERNAL_ERROR,
@@ -193,7 +194,9 @@ def _own_session(keyspace: Keyspace, field: object) -> Session | None:
     session = keyspace.sessions.find(session_id, keyspace.lease_time_ms)
     if session is None or session.owner is None or session.owner == user:
         return session
-    if any(one.number == session.owner for one in keyspace.users.by_name.values()):
+    names = {one.number: name for name, one in keyspace.users.by_name.items()}
+    if session.owner in names:
+        keyspace.note_denied(names.get(user, b""), Refusal(SESSION, b"%d" % session.id))
         raise CommandError(NOT_THE_OWNER)
     return None
 

@@ -217,7 +217,7 @@ class KvStore:
         return self._keyspace.users
 
     def take_denied(self) -> list[tuple[bytes, Refusal]]:
-        """Return what scripts were refused since the last call, with the names of their users."""
+        """Return what users were refused here since the last call, with their names."""
         denied = self._keyspace.denied
         if denied:
             self._keyspace.denied = []

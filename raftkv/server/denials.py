@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.access.judge import AUTH, CHANNEL, COMMAND, KEY, Refusal
+from raftkv.kv.access.judge import AUTH, CHANNEL, COMMAND, KEY, LEASE, SESSION, Refusal
 from raftkv.seams import Clock
 from raftkv.server.statistics import Statistics
 
@@ -24,6 +24,8 @@ _COUNTERS: Final = {
     COMMAND: "denied_commands",
     KEY: "denied_keys",
     CHANNEL: "denied_channels",
+    SESSION: "denied_commands",
+    LEASE: "denied_keys",
 }
 
 
@@ -45,7 +47,7 @@ class Denial:
     """One entry of ACL LOG.
 
     Attributes:
-        reason: `auth`, `command`, `key` or `channel`.
+        reason: `auth`, `command`, `key`, `channel`, `session` or `lease`.
         context: `toplevel`, `multi` or `lua`.
         subject: What was refused; of a login, the name of the user.
         user: Who was refused it.
@@ -101,6 +103,16 @@ class Denials:
         fresh.client = describe()
         self.entries.insert(0, fresh)
         del self.entries[_ENTRIES_MAX:]
+
+    def add_from_store(self, refusal: Refusal, *, user: bytes, leads: bool) -> None:
+        """Note what a script was refused, or a command in the log.
+
+        Every node applies the latter, also at each start, so only a leader notes it.
+        """
+        if refusal.reason not in (SESSION, LEASE):
+            self.add(refusal, user=user, context="lua")
+        elif leads:
+            self.add(refusal, user=user, context="toplevel")
 
     def clear(self) -> None:
         """Forget all entries."""

@@ -90,7 +90,7 @@ class Store(Protocol):
         ...
 
     def take_denied(self) -> Sequence[tuple[bytes, Refusal]]:
-        """Return what scripts were refused since the last call, with the names of their users."""
+        """Return what the store has refused since the last call, with the names of the users."""
         ...
 
 

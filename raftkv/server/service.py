@@ -400,7 +400,7 @@ class Service(Generic[C]):
 
     def _end_turn(self) -> None:
         for user, refusal in self.replica.store.take_denied():
-            self.denials.add(refusal, user=user, context="lua")
+            self.denials.add_from_store(refusal, user=user, leads=self.situation.leads)
         if self.situation.is_catching_up and self.situation.catch_up():
             self.forwarder.take_early()
             self.holding.retry()

@@ -39,6 +39,9 @@ AUTH: Final = "auth"
 COMMAND: Final = "command"
 KEY: Final = "key"
 CHANNEL: Final = "channel"
+# Only the store refuses these, with errors of its own.
+SESSION: Final = "session"
+LEASE: Final = "lease"
 # In the order in which Redis prefers them, where several selectors refuse a request.
 _ORDER: Final = (COMMAND, KEY, CHANNEL)
 _TEXTS: Final = {

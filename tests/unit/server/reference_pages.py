@@ -238,7 +238,8 @@ sessions, revisions and users are shared.
   they listen to something now forbidden. One forbidden command fails the whole `EXEC`.
 * `ACL LIST` and `ACL GETUSER` show command rules in the order given, and passwords as `$` and a
   salted hash. `ACL SETUSER` accepts both that and Redis' `#` hash.
-* `ACL LOG` is per node. Refusals in scripts appear on the leader, without the client's address.
+* `ACL LOG` is per node. Refusals in scripts, and of sessions and leases, appear on the leader,
+  without the client's address.
 * `ACL SAVE` and `ACL LOAD` do nothing.
 
 ## Watches

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.kv import levels
-from raftkv.kv.commands import Opcode
+from raftkv.kv.commands import ErrorReply, Opcode
 from raftkv.kv.databases import prefix_of
 from raftkv.kv.lease_commands import MAY_NOT_REVOKE
 from raftkv.kv.once import EXPIRED, NOT_THE_OWNER
@@ -170,6 +170,23 @@ class TestLeases:
         pay, app = user(cluster, "pay", "KV LEASE GRANT 9000 ID 7"), user(cluster, "app")
         pay.client.send("KV SET pay:lock me LEASE 7")
         assert app.ask("KV LEASE REVOKE 7") == MAY_NOT_REVOKE
+
+
+def test_refused_sessions_and_leases_are_in_the_acl_log_of_the_leader(cluster):
+    user(cluster, "pay", "KV SESSION OPEN", "KV LEASE GRANT 9000 ID 7", "KV SET pay:k v LEASE 7")
+    user(cluster, "app", "KV OUTCOME 1 1", "KV SESSION CLOSE 1", "KV LEASE REVOKE 7", node="n2")
+    assert [entry[1:10:2] for entry in Session(cluster).ask("ACL LOG")] == [
+        [1, b"lease", b"toplevel", b"7", b"app"],
+        [2, b"session", b"toplevel", b"1", b"app"],
+    ]
+
+
+def test_a_node_that_only_applies_such_a_refusal_does_not_log_it(cluster):
+    user(cluster, "pay", "KV SESSION OPEN")
+    follower = cluster["n2"]
+    assert follower.shared.apply([(int(Opcode.SESSION_CLOSE), 1)]) == [ErrorReply(NOT_THE_OWNER)]
+    follower.service.turn_ended()
+    assert follower.service.denials.entries == []
 
 
 def test_the_forwarded_script_of_a_restricted_user_runs_once_though_its_leader_dies(cluster):
