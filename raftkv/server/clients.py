@@ -55,8 +55,8 @@ class OpenClient(Holder, Protocol):
         """Read exactly while more input is welcome."""
         ...
 
-    def check_taking(self, now_ms: int) -> None:
-        """Cut off one that takes nothing while more than the limit waits for it."""
+    def check_taking(self) -> None:
+        """Cut off one that takes nothing while more than the limit waits; called each second."""
         ...
 
     def close(self) -> None:
@@ -228,7 +228,7 @@ class Clients(Generic[C]):
         """Close those that take nothing or ask nothing; called about once a second."""
         self.seconds = now_ms // 1000
         for client in list(self.stalled):
-            client.check_taking(now_ms)
+            client.check_taking()
         if self.idle_seconds_max:
             for client in self.all():
                 idle_seconds = self.seconds - client.active_second

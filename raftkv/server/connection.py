@@ -56,6 +56,7 @@ _LARGE_REQUEST_BYTES = 512 * 1024
 _HIGH_WATER_BYTES = 64 * 1024
 # How long a client may take nothing while more than the limit waits for it.
 STALLED_MS = 5000
+_CHECK_INTERVAL_MS = 1000
 # Above this, parts are handed over one by one instead of being joined.
 _JOINED_BYTES_MAX = 128 * 1024
 # Input without either byte starts no reserved name; single bytes are the fastest to search for.
@@ -117,7 +118,7 @@ class ClientConnection(asyncio.Protocol):
         "_reading",
         "_seam",
         "_stalled_bytes",
-        "_stalled_ms",
+        "_stalled_checks",
         "_transport",
         "_unchecked_max",
         "active_second",
@@ -164,7 +165,7 @@ class ClientConnection(asyncio.Protocol):
         self.writable = True
         self.resting = self.is_paused = self._is_delayed = False
         self.quotas: tuple[Quota, ...] = ()
-        self._stalled_ms = 0
+        self._stalled_checks = 0
         self._stalled_bytes = 0
         self._held_bytes = 0
         self.trace: Trace | None = None
@@ -308,7 +309,7 @@ class ClientConnection(asyncio.Protocol):
     def pause_writing(self) -> None:
         """The client does not take its replies: read no more of its requests."""
         self.writable = False
-        self._stalled_ms = self.service.clock.now_ms()
+        self._stalled_checks = 0
         self._stalled_bytes = 0
         self.service.clients.stalled.add(self)
         self.service.clients.memory.holders.add(self)
@@ -326,16 +327,16 @@ class ClientConnection(asyncio.Protocol):
         if stream.replies.queue or (stream.is_stopped and not stream.is_held):
             stream.flush()
 
-    def check_taking(self, now_ms: int) -> None:
+    def check_taking(self) -> None:
         """Cut off a client that takes nothing while more than the limit waits for it."""
         transport = self._transport
         if transport is None:
             return
         buffered = transport.get_write_buffer_size()
-        if buffered < self._stalled_bytes:
-            self._stalled_ms = now_ms
+        # Checks are counted, not time: during a long command nothing is sent to any client.
+        self._stalled_checks = 1 if buffered < self._stalled_bytes else self._stalled_checks + 1
         self._stalled_bytes = buffered
-        if now_ms - self._stalled_ms >= STALLED_MS:
+        if self._stalled_checks * _CHECK_INTERVAL_MS > STALLED_MS:
             waiting = self.stream.replies.finished_bytes()
             if self.mailbox.is_too_slow or buffered + waiting > self._output_max:
                 self._cut_off()

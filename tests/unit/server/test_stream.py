@@ -370,6 +370,16 @@ class TestBackPressure:
         assert node.service.statistics.connections_closed_slow == 1
         assert node.observer.events[0][0] == "client_too_slow"
 
+    def test_a_long_command_of_the_node_does_not_make_a_reader_slow(self) -> None:
+        node = Node(limits=Limits(output_buffer_bytes_max=1_000_000))
+        client = node.client()
+        client.connection.pause_writing()
+        client.transport.buffered = 2_000_000
+        node.wait(4 * STALLED_MS)
+        assert not client.transport.aborted
+        wait(node, STALLED_MS)
+        assert client.transport.aborted
+
     def test_a_slow_reader_below_the_limit_is_left_alone(self) -> None:
         node = Node(limits=Limits(output_buffer_bytes_max=1_000_000))
         client = node.client()
