@@ -256,13 +256,14 @@ class ClientConnection(asyncio.Protocol):
 
     def _look_for_prefix(self, data: bytes) -> None:
         """Begin to check key names once the input could hold a reserved one."""
-        if self.session.selected is None and (
-            may_hold_prefix(data) or may_hold_prefix(self._seam + data[:SEAM_BYTES])
-        ):
+        if self.session.selected is not None:
+            return
+        seam = self._seam if self._parser.carried else b""
+        if may_hold_prefix(data) or (seam and may_hold_prefix(seam + data[:SEAM_BYTES])):
             backlog = self.stream.backlog
             # A SELECT may be waiting there.
             backlog[:] = self.translate_keys().rename(backlog)
-        self._seam = (self._seam + data[-SEAM_BYTES:])[-SEAM_BYTES:]
+        self._seam = (seam + data[-SEAM_BYTES:])[-SEAM_BYTES:]
 
     def take(self, requests: list[Request]) -> None:
         """Carry out requests that were read earlier, and held back."""

@@ -255,6 +255,9 @@ class Judge:
         if name in WITHOUT_LOGIN:
             return None
         for inner_name, inner in requests_in(name, words):
+            allowed = self.beginnings.get(inner_name)
+            if allowed and len(inner) > 1 and inner[1].startswith(allowed):
+                continue
             if inner_name not in self._plain:
                 refusal = self._refusal_of(inner_name, inner)
                 if refusal is not None:
