@@ -11,7 +11,7 @@ A rehearsal expires fewer keys than its entry may, so it can only be stricter ab
 it refuses is therefore logged as that refusal: apply might accept it, behind a script's back.
 
 Nobody may look at the store before `close`. Tests:
-tests/unit/kv/test_scripting.py, tests/sim.
+tests/unit/kv/test_scripting.py, tests/unit/kv/test_rehearsal.py, tests/sim.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any, Final
 import msgspec
 
 from raftkv.errors import CommandError
-from raftkv.kv import levels
+from raftkv.kv import levels, parts
 from raftkv.kv.commands import (
     GROWING_OPCODES,
     INTERNAL_ERROR,
@@ -33,9 +33,16 @@ from raftkv.kv.commands import (
     Opcode,
 )
 from raftkv.kv.keyspace import Keyspace
+from raftkv.kv.lease_commands import LEASE_EXISTS, TOO_MANY_KEYS, TOO_MANY_LEASES
 from raftkv.kv.marks import ANSWER_BYTES_MAX, NOT_KEPT
-from raftkv.kv.once import ONCE_HEAD
-from raftkv.kv.scripting import NOTHING_DONE, TOO_LARGE_FOR_ENTRY, Done, Scripting
+from raftkv.kv.once import ONCE_HEAD, RESULT_TOO_LARGE
+from raftkv.kv.scripting import (
+    NOTHING_DONE,
+    TOO_LARGE_FOR_ENTRY,
+    TOO_SLOW_TOGETHER,
+    Done,
+    Scripting,
+)
 from raftkv.kv.scripts import with_user
 from raftkv.kv.sessions import RESULT_BYTES_MAX, pack_result, size_of
 from raftkv.kv.strings import Handler
@@ -69,8 +76,19 @@ _FIELDS: Final = (
     "usage",
     "users",
 )
-# How the errors begin by which a command is refused for the memory or the time that it needs.
-_REFUSALS: Final = (OUT_OF_MEMORY, TOO_MUCH_RETURNED, ABORTED_PREFIX, TOO_LARGE_FOR_ENTRY)
+# How the errors begin by which a command is refused for the memory, time or room that it needs.
+_REFUSALS: Final = (
+    OUT_OF_MEMORY,
+    TOO_MUCH_RETURNED,
+    ABORTED_PREFIX,
+    TOO_LARGE_FOR_ENTRY,
+    TOO_SLOW_TOGETHER,
+    RESULT_TOO_LARGE.message,
+    # Expired leases and their keys count until they are removed.
+    LEASE_EXISTS,
+    TOO_MANY_KEYS,
+    TOO_MANY_LEASES,
+)
 _NO_ANSWER: Final = msgspec.msgpack.encode(None)
 # What a word counts for in an entry, besides its bytes.
 _WORD_BYTES: Final = 5
@@ -166,8 +184,12 @@ class Rehearsal:
         scripting.begin(level)
 
     def expire_due(self, keys_max: int) -> None:
-        """Remove due keys, no more than the entry will."""
-        self._keyspace.expire_due(keys_max)
+        """Remove due keys, no more than the entry will, and the same sessions and parts."""
+        keyspace = self._keyspace
+        keyspace.expire_due(keys_max)
+        keyspace.sessions.expire_due(keyspace.lease_time_ms)
+        keyspace.sessions.expired.clear()
+        parts.forget_late(keyspace)
         self._keep_undo()
 
     @property
@@ -199,6 +221,7 @@ class Rehearsal:
         )
         copied, usage = keyspace.copied_bytes, keyspace.usage.save()
         published, random_state = len(scripting.messages), keyspace.random_state
+        scripts, users = keyspace.scripts, keyspace.users
         result = self._carry_out(command)
         self._keep_undo()
         if is_script:
@@ -208,6 +231,7 @@ class Rehearsal:
                 # Its parts must be consumed, so nothing may follow it in this entry instead.
                 return Rehearsed(command, size=_FILLS_ENTRY)
             keyspace.copied_bytes, keyspace.random_state = copied, random_state
+            keyspace.scripts, keyspace.users = scripts, users
             keyspace.usage.restore(usage)
             del scripting.messages[published:]
             return Rehearsed(_refused(command, result))

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 TOO_LARGE_FOR_ENTRY: Final = (
     "ERR the changes and replies of scripts exceed limits.request_bytes_max"
 )
+TOO_SLOW_TOGETHER: Final = "ERR its scripts took longer than"
 
 _EVAL: Final = int(Opcode.EVAL)
 # Limit: how many times the time of one script those of a transaction may take together.
@@ -189,7 +190,7 @@ class Scripting:
         left_ms = self._begun_ms + most_ms - now_ms
         if left_ms < 0:
             raise AbortError(
-                f"ERR its scripts took longer than {most_ms} ms together "
+                f"{TOO_SLOW_TOGETHER} {most_ms} ms together "
                 f"({TRANSACTION_TIME_FACTOR} x timing.script_timeout_ms)"
             )
         return left_ms

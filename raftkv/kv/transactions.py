@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import repeat
 from typing import Any, Final
 
@@ -63,6 +64,7 @@ _CHARGED_INSIDE: Final = frozenset(
 )
 # They have changed what `Keyspace.roll_back` does not restore.
 _NEVER_ABORTED: Final = frozenset(map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.WHOLE)))
+_SCRIPTED: Final = int(Opcode.SCRIPTED)
 _RESULT: Final = msgspec.msgpack.Decoder()
 # Words of one compare: key, target, comparison, operand.
 _COMPARE_SIZE: Final = 4
@@ -106,15 +108,19 @@ def execute_branch(keyspace: Keyspace, command: Command) -> object:
     return [int(holds), results, keyspace.revision]
 
 
-def repeat_script(keyspace: Keyspace, command: Command) -> object:
+def repeat_script(keyspace: Keyspace, command: Command, *, is_inside: bool = False) -> object:
     """(result as for an image, in MessagePack, commands)
 
     Commands as in EXEC: what a script changed that ran when the entry was made. Its client
     gets the reply of that run, so from level 4 no limit may refuse the changes here.
     """
     commands, _ = _commands_at(command, 2)
-    if keyspace.level < levels.VERSION_4:
+    is_old = keyspace.level < levels.VERSION_4
+    if is_old:
         _check_room(keyspace, commands)
+    if is_old or not is_inside:
+        # Expiry takes a revision, and a transaction has only one.
+        _remove_dead(keyspace, commands)
     _run(keyspace, commands, _discard)
     return unpack_result(_RESULT.decode(command[1]))[0]
 
@@ -194,7 +200,14 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     _check_room(keyspace, commands)
     results: list[object] = []
     usage, written = keyspace.usage, keyspace.usage.written
-    most = keyspace.overshoot_limit() if keyspace.level >= levels.VERSION_4 else UNLIMITED
+    revision, scripts, users = keyspace.revision, keyspace.scripts, keyspace.users
+    random_state = keyspace.random_state
+    # Before the limit is set: a rehearsal has more dead keys, and must not gain room from them.
+    _remove_dead(keyspace, commands)
+    # The rehearsal of a transaction with scripts has decided already.
+    is_rehearsed = any(command[0] == _SCRIPTED for command in commands)
+    is_limited = keyspace.level >= levels.VERSION_4 and not is_rehearsed
+    most = keyspace.overshoot_limit() if is_limited else UNLIMITED
 
     def collect(command: Command, result: object) -> None:
         held = keyspace.dataset_bytes
@@ -206,8 +219,6 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
             charge_result(keyspace, command, result)
         results.append(result)
 
-    revision, scripts, users = keyspace.revision, keyspace.scripts, keyspace.users
-    random_state = keyspace.random_state
     try:
         _run(keyspace, commands, collect)
     except AbortError as error:
@@ -224,14 +235,13 @@ def _discard(_command: Command, _result: object) -> None:
 def _run(
     keyspace: Keyspace, commands: list[Command], collect: Callable[[Command, object], None]
 ) -> None:
-    """Execute commands under one revision for all that they change.
+    """Execute commands under one revision for all that they change, after `_remove_dead`.
 
     Args:
         keyspace: Of the store.
         commands: In order.
         collect: Called with each command and its result.
     """
-    _remove_dead(keyspace, commands)
     revokes = any(command[0] == Opcode.LEASE_REVOKE for command in commands)
     names = frozenset(_names(commands)) if revokes else frozenset()
     before = keyspace.revision
@@ -261,10 +271,14 @@ def _remove_dead(keyspace: Keyspace, commands: list[Command]) -> None:
     """Remove due keys first, under revisions of their own, all that the commands name included.
 
     One for each command beside those, because each may create a deadline: what is
-    due must not pile up.
+    due must not pile up. From level 4, the effects of scripts count as commands.
     """
-    if commands:
-        keyspace.expire_due(len(commands))
+    if not commands or not keyspace.has_due():
+        return
+    count = len(commands)
+    if keyspace.level >= levels.VERSION_4:
+        count += sum(command[2] for command in commands if command[0] == _SCRIPTED)
+    keyspace.expire_due(count)
     if keyspace.has_due():
         for name in _names(commands):
             keyspace.find_for_write(name)
@@ -325,4 +339,4 @@ _INSIDE: Final[dict[int, Handler]] = {
     int(opcode): handler
     for opcode, handler in {**FAMILIES, **HANDLERS}.items()
     if opcode not in _NEVER_INSIDE
-}
+} | {_SCRIPTED: partial(repeat_script, is_inside=True)}
