@@ -1,6 +1,6 @@
 """Each rule that keeps nodes equal despite defects and memory bounds has a test that guards it.
 
-A case removes one rule and expects the named test to fail: docs/internals/planted-bugs.md.
+A case removes one rule and expects the named test to fail.
 """
 
 import pytest

@@ -259,7 +259,9 @@ def test_a_defect_ends_the_connections_that_are_tracked_and_no_others(
         assert other.ask("SET a 1") == b"OK"
     assert client.transport.aborted
     client.lose()
-    assert node.observer.events[0] == ("tracking_failed", {"error": "KeyError('planted')"})
+    event, fields = node.observer.events[0]
+    assert (event, fields["error"]) == ("tracking_failed", "KeyError('planted')")
+    assert fields["traceback"].endswith("KeyError")
     again = tracked(node)
     again.ask("GET a")
     assert other.ask("SET a 2") == b"OK"

@@ -200,7 +200,9 @@ class TestWatching:
             assert other.ask("SET k 1") == b"OK"
         assert client.transport.aborted
         client.lose()
-        assert node.observer.events[0] == ("watches_failed", {"error": "KeyError('planted')"})
+        event, fields = node.observer.events[0]
+        assert (event, fields["error"]) == ("watches_failed", "KeyError('planted')")
+        assert fields["traceback"].endswith("KeyError")
         assert (node.service.watches.count, node.service.allowance.used_bytes) == (0, 0)
         again = resp3(node)
         again.ask("KV WATCH KEY k")
