@@ -6,7 +6,6 @@ as the client wrote them. GEOADD is a ZADD there, with the scores that `geograph
 
 from __future__ import annotations
 
-from fractions import Fraction
 from math import isfinite
 from typing import Final, NamedTuple
 
@@ -36,7 +35,7 @@ from raftkv.kv.geography import (
 )
 from raftkv.kv.interruptible import in_order
 from raftkv.kv.keyspace import Keyspace
-from raftkv.kv.numbers import format_float, parse_double
+from raftkv.kv.numbers import parse_double
 from raftkv.kv.sorted_sets import SortedSet, sorted_set_of
 from raftkv.kv.strings import NOT_A_FLOAT, Handler
 from raftkv.kv.values import charge, store_result
@@ -120,7 +119,8 @@ def geopos(keyspace: Keyspace, command: Command) -> object:
 
 def _shown(place: Place) -> Decimals:
     """Return longitude and latitude as Redis writes them."""
-    return Decimals(format_float(Fraction(degrees)) for degrees in place)
+    texts = ((b"%.17f" % degrees).rstrip(b"0").rstrip(b".") for degrees in place)
+    return Decimals(b"0" if text == b"-0" else text for text in texts)
 
 
 def geohash(keyspace: Keyspace, command: Command) -> object:
@@ -402,14 +402,17 @@ def geosearch(keyspace: Keyspace, command: Command) -> object:
     if not flags & _ALL_SHOWN:
         return [one.member for one in found]
     unit = _UNITS[search.unit]
+    with_distance, with_score, with_place = (
+        bool(flags & one) for one in (GeoFlag.WITH_DISTANCE, GeoFlag.WITH_SCORE, GeoFlag.WITH_PLACE)
+    )
     result: list[object] = []
     for one in found:
         row: list[object] = [one.member]
-        if flags & GeoFlag.WITH_DISTANCE:
+        if with_distance:
             row.append(b"%.4f" % (one.distance / unit))
-        if flags & GeoFlag.WITH_SCORE:
+        if with_score:
             row.append(int(one.score) if isfinite(one.score) else 0)
-        if flags & GeoFlag.WITH_PLACE:
+        if with_place:
             row.append(_shown(place_of(one.score)))
         result.append(row)
     return result

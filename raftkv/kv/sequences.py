@@ -242,6 +242,10 @@ def updated(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
     """
     if not gone and not added:
         return node
+    if len(gone) + len(added) == 1:
+        # The usual case, by a shorter way.
+        rank = rank_of(node, (gone or added)[0])
+        return replaced(node, rank, rank + len(gone), list(added))
     return _root_of(_updated(node, in_order(gone), in_order(added)))
 
 

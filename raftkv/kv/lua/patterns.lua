@@ -537,8 +537,14 @@ local function is_native(known, length)
   return length <= known.native_max
 end
 
+-- What is known about any short text that is looked for as it is.
+local SHORT_PLAIN = { quick_max = QUICK_STEPS_MAX / 2 }
+
 local function lua_find(subject, pattern, init, is_plain)
   local known = for_find[pattern]
+  if is_plain then
+    known = type(pattern) == "string" and #pattern <= PLAIN_BYTES_A_STEP and SHORT_PLAIN
+  end
   if known and type(subject) == "string" and #subject <= known.quick_max then
     if init == nil or type(init) == "number" then
       return find(subject, pattern, init, is_plain)
