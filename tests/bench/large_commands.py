@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 from raftkv.config import Limits
 from raftkv.errors import CommandError
 from raftkv.kv import levels
-from raftkv.kv.commands import WRITE_OPCODES, Command, ErrorReply, Opcode
+from raftkv.kv.commands import WRITE_OPCODES, ErrorReply, Opcode
 from raftkv.kv.families import PARSERS
 from raftkv.kv.known_scripts import digest_of
 from raftkv.kv.rehearsal import has_script
@@ -82,17 +82,12 @@ class BareStore:
 
     def send(self, requests: list[Words]) -> list[Any]:
         """Execute requests and return their results."""
-        return [self._execute(self._parse(words)) for words in requests]
-
-    def _parse(self, words: Words) -> Command:
-        return PARSERS[words[0]](words, self._limits)
-
-    def _execute(self, command: Command) -> Any:
-        if command[0] not in WRITE_OPCODES:
-            return self._store.execute(command)
-        if has_script(command):
-            return apply_scripts(self._store, self._scripts, (1, 1, 0), [command])[0]
-        return apply(self._store, [command], at_ms=1)[0]
+        commands = [PARSERS[words[0]](words, self._limits) for words in requests]
+        if any(map(has_script, commands)):
+            return apply_scripts(self._store, self._scripts, (1, 1, 0), commands)
+        if any(command[0] in WRITE_OPCODES for command in commands):
+            return apply(self._store, commands, at_ms=1)
+        return self._store.execute_all(commands)
 
     def measure(self, words: Words) -> Outcome:
         """Execute one request under a timer."""
