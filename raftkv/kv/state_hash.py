@@ -31,18 +31,42 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 Update = Callable[[bytes], object]
 
 
+class _TooManyError(Exception):
+    """Results have too many elements to be encoded at once."""
+
+
 def hash_results(update: Update, results: list[Any], expired: list[bytes]) -> None:
     """Pass the encoding of an entry's results and expired keys to `update`.
 
     Raises:
         Exception: A result has no encoding, which is a defect of its command.
     """
-    if len(results) <= _PIECE_ELEMENTS and _SMALL_TYPES.issuperset(map(type, results)):
-        update(_encoded((results, expired)))
-        return
-    update(_ARRAY_OF_TWO)
-    _hash_list(update, results)
-    update(_encode(expired))
+    try:
+        update(_encoded((_outline(results, _PIECE_ELEMENTS), expired)))
+    except _TooManyError:
+        update(_ARRAY_OF_TWO)
+        _hash_list(update, results)
+        update(_encode(expired))
+
+
+def _outline(items: list[Any], room: int) -> list[Any]:
+    """Return a list with the length and the ends of each long string in its place.
+
+    Raises:
+        _TooManyError: With the lists inside it, it may have more than `room` elements.
+    """
+    if len(items) > room:
+        raise _TooManyError
+    if _SMALL_TYPES.issuperset(map(type, items)):
+        return items
+    return [
+        (len(one), one[:HASHED_VALUE_BYTES], one[-HASHED_VALUE_BYTES:])
+        if type(one) is bytes and len(one) > 2 * HASHED_VALUE_BYTES
+        else _outline(one, room // len(items))
+        if isinstance(one, list)
+        else one
+        for one in items
+    ]
 
 
 def _hash_list(update: Update, items: list[Any]) -> None:
@@ -65,12 +89,7 @@ def _hash_list(update: Update, items: list[Any]) -> None:
 
 def _hash_flat(update: Update, items: list[Any]) -> None:
     """Hash consecutive elements of a list, none of which is a list."""
-    outline = [
-        (len(one), one[:HASHED_VALUE_BYTES], one[-HASHED_VALUE_BYTES:])
-        if type(one) is bytes and len(one) > 2 * HASHED_VALUE_BYTES
-        else one
-        for one in items
-    ]
+    outline = _outline(items, len(items))
     update(_encoded(outline)[len(_array_header(len(items))) :])
 
 

@@ -9,6 +9,7 @@ from typing import Any, NoReturn
 import pytest
 
 from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv import state_hash
 from raftkv.kv.codec import encode_batch
 from raftkv.kv.commands import INTERNAL_ERROR, OK, Command, ErrorReply, Opcode, SetFlag
 from raftkv.kv.keyspace import Keyspace
@@ -629,3 +630,17 @@ def test_pieces_of_a_large_value_are_copied_up_to_a_limit() -> None:
         assert results[64:] == [ErrorReply(TOO_MUCH_COPIED)] * 36
     assert store.execute_all([whole] * 100) == [bytes(1 << 20)] * 100
     assert store.execute_all([piece]) == [bytes((1 << 20) - 1)]
+
+
+@pytest.mark.parametrize("count", [1, 16, 4097, 70_000])
+def test_results_are_hashed_alike_at_once_and_in_pieces(count, monkeypatch) -> None:
+    row = [b"x" * 513, 7, None, ErrorReply("ERR \udcff"), [], [b"id", [b"f", 1.5]]]
+    results = ["OK", list(range(count)), *row, [row] * min(count, 20), b"end"]
+    encodings = []
+    for piece_elements in (3, 4096, 1 << 40):
+        monkeypatch.setattr(state_hash, "_PIECE_ELEMENTS", piece_elements)
+        pieces: list[bytes] = []
+        state_hash.hash_results(pieces.append, results, [b"expired"])
+        encodings.append(b"".join(pieces))
+    assert len(pieces) == 1
+    assert encodings == [pieces[0]] * 3
