@@ -176,7 +176,7 @@ ACCEPTED = (
         "they describe the server or the connection",
         "INFO|ROLE|TIME|LASTSAVE|LOLWUT|HELLO|WAIT|CLIENT (ID|INFO|LIST)|MEMORY .*"
         "|SLOWLOG (GET|LEN)|LATENCY (DOCTOR|HISTOGRAM)|COMMAND( INFO| DOCS| COUNT| LIST)?"
-        "|ACL (LIST|GETUSER|CAT|LOG)|FUNCTION STATS|OBJECT (ENCODING|REFCOUNT)",
+        "|ACL (LIST|GETUSER|CAT|LOG)|FUNCTION STATS|OBJECT (ENCODING|IDLETIME|REFCOUNT)",
     ),
     Difference("a snapshot may be under way on either side", "SAVE|BGSAVE",
                ANY, "ERR Background save already"),
@@ -196,8 +196,8 @@ ACCEPTED = (
     # Requests that are wrong or absurd on both sides.
     Difference("Redis 7.0 overflows when it negates this number", "LREM|LPOS", ANY, ANY,
                _odd(_MINIMUM)),
-    Difference("Redis overflows when it counts the keys", "COMMAND GETKEYS", ANY, VALUE,
-               _odd(b"%d" % (1 - 2**63), _MINIMUM)),
+    Difference("Redis reads the number of keys loosely", "COMMAND GETKEYS", ANY, VALUE,
+               _odd(b"%d" % (1 - 2**63), b"1e308")),
     Difference("Redis finds no client for an id below 1", "CLIENT LIST", "ERR Invalid client ID"),
     Difference("Redis overflows when it adds the time to live", "RESTORE",
                "ERR invalid expire time", VALUE, _odd(b"%d" % (2**63 - 1))),
