@@ -22,6 +22,7 @@ from tests.sim.membership import MembershipNemesis
 from tests.sim.mix import draw
 from tests.sim.nemesis import Nemesis
 from tests.sim.node import EFFECTS
+from tests.sim.odd_requests import OddRequests
 from tests.sim.past_reads import PastReaders
 from tests.sim.read_levels import Readers
 from tests.sim.rights import Rights
@@ -140,6 +141,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
     past_readers = PastReaders(cluster)
     sessions = SessionClients(cluster, workload)
     rights = Rights(cluster, seed)
+    odd_requests = OddRequests(cluster, seed)
     cluster.run(duration_ms)
     while duration_ms >= DURATION_MS and workload.count() < OPERATIONS_MIN:
         cluster.run(1000)
@@ -152,6 +154,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
         past_readers.stop()
         sessions.stop()
         rights.stop()
+        odd_requests.stop()
         cluster.run(SETTLE_MS)
         # A change that nobody could answer may have been committed meanwhile.
         cluster.join_missing()
@@ -176,6 +179,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
     faults += past_readers.counts
     faults += sessions.counts
     faults += rights.counts
+    faults += odd_requests.counts
     faults["memory_limit"] = workload.refused_for_memory()
     return Report(
         seed=seed,

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 import hiredis
 
+from raftkv.kv.databases import database_of
 from raftkv.kv.generic import type_name
 from raftkv.kv.history import Change, CompactedError
 from raftkv.kv.store import KvStore
@@ -205,7 +206,9 @@ class Watchers:
         wanted: Callable[[bytes], bool] = key.__eq__
         if is_prefix:
             wanted = lambda other: other.startswith(key)  # noqa: E731 - beside its sibling
-        return [event for event in self._events.get(revision, ()) if wanted(event[1])]
+        # All watches are in database 0.
+        events = self._events.get(revision, ())
+        return [event for event in events if wanted(event[1]) and not database_of(event[1])]
 
     def finish(self, limit_ms: float = 30_000) -> None:
         """Let nodes and clients be well, and wait until each was told everything."""
