@@ -28,6 +28,7 @@ from raftkv.kv.commands import (
     INTERNAL_ERROR,
     MACHINE_ERRORS,
     OUT_OF_MEMORY,
+    AnswerKind,
     Command,
     ErrorReply,
     Opcode,
@@ -76,6 +77,8 @@ _FIELDS: Final = (
     "usage",
     "users",
 )
+# Expired leases and their keys count for these until they are removed.
+_LEASE_REFUSALS: Final = (LEASE_EXISTS, TOO_MANY_KEYS, TOO_MANY_LEASES)
 # How the errors begin by which a command is refused for the memory, time or room that it needs.
 _REFUSALS: Final = (
     OUT_OF_MEMORY,
@@ -84,10 +87,7 @@ _REFUSALS: Final = (
     TOO_LARGE_FOR_ENTRY,
     TOO_SLOW_TOGETHER,
     RESULT_TOO_LARGE.message,
-    # Expired leases and their keys count until they are removed.
-    LEASE_EXISTS,
-    TOO_MANY_KEYS,
-    TOO_MANY_LEASES,
+    *_LEASE_REFUSALS,
 )
 _NO_ANSWER: Final = msgspec.msgpack.encode(None)
 # What a word counts for in an entry, besides its bytes.
@@ -235,6 +235,12 @@ class Rehearsal:
             keyspace.usage.restore(usage)
             del scripting.messages[published:]
             return Rehearsed(_refused(command, result))
+        if isinstance(result, list) and keyspace.has_due():
+            if _unwrapped(command)[0] == _EXEC:
+                command = _with_lease_refusals(command, result)
+            elif _unwrapped(command)[0] in (Opcode.TXN, _WHOLE):
+                # A lease in it may be refused here and granted in apply; no script must follow.
+                return Rehearsed(command, size=_FILLS_ENTRY)
         if not holds_scripts:
             return Rehearsed(command)
         size = _bytes_beside(command) + sum(one.size for one in scripting.done)
@@ -321,6 +327,24 @@ def _bytes_beside(command: Command) -> int:
         for one in (watched, *others)
         for word in one
     )
+
+
+def _unwrapped(command: Command) -> Command:
+    return command[ONCE_HEAD:] if command[0] == _ONCE else command
+
+
+def _with_lease_refusals(command: Command, results: list[object]) -> Command:
+    """Return an EXEC in which each command that found no room for a lease is that refusal."""
+    if command[0] == _ONCE:
+        return command[:ONCE_HEAD] + _with_lease_refusals(command[ONCE_HEAD:], results)
+    inner = commands_inside(command)
+    # There are fewer results if a watched key has changed.
+    for position, (one, result) in enumerate(zip(inner, results, strict=False)):
+        if type(result) is not ErrorReply or one[0] in _SCRIPTS:
+            continue
+        if result.message.startswith(_LEASE_REFUSALS):
+            inner[position] = (int(Opcode.ANSWER), int(AnswerKind.ERROR), result.message.encode())
+    return command[: _EXEC_HEAD + 2 * command[1]] + tuple(_counted(tuple(inner)))
 
 
 def _refused(command: Command, error: ErrorReply) -> Command:

@@ -127,3 +127,17 @@ def test_a_lease_that_the_rehearsal_could_not_grant_again_is_not_granted():
     let_expire(leader, EXPIRE_SLICE_KEYS)
     refused, _, seen = leader.take(grant(7), leased_set(7, b"k", b"v"), EXISTS)
     assert (refused, seen, leader.get("k")) == (ErrorReply(LEASE_EXISTS), 0, None)
+
+
+@pytest.mark.parametrize("is_inside", [False, True])
+def test_nor_is_such_a_lease_granted_inside_a_transaction(is_inside):
+    leader = leader_at()
+    leader.take(grant(7, 50))
+    # As many as the rehearsal and the transaction remove before they come to the lease.
+    let_expire(leader, EXPIRE_SLICE_KEYS + 2 + is_inside)
+    commands = (grant(7), leased_set(7, b"k", b"v"))
+    if is_inside:
+        ((refused, _, seen),) = leader.take(multi(*commands, EXISTS))
+    else:
+        (refused, _), seen = leader.take(multi(*commands), EXISTS)
+    assert (refused, seen, leader.get("k")) == (ErrorReply(LEASE_EXISTS), 0, None)
