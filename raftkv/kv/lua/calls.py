@@ -443,6 +443,8 @@ class Calls:
             self.database = parse_database(words[1])
             return "OK"
         if name in (b"PING", b"ECHO"):
+            if len(words) > 2:
+                raise CommandError("ERR wrong number of arguments for 'ping' command")
             return words[1] if len(words) > 1 else "PONG"
         if not self.may_write:
             raise CommandError(_ONLY_READS)

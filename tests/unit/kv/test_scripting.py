@@ -348,3 +348,8 @@ def test_a_subcommand_that_the_node_answers_is_refused(leader: Leader, words: st
     reply = leader.run("return redis.pcall(unpack(ARGV))", *words.split())
     assert reply == ErrorReply("ERR This Redis command is not allowed from script")
     assert leader.take(command("EVALSHA", digest, 0)) == [1]
+
+
+def test_ping_takes_at_most_one_argument(leader: Leader) -> None:
+    reply = leader.run("return redis.pcall('PING', 'a', 'b')")
+    assert reply == ErrorReply("ERR wrong number of arguments for 'ping' command")
