@@ -36,6 +36,7 @@ class Difference(NamedTuple):
             here and would do harm there.
         when: What else must hold.
         in_contents: It shows in the keys afterwards, not in the reply.
+        is_rare: The long test may not meet it: it needs one case in one context, or some timing.
     """
 
     reason: str
@@ -44,6 +45,7 @@ class Difference(NamedTuple):
     theirs: str | None = VALUE
     when: Condition = lambda _case, _context: True
     in_contents: bool = False
+    is_rare: bool = False
 
     def covers(self, case: Case, context: Context, ours: Any) -> bool:
         """Whether this entry is about a case and our reply to it."""
@@ -148,26 +150,24 @@ ACCEPTED = (
     Difference("these could reveal any key, so they need a rule for all keys",
                "RANDOMKEY|CLIENT TRACKING", _DENIED, ANY, _is_restricted),
     Difference("both refuse patterns, but in a script with other words", "SORT(_RO)?",
-               _DENIED, "ERR (BY|GET) option of SORT denied"),
+               _DENIED, "ERR (BY|GET) option of SORT denied", is_rare=True),
     Difference("a script's permissions are checked before its commands", ANY,
                _DENIED, _NOT_IN_SCRIPT),
     Difference("no rule allows an unknown command inside KV ONCE", ANY,
                "NOPERM", "ERR unknown", lambda _, context: context.wrapper == "once"),
     Difference("Redis 7.0 does not check the key of PFMERGE without sources", "PFMERGE",
-               _DENIED, VALUE, lambda case, _: len(case.words) == 2),
+               _DENIED, VALUE, lambda case, _: len(case.words) == 2, is_rare=True),
     Difference("rules match a declared key without its database prefix; its use is checked again",
                "EVAL.*|FCALL.*|ACL DRYRUN", ANY, ANY, _odd(PREFIXED)),
 
     # Replies that are free to differ.
     Difference("the choice is random", "SPOP|[SZ]RANDMEMBER|HRANDFIELD|RANDOMKEY|ACL GENPASS"),
-    Difference("the choice is random", "SPOP", in_contents=True),
     Difference("cursors are other numbers, and pages have other sizes", "[HSZ]?SCAN"),
     Difference("idle times come from two clocks", "XPENDING|XINFO CONSUMERS|XINFO STREAM"),
     Difference("streams are encoded in another way", "DUMP", when=_on_stream),
     Difference("streams are encoded in another way", "COPY|RENAME|RENAMENX",
                when=_on_stream, in_contents=True),
     Difference("trimming with ~ is exact", "XADD|XTRIM", when=_with(b"~"), in_contents=True),
-    Difference("trimming with ~ is exact", "XTRIM", when=_with(b"~")),
     Difference("the last digit of a distance may differ", "GEO.*",
                when=_with(b"STOREDIST"), in_contents=True),
     Difference("Redis compresses the payload", "FUNCTION DUMP"),
@@ -179,7 +179,7 @@ ACCEPTED = (
         "|ACL (LIST|GETUSER|CAT|LOG)|FUNCTION STATS|OBJECT (ENCODING|IDLETIME|REFCOUNT)",
     ),
     Difference("a snapshot may be under way on either side", "SAVE|BGSAVE",
-               ANY, "ERR Background save already"),
+               ANY, "ERR Background save already", is_rare=True),
 
     # Commands that do something else here.
     Difference("that Redis is not in cluster mode", "CLUSTER.*|READONLY|READWRITE|ASKING",

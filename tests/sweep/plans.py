@@ -26,27 +26,30 @@ def exhaustive_plan() -> Plan:
 def full_plan() -> Plan:
     """Return every case plain, the examples in all `CONTEXTS`, and the odd cases in some."""
     plan: Plan = {context: [] for context in EVERYWHERE}
-    turns = cycle(EVERYWHERE[1:])
-    for number, case in enumerate(all_cases()):
-        if case.odd is None:
-            contexts = CONTEXTS[1:]
-        elif _is_slow(case):
-            contexts = ()
-        elif case.odd in ODD_NUMBERS:
-            # The parser decides about most numbers, in the same way in every context.
-            contexts = tuple(islice(turns, number % 3 == 0))
-        else:
-            contexts = tuple(islice(turns, 2 if case.odd == NOT_UTF8 else 1))
-        for context in (PLAIN, *contexts):
-            plan[context].append(case)
+    for row in ROWS:
+        # In an order of its own, so that a new command changes nothing for the others.
+        turns = cycle(Random(row.name).sample(EVERYWHERE[1:], len(EVERYWHERE) - 1))
+        for number, case in enumerate(cases_of(row)):
+            others = CONTEXTS[1:] if case.odd is None else islice(turns, _share(case, number))
+            for context in (PLAIN, *others):
+                plan[context].append(case)
     return plan
+
+
+def _share(case: Case, number: int) -> int:
+    """Return how many contexts an odd case gets besides the plain one."""
+    if _is_slow(case):
+        return 0
+    if case.odd in ODD_NUMBERS:
+        # The parser decides about most numbers, in the same way in every context.
+        return int(number % 3 == 0)
+    return 2 if case.odd == NOT_UTF8 else 1
 
 
 def short_plan() -> Plan:
     """Return three cases of each command, each in one context."""
     plan: Plan = {context: [] for context in EVERYWHERE}
     for row in ROWS:
-        # Of its own, so that a new command changes nothing for the others.
         dice = Random(row.name)
         cases = [case for case in cases_of(row) if not _is_slow(case)]
         binary = [case for case in cases if case.odd == NOT_UTF8] or cases

@@ -164,7 +164,7 @@ def running_sweep(directory: Path, redis_server: str) -> Iterator[Sweep]:
         running_redis(redis_server, *REDIS_SETTINGS) as redis,
     ):
         # So that the first election does not take seconds.
-        cluster.nodes[0].overrides = ("timing.election_timeout_ms=[1000, 2000]",)
+        cluster.nodes[0].overrides = ("timing.election_timeout_ms=[1000, 1200]",)
         cluster.start()
         cluster.wait_until_upgraded()
         user = (b"ACL", b"SETUSER", USER, *USER_RULES)

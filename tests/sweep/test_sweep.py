@@ -24,6 +24,5 @@ def test_every_odd_argument_of_every_command(tmp_path, redis_server):
         sweep.restart(everything=True)
     assert not sweep.findings, "\n".join(sweep.findings)
     assert sweep.compared > sweep.sent / 2
-    # Whether a snapshot is still under way depends on the machine.
-    unused = [one for one in ACCEPTED if not sweep.used[one] and "SAVE|BGSAVE" not in one.commands]
+    unused = [one for one in ACCEPTED if not sweep.used[one] and not one.is_rare]
     assert not unused, "these differences are gone: remove their entries"
