@@ -117,12 +117,9 @@ end
         "r = show(('%d %s'):format(1, 'a'), ('aB'):lower(), ('ab'):reverse(), string.char(65))",
         "r = show(math.max(1, '7', 3, 4, 5), math.min(2, 1))",
         "local t = {1, 2} table.insert(t, 1, 0) table.insert(t, 3) r = show(unpack(t))",
-        "local t = {1, [-3] = 2} table.insert(t, -1000001, 3) r = show(t[2], t[-2], t[-1000001])",
         "table.insert({}, 1, 2, 3)",
         "table.insert({}, 'first', 2)",
         "r = show(table.remove({})) .. show(table.remove({1, 2}, 1), table.remove({1}, 5))",
-        "local t = {" + ",".join(f"[{2**power}] = {power}" for power in range(21)) + "} "
-        "r = show(#t, table.remove(t, 2), t[3], t[4], t[2^20 - 1], t[2^20])",
         "r = table.concat(numbers(25000), ',', 2)",
         "r = table.concat(numbers(20000), 1, 1, 20001)",
         "local t = numbers(3000) table.sort(t) r = table.concat(t, ' ')",
@@ -133,6 +130,15 @@ end
         "r = show(unpack({1, 2, 3}, -1, '2.5'))",
         "local s = ('a'):rep(3e5) .. 'bc' r = show(s:find('abc', 7, true)) .. show(s:find('ac'))",
         "r = show(loadstring('return 0' .. (' + 1'):rep(2000))())",
+        pytest.param(
+            "local t = {1, [-3] = 2} table.insert(t, -1e6, 3) r = show(t[2], t[-2], t[-1e6])",
+            marks=pytest.mark.long,
+        ),
+        pytest.param(
+            "local t = {" + ",".join(f"[{2**power}] = {power}" for power in range(21)) + "} "
+            "r = show(#t, table.remove(t, 2), t[3], t[4], t[2^20 - 1], t[2^20])",
+            marks=pytest.mark.long,
+        ),
     ],
     ids=lambda body: body[:60],
 )
