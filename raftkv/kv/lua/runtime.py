@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from raftkv.errors import CommandError
+from raftkv.kv.interruptible import RUN_MAX
 
 # Limit: what a script may hold, and all that the ones before it have left to be collected.
 MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -100,7 +101,6 @@ class Runtime:
             attribute_filter=_bar,
             max_memory=memory_bytes_max,
         )
-        self.table_from: Callable[[Any], Any] = self._lua.table_from
         bounded = self._load("bounded")(memory_bytes_max)
         check_time = bounded[b"check_time"]
         libraries = {name.encode(): self._load(name)(NULL, check_time) for name in _LIBRARIES}
@@ -118,6 +118,13 @@ class Runtime:
         self.shape: Callable[[Any], tuple[Any, ...]] = sandbox[b"shape"]
         self.unpack_within: Callable[..., tuple[Any, ...]] = sandbox[b"unpack_within"]
         self._libraries: dict[bytes, dict[bytes, Registered]] = {}
+
+    def table_from(self, values: Any) -> Any:
+        """Return a list or dict as a table of Lua."""
+        if len(values) > RUN_MAX and type(values) is list:
+            # Through a generator, so that it is not one long C call; see `interruptible`.
+            values = (value for value in values)
+        return self._lua.table_from(values)
 
     def _load(self, name: str) -> Callable[..., Any]:
         source = pkgutil.get_data(__package__, f"{name}.lua")

@@ -112,3 +112,10 @@ def test_bitop_holds_few_copies_of_a_long_string(operation, first, rest):
         tracemalloc.stop()
     assert peak < 6 * size
     assert store.send([[b"GET", b"new"]]) == [bytes([first] + [rest] * (size - 1))]
+
+
+def test_long_lists_reach_a_script_whole():
+    store, words = BareStore(), [b"%d" % number for number in range(interruptible.RUN_MAX + 1)]
+    store.send([[b"RPUSH", b"k", *words]])
+    script = b"local all = redis.call('LRANGE', 'k', 0, -1) return {#all, all[#all], ARGV[#all]}"
+    assert store.send([[b"EVAL", script, b"0", *words]]) == [[len(words), words[-1], words[-1]]]
