@@ -59,6 +59,8 @@ STALLED_MS = 5000
 _CHECK_INTERVAL_MS = 1000
 # Above this, parts are handed over one by one instead of being joined.
 _JOINED_BYTES_MAX = 128 * 1024
+# More parts than this are joined in groups: uvloop drops a connection that is given millions.
+_PARTS_MAX = 4096
 # Input without either byte starts no reserved name; single bytes are the fastest to search for.
 _MARK_START = MARK[0]
 _BACKSLASH = ord("\\")
@@ -438,8 +440,11 @@ class ClientConnection(asyncio.Protocol):
             self._cut_off()
         elif data:
             transport.write(data)
-        else:
+        elif len(parts) <= _PARTS_MAX:
             transport.writelines(parts)
+        else:
+            starts = range(0, len(parts), _PARTS_MAX)
+            transport.writelines([b"".join(parts[at : at + _PARTS_MAX]) for at in starts])
         if self.trace is not None:
             self.trace.sent()
 
