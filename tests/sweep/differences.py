@@ -149,6 +149,8 @@ ACCEPTED = (
     # Access rules.
     Difference("these could reveal any key, so they need a rule for all keys",
                "RANDOMKEY|CLIENT TRACKING", _DENIED, ANY, _is_restricted),
+    Difference("a pattern with a database prefix could reveal keys of that database", "KEYS|SCAN",
+               _DENIED, VALUE, _names_another_database, is_rare=True),
     Difference("both refuse patterns, but in a script with other words", "SORT(_RO)?",
                _DENIED, "ERR (BY|GET) option of SORT denied", is_rare=True),
     Difference("a script's permissions are checked before its commands", ANY,
@@ -156,7 +158,7 @@ ACCEPTED = (
     Difference("no rule allows an unknown command inside KV ONCE", ANY,
                "NOPERM", "ERR unknown", lambda _, context: context.wrapper == "once"),
     Difference("Redis 7.0 does not check the key of PFMERGE without sources", "PFMERGE",
-               _DENIED, VALUE, lambda case, _: len(case.words) == 2, is_rare=True),
+               _DENIED, None, lambda case, _: len(case.words) == 2, is_rare=True),
     Difference("rules match a declared key without its database prefix; its use is checked again",
                "EVAL.*|FCALL.*|ACL DRYRUN", ANY, ANY, _odd(PREFIXED)),
 

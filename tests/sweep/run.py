@@ -22,7 +22,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from tests.differential.redis_process import running_redis
-from tests.integration.cluster import PATIENT, Cluster
+from tests.integration.cluster import Cluster
 from tests.sweep.cases import PREFIXED, Case
 from tests.sweep.client import MAXMEMORY, Outcome, Server
 from tests.sweep.contexts import PLAIN, USER, USER_RULES, Context
@@ -33,8 +33,13 @@ from tests.unit.server.absent import is_newer
 
 # Small enough that the requests fit into the socket's buffer while nobody reads the replies.
 PIPELINE_CASES = 150
-# Restarts are by kill -9, which the operating system's cache survives.
-SETTINGS = (*PATIENT, f"limits.maxmemory={MAXMEMORY}", "durability.sync=never")
+SETTINGS = (
+    f"limits.maxmemory={MAXMEMORY}",
+    # Long enough for a busy machine, but the first election waits for it.
+    "timing.election_timeout_ms=[1000, 1500]",
+    # Restarts are by kill -9, which the operating system's cache survives.
+    "durability.sync=never",
+)
 # Redis checks the timeouts of blocked clients `hz` times a second.
 REDIS_SETTINGS = ("--hz", "500", "--client-output-buffer-limit", "normal 32mb 0 0")
 _UNKNOWN = re.compile(r"ERR (unknown|wrong number of arg)", re.IGNORECASE)
@@ -163,8 +168,6 @@ def running_sweep(directory: Path, redis_server: str) -> Iterator[Sweep]:
         Cluster(directory, size=2, overrides=SETTINGS) as cluster,
         running_redis(redis_server, *REDIS_SETTINGS) as redis,
     ):
-        # So that the first election does not take seconds.
-        cluster.nodes[0].overrides = ("timing.election_timeout_ms=[1000, 1200]",)
         cluster.start()
         cluster.wait_until_upgraded()
         user = (b"ACL", b"SETUSER", USER, *USER_RULES)
