@@ -47,13 +47,13 @@ def _share(case: Case, number: int) -> int:
 
 
 def short_plan() -> Plan:
-    """Return three cases of each command, each in one context."""
+    """Return two cases of each command, one of them not UTF-8, each in one context."""
     plan: Plan = {context: [] for context in EVERYWHERE}
     for row in ROWS:
         dice = Random(row.name)
         cases = [case for case in cases_of(row) if not _is_slow(case)]
         binary = [case for case in cases if case.odd == NOT_UTF8] or cases
-        for case in dict.fromkeys((cases[0], dice.choice(binary), dice.choice(cases))):
+        for case in dict.fromkeys((dice.choice(binary), dice.choice(cases))):
             plan[dice.choice(EVERYWHERE)].append(case)
     return plan
 
