@@ -80,7 +80,12 @@ class Probe:
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    overrides = (*PATIENT, *SHORT_HISTORY, *NO_WAIT_FOR_DISKS)
+    overrides = (
+        *PATIENT,
+        *SHORT_HISTORY,
+        *NO_WAIT_FOR_DISKS,
+        "limits.transaction_commands_max=4096",
+    )
     with Cluster(tmp_path_factory.mktemp("bad"), overrides=overrides) as cluster:
         yield cluster
 
@@ -380,7 +385,7 @@ def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: Cluster) -
 
 def test_what_is_queued_in_multi_is_bounded_and_given_back(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
-    too_many = [("SET", "queued", "1")] * (Limits().transaction_commands_max + 1)
+    too_many = [("SET", "queued", "1")] * 5000
     too_large = [("SET", "queued", b"x" * 9_000_000)] * 5
     with Wire(node.client) as other:
         for requests, limit in (

@@ -119,11 +119,11 @@ class Lease:
         else:
             self._told[who] = on_lost
 
-    def watch_claim(self, client: Asker, claim: Claim, on_lost: Callable[[], object]) -> None:
+    def _watch_claim(self, client: Asker, claim: Claim, on_lost: Callable[[], object]) -> None:
         """Verify a recipe's key after each renewal, and call a function once if it is lost."""
         self._held[claim] = _HeldKey(client, claim, on_lost)
 
-    def unwatch_claim(self, claim: Claim) -> None:
+    def _unwatch_claim(self, claim: Claim) -> None:
         """Stop verifying a key."""
         self._held.pop(claim, None)
 

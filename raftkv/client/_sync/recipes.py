@@ -99,7 +99,7 @@ class _Holder:
     def _abandon(self, claim: Claim) -> None:
         """Give back beside the calls what an interrupted caller may hold without knowing it."""
         if self._shared is not None:
-            self._shared.unwatch_claim(claim)
+            self._shared._unwatch_claim(claim)
         self._claim = self._lease = None
         work = partial(_give_back, self._client.in_background(), claim)
         self._farewell = Worker(work, "raftkv farewell")
@@ -113,7 +113,7 @@ class _Holder:
         else:
             lease.tell(self, self._on_lost)
         self._lease = lease
-        lease.watch_claim(self._client, claim, partial(self._key_lost, claim, lease))
+        lease._watch_claim(self._client, claim, partial(self._key_lost, claim, lease))
 
     def _key_lost(self, claim: Claim, lease: Lease) -> None:
         """End a lease of its own; a shared one goes on for its other keys."""
@@ -142,7 +142,7 @@ class _Holder:
         was_held = self.is_held
         try:
             self._claim = self._lease = None
-            lease.unwatch_claim(claim)
+            lease._unwatch_claim(claim)
             steps = claim.give_back(end_s=self._end_of_request_s, outside=OUTSIDE)
             if lease is self._shared:
                 lease.tell(self, None)

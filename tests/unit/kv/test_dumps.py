@@ -21,7 +21,8 @@ from raftkv.kv.store import KvStore
 from tests.unit.kv.driver import apply, check_invariants, reload
 from tests.unit.kv.redis_payloads import PAYLOADS
 
-LIMITS = Limits()
+# Lower than the default, so that payloads which exceed it are small.
+LIMITS = Limits(request_arguments_max=65_536)
 
 
 def restore(payload: bytes, *options: bytes, ttl: bytes = b"0") -> Any:
