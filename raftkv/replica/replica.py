@@ -366,7 +366,9 @@ class Replica(ReadLevels):
             if not (core.is_leader and messages.is_reply(body)) or core.expects_replies():
                 self._wake()
         elif kind == PEER_BUSY:
-            self._arrivals.add(decode_busy(node, body))
+            busy = decode_busy(node, body)
+            self.stalls.note_peer(busy)
+            self._arrivals.add(busy)
             self._wake()
         elif kind == PEER_SNAPSHOT:
             self._receive_snapshot(node, transfer.decode(body))
@@ -458,6 +460,11 @@ class Replica(ReadLevels):
         if retirement is not None:
             self._observer.event("removed", reason=retirement.reason)
             self._on_stop(retirement)
+
+    @property
+    def busy_ms(self) -> int:
+        """Total time so far in which this node or its leader was executing a long command."""
+        return self.stalls.waited_ms
 
     def _end_stall(self) -> int:
         """Return how long this node has been busy; keep that from ending requests and leases."""

@@ -129,6 +129,8 @@ class Stalls:
         self._stall: _Stall | None = None
         self._covered_ms = 0
         self._is_closed = False
+        self._waited_ms = self._waited_until_ms = 0
+        self._leader_said_ms: int | None = None
 
     @property
     def is_stalled(self) -> bool:
@@ -139,6 +141,28 @@ class Stalls:
     def length_ms(self) -> int:
         """How long the stall that is under way has lasted; 0 without one."""
         return 0 if self._stall is None else self._clock.now_ms() - self._stall.begun_ms
+
+    @property
+    def waited_ms(self) -> int:
+        """Total time so far in which this node or its leader was executing a long command."""
+        stall = self._stall
+        if stall is not None and self.length_ms > self._timeout_ms:
+            self._count_wait(stall.begun_ms, self._clock.now_ms())
+        return self._waited_ms
+
+    def _count_wait(self, begun_ms: int, now_ms: int) -> None:
+        """Add a span to `waited_ms`; leader and followers apply a command at the same time."""
+        self._waited_ms += max(0, now_ms - max(begun_ms, self._waited_until_ms))
+        self._waited_until_ms = now_ms
+
+    def note_peer(self, busy: PeerBusy) -> None:
+        """Count the time between the frames of a leader whose stall has become long."""
+        if busy.node != self._core.leader_id or busy.term != self._core.term:
+            return
+        now_ms = self._clock.now_ms()
+        if self._leader_said_ms is not None and now_ms - self._leader_said_ms <= HOLD_MS_MAX:
+            self._count_wait(self._leader_said_ms, now_ms)
+        self._leader_said_ms = now_ms if busy.hold_ms == HOLD_MS_MAX else None
 
     def tick(self) -> None:
         """Note that the node is executing something, and send a frame if one is due.
@@ -195,6 +219,8 @@ class Stalls:
             self._cover(stall, now_ms)
             if not stall.is_past_bound:
                 self._announce(0)
+        if now_ms - stall.begun_ms > self._timeout_ms:
+            self._count_wait(stall.begun_ms, now_ms)
         if stall.failure is not None:
             message = "a busy frame could not be sent"
             self._observer.event("unexpected_error", message=message, error=repr(stall.failure))

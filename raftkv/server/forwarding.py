@@ -132,6 +132,7 @@ class Forwarder:
         self._relayed: dict[tuple[NodeId, int], RelayedClient] = {}
         # Forwards that came before this node, which leads, had applied its log.
         self._early: list[tuple[NodeId, bytes]] = []
+        self._busy_ms = 0
         self._down: set[NodeId] = set()
         self.pending_bytes: dict[NodeId, int] = {}
         self.lost = LostForwards(context.replica, lambda run: self._give_up(run, _LINK_LOST))
@@ -234,9 +235,13 @@ class Forwarder:
         self._context.agenda.end_turn()
 
     def expire(self, now_ms: int) -> None:
-        """Give up forwards whose deadline has come."""
+        """Give up forwards whose deadline has come; the time of long commands does not count."""
+        busy_ms = self._context.replica.busy_ms
+        paused_ms, self._busy_ms = busy_ms - self._busy_ms, busy_ms
         # In no order of their deadlines: what has waited for a leader has less time left.
         for number, forward in list(self._forwards.items()):
+            if forward.deadline_ms:
+                forward.deadline_ms += paused_ms
             if 0 < forward.deadline_ms <= now_ms:
                 self._lose(number, "timeout")
         if self.lost:

@@ -160,6 +160,11 @@ class Replica(Protocol):
         """Whether newer formats are about to begin, as in the first moments of a cluster."""
         ...
 
+    @property
+    def busy_ms(self) -> int:
+        """Total time so far in which this node or its leader was executing a long command."""
+        ...
+
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Tell each step that the slots of an asker take, with a detail; None ends it."""
         ...

@@ -134,3 +134,30 @@ def test_a_stopped_node_announces_nothing(busy: Busy) -> None:
     busy.work(500)
     busy.stalls.end()
     assert busy.holds() == [160]
+
+
+def test_long_commands_here_and_at_the_leader_are_counted_once() -> None:
+    busy = Busy()
+    core = Cluster.led_by_first()["B"].core
+    stalls = busy.stalls = Stalls(core, busy.clock, busy.network, busy.observer, TIMEOUT_MS)
+
+    def hear(node: str, hold_ms: int) -> None:
+        stalls.note_peer(decode_busy(node, encode_busy(core.term, hold_ms, leads=True)))
+
+    for node, hold_ms in (("A", 800), ("C", HOLD_MS_MAX)):
+        for _ in range(3):
+            hear(node, hold_ms)
+            busy.clock.advance(50)
+    busy.work(100)
+    stalls.end()
+    assert stalls.waited_ms == 0
+    hear("A", HOLD_MS_MAX)
+    busy.clock.advance(50)
+    hear("A", HOLD_MS_MAX)
+    busy.work(1000)
+    assert stalls.waited_ms == 1050
+    stalls.end()
+    hear("A", 0)
+    busy.clock.advance(500)
+    hear("A", 0)
+    assert stalls.waited_ms == 1050

@@ -146,6 +146,8 @@ class SharedStore:
 class FakeReplica:
     """Implements `server.ports.Replica`."""
 
+    busy_ms = 0
+
     def __init__(
         self,
         shared: SharedStore,

@@ -75,3 +75,15 @@ def test_the_scripts_of_a_transaction_share_a_time_limit():
     assert error.message.startswith("EXECABORT")
     assert "timing.script_timeout_ms" in error.message
     assert leader.get("n") is None
+
+
+def test_a_forward_outlasts_a_long_command_and_then_times_out():
+    follower = Cluster()["n2"]
+    client = follower.client()
+    client.ask("RAFT ROUTING proxy")
+    client.send("SET k v")
+    follower.replica.busy_ms += 5000
+    follower.wait(8000)
+    assert client.replies() == []
+    follower.wait(1100)
+    assert client.replies() == ["UNKNOWN timeout"]
