@@ -193,6 +193,8 @@ def _choose_place(disk: SimDisk, random: Callable[[], float]) -> tuple[str, int]
 def _covered_by_sync(disk: SimDisk) -> list[tuple[str, int]]:
     """Return the segments, each with how much of it some frame says is synced."""
     proof = (0, 0)
+    # Start of the newest closing mark, as long as no later frame proves that it was synced.
+    unproven: tuple[int, int] | None = None
     sizes: list[tuple[str, int, int]] = []
     for short in disk.names("wal"):
         name = f"wal/{short}"
@@ -203,10 +205,20 @@ def _covered_by_sync(disk: SimDisk) -> list[tuple[str, int]]:
         header, position = decoded
         tag = segment_tag(data[:position])
         proof = max(proof, tuple(header.synced))
+        if unproven is not None and header.synced[0] > unproven[0]:
+            unproven = None
         while (frame := decode_frame(data, position, len(data), tag)) is not None:
             proof = max(proof, tuple(frame.synced))
+            if frame.synced[0] > header.number:
+                unproven = (header.number, position)
+            elif unproven is not None and frame.synced[0] > unproven[0]:
+                unproven = None
             position = frame.end
         sizes.append((name, header.number, position))
+    if unproven is not None:
+        # Rot in it cannot be told from a torn write, and recovery writes it again.
+        number, start = unproven
+        sizes = [(name, one, start if one == number else end) for name, one, end in sizes]
     return [
         (name, end if number < proof[0] else proof[1])
         for name, number, end in sizes
