@@ -316,7 +316,12 @@ class Batches:
             batch = self._begin([(run, [part])], [part], len(payload), now_ms)
             proposals.append(Proposal(payload, batch))
         if whole is not None:
-            self._encode_group([(whole.slot, whole.commands)], whole.since_ms, encode, proposals)
+            if any(map(has_script, whole.commands)):
+                # Scripts never go into the log; they wait for a rehearsal.
+                self.add(whole.commands, whole.slot)
+            else:
+                run = (whole.slot, whole.commands)
+                self._encode_group([run], whole.since_ms, encode, proposals)
             for slot, commands in whole.behind:
                 # In the next turn: a script may be among them.
                 self.add(commands, slot)

@@ -195,3 +195,11 @@ def test_a_snapshot_that_falls_due_waits_for_the_last_part() -> None:
     Asker(cluster).ask(set_to(LARGE * 10))
     cluster.run_until(lambda: leader.status().saving.in_progress)
     assert leader.store.key_count == 1
+
+
+def test_a_script_in_the_same_pipeline_as_a_large_value_runs() -> None:
+    asker = Asker(upgraded())
+    length = (int(Opcode.EVAL), int(ScriptKind.TEXT), b"return redis.call('strlen','k')", 0)
+    asker.ask(length, set_to(LARGE), length)
+    asker.ask(set_to(b"after"), length)
+    assert asker.wait() == [[0, "OK", len(LARGE)], ["OK", 5]]
