@@ -51,7 +51,7 @@ QUICK = {
     "switch early": 21,
     "rights of before": 2,
     "rights late": 2,
-    "nonce by place": 4,
+    "nonce by place": 21,
     "received plain": 4,
     "tick raises": 0,
     "busy confirms": 1,
