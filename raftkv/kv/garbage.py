@@ -151,14 +151,15 @@ class Garbage:
     def free_now(
         self, dropped: list[Chunk], dropped_plain: list[Chunk], *, everything: bool
     ) -> None:
-        """Free without a bound; memory matters more than the delay, or than an open view.
+        """Free at once; memory matters more than the delay, or than an open view.
 
         Args:
             dropped: As in `free_slice`.
             dropped_plain: Likewise.
-            everything: Also large collections and flushed keys.
+            everything: All of it. Otherwise two slices of changes, which is enough for copies
+                of long strings.
         """
-        self._free_changes(dropped, dropped_plain, _NO_LIMIT)
+        self._free_changes(dropped, dropped_plain, 2 * FREE_SLICE_KEYS * _ENTRY)
         while everything and self.free_slice(dropped, dropped_plain, is_viewed=False):
             pass
 
