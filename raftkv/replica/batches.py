@@ -320,8 +320,8 @@ class Batches:
                 # Scripts never go into the log; they wait for a rehearsal.
                 self.add(whole.commands, whole.slot)
             else:
-                run = (whole.slot, whole.commands)
-                self._encode_group([run], whole.since_ms, encode, proposals)
+                group = [(whole.slot, whole.commands)]
+                self._encode_group(group, whole.since_ms, encode, proposals)
             for slot, commands in whole.behind:
                 # In the next turn: a script may be among them.
                 self.add(commands, slot)
