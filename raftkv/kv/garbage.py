@@ -154,8 +154,8 @@ class Garbage:
         """Free at once; memory matters more than the delay, or than an open view.
 
         Args:
-            dropped: As in `free_slice`.
-            dropped_plain: Likewise.
+            dropped: Chunks that were removed from the history.
+            dropped_plain: Such chunks that hold no collections.
             everything: All of it. Otherwise two slices of changes, which is enough for copies
                 of long strings.
         """

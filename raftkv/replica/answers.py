@@ -1,4 +1,4 @@
-"""Hands results to whoever asked, so that a defect there costs one connection and not the node.
+"""Delivers results to clients, so that a defect there closes one connection, not the node.
 
 Tests: tests/integration/test_defects.py.
 """

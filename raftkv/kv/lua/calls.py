@@ -415,7 +415,7 @@ class Calls:
 
         Raises:
             CommandError: It may make the dataset larger, and nothing has changed yet.
-            OverError: Likewise, but something has, which must not stay without the rest.
+            OverError: It may make the dataset larger, and earlier changes must be rolled back.
         """
         if opcode not in _GROWING:
             self._allow_growth()
