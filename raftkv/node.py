@@ -23,8 +23,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 from raftkv import __version__
-from raftkv.cluster_files import ensure_local_peer_secret
-from raftkv.config import Config
+from raftkv.config.schema import Config
+from raftkv.deploy.cluster_files import ensure_local_peer_secret
 from raftkv.engine.ready import PeerHello
 from raftkv.errors import (
     ConfigError,
@@ -36,39 +36,39 @@ from raftkv.errors import (
     StorageError,
 )
 from raftkv.node_signals import handled_by
-from raftkv.observe.journal import PEER_OBSERVE, Journal
+from raftkv.observe.event_log import PEER_OBSERVE, Journal
 from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver, configure_logging
 from raftkv.observe.loop_lag import LoopLag
-from raftkv.observe.roster import member_events
-from raftkv.replica.allocator import give_back
-from raftkv.replica.collector import CollectorTimer
-from raftkv.replica.entries import EntryFailedError, report_failed_entry
+from raftkv.observe.member_events import member_events
+from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, TurnScheduler
 from raftkv.replica.ports import Stopped, Stopwatches
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
-from raftkv.replica.shell import SyncWorker, SystemClock, ThreadWorker, TurnScheduler
+from raftkv.replica.runtime.gc_timer import CollectorTimer
+from raftkv.replica.runtime.malloc_trim import give_back
 from raftkv.replica.stall_timer import ticking
+from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
 from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
-from raftkv.server.client_memory import clients_memory_possible
-from raftkv.server.descriptors import clients_possible
+from raftkv.server.admin_auth import Visitors
+from raftkv.server.clients.client_eviction import clients_memory_possible
+from raftkv.server.clients.fd_limit import clients_possible
 from raftkv.server.listener import ClientListener
-from raftkv.server.page_client import PageEntrance
+from raftkv.server.net.websocket_connection import PageEntrance
 from raftkv.server.statistics import MEANINGS as CLIENT_METRICS
-from raftkv.server.visitors import Visitors
-from raftkv.storage.data_keys import load_data_keys
 from raftkv.storage.disk import RealDisk
+from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.storage.key_report import keys_in_use
-from raftkv.transport.certificates import client_address
+from raftkv.transport.credential_reload import LOOK_S, TLS_METRICS, Renewal
 from raftkv.transport.handshake import LocalHello, Refusal, RefusalReason
 from raftkv.transport.listener import Listener
 from raftkv.transport.mesh import PeerMesh
-from raftkv.transport.renewal import LOOK_S, TLS_METRICS, Renewal
-from raftkv.transport.totals import PEER_METRICS
+from raftkv.transport.statistics import PEER_METRICS
+from raftkv.transport.tls_certificates import client_address
 from raftkv.types import Configuration, NodeId
 
 if TYPE_CHECKING:
-    from raftkv.observe.http import AdminServer
+    from raftkv.observe.admin_http import AdminServer
     from raftkv.observe.live import Live
     from raftkv.transport.frames import Frame
 
@@ -340,11 +340,13 @@ class Node:
         loop = asyncio.get_running_loop()
         # Not the loop's own threads: closing those takes another one, which there may not be.
         with ThreadPoolExecutor(1, "raftkv-imports") as threads:
-            await loop.run_in_executor(threads, importlib.import_module, "raftkv.observe.http")
-        from raftkv.observe.channels import Channels
-        from raftkv.observe.http import AdminServer
+            await loop.run_in_executor(
+                threads, importlib.import_module, "raftkv.observe.admin_http"
+            )
+        from raftkv.observe.admin_http import AdminServer
+        from raftkv.observe.console_socket import Channels
         from raftkv.observe.live import Live, NodeViews
-        from raftkv.observe.metrics import MetricGroup, NodeMetrics
+        from raftkv.observe.prometheus_metrics import MetricGroup, NodeMetrics
 
         config, observer = self._config, self._observer
         metrics = NodeMetrics(

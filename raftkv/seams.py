@@ -2,7 +2,7 @@
 
 Everything that runs in production and in the simulator takes these as
 arguments. The real ones are in `storage.disk`, `transport.mesh`,
-`replica.shell` and `observe`; the simulated ones in `tests/sim`.
+`replica.event_loop` and `observe`; the simulated ones in `tests/sim`.
 
 Who calls: the one thread that owns the state, except where a method says that
 a worker may call it.

@@ -230,11 +230,12 @@ class Status:
         keys_expiring: How many of the keys have a deadline.
         history_oldest_revision: Oldest revision at which the store can be read.
         history_events: Changes held.
-        history_bytes: What they count for; see `raftkv.kv.history`.
-        dataset_bytes: What all keys count for, as `kv.dataset` says.
+        history_bytes: What they count for; see `raftkv.kv.state.history`.
+        dataset_bytes: What all keys count for, as `kv.state.memory_accounting` says.
         dataset_bytes_max: The limit of it that is in force; 0 for none.
         leases: How many there are, those being removed included.
-        level: Formats and commands that all members know, as `raftkv.kv.levels` says.
+        level: Formats and commands that all members know, as `raftkv.kv.catalog.cluster_version`
+            says.
         clock_error_ms: How far this node's wall clock is ahead of log time; negative behind.
         address_warning: That this node's config file and the cluster give it different
             addresses, and what to do; empty if they do not.

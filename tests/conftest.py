@@ -60,7 +60,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def cheap_passwords() -> Iterator[None]:
     """Hash passwords in no time, for modules that log in hundreds of times in one process."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("raftkv.kv.access.passwords._COST", 2)
+        patch.setattr("raftkv.kv.acl.passwords._COST", 2)
         yield
 
 

@@ -15,9 +15,9 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from raftkv.config import SettingKind
-from raftkv.setting_rules import MEMBERS
-from raftkv.settings import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
+from raftkv.config.loader import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
+from raftkv.config.schema import SettingKind
+from raftkv.config.validation import MEMBERS
 from tests.reference_tables import MARKED, cell, with_tables
 from tests.unit.server.reference_pages import commands_page
 
@@ -27,7 +27,7 @@ DOCS = ROOT / "docs"
 CONFIG_HEAD = """\
 # Configuration
 
-<!-- Written by `python -m tests.reference_pages` from raftkv/config.py. -->
+<!-- Written by `python -m tests.reference_pages` from raftkv/config/schema.py. -->
 
 A node reads one TOML file; `cluster-configs/` has examples. Settings come from these sources, in
 order of precedence:

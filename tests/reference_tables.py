@@ -24,13 +24,13 @@ import msgspec
 import raftkv
 from raftkv.cli.main import command as raftkv_command
 from raftkv.engine.messages import Message
-from raftkv.kv import families, marks, once, parts, transactions
-from raftkv.kv.catalog import Opcode
+from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, registry, transactions
+from raftkv.kv.catalog.table import Opcode
 from raftkv.lab.scenarios import SCENARIOS
-from raftkv.observe.metrics import HISTOGRAMS, LABELLED_METRICS, STATUS_METRICS
-from raftkv.replica.agreement import StateReport
-from raftkv.transport.renewal import TLS_METRICS
-from raftkv.transport.totals import PEER_METRICS
+from raftkv.observe.prometheus_metrics import HISTOGRAMS, LABELLED_METRICS, STATUS_METRICS
+from raftkv.replica.snapshots.corruption_check import StateReport
+from raftkv.transport.credential_reload import TLS_METRICS
+from raftkv.transport.statistics import PEER_METRICS
 from tests.sim.schemes import SCHEMES
 
 MARKED = re.compile(r"(<!-- generated: ([\w ]+) -->\n).*?(<!-- end generated -->)", re.DOTALL)
@@ -128,10 +128,10 @@ def metrics() -> str:
 
 def opcodes() -> str:
     """List the layouts of the commands in the log, which are the docstrings of their handlers."""
-    handlers: dict[Opcode, object] = {Opcode.WHOLE: parts.whole_with({})}
-    for family in (families, transactions, once, parts, marks):
+    handlers: dict[Opcode, object] = {Opcode.WHOLE: chunked_commands.whole_with({})}
+    for family in (registry, transactions, exactly_once, chunked_commands, forward_markers):
         handlers.update(family.HANDLERS)
-    handlers.update(families.SLICED_HANDLERS)
+    handlers.update(registry.SLICED_HANDLERS)
     handlers[Opcode.ANSWER] = transactions._answer
     rows = []
     for opcode in sorted(Opcode):

@@ -22,8 +22,8 @@ import click
 
 from raftkv import Client
 from raftkv.cli import terminal
-from raftkv.client.policy import DEADLINE_S_DEFAULT
 from raftkv.client.protocol import Login, asks_for_tls, decode_text, parse_addresses, parse_login
+from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
 from raftkv.errors import IndefiniteError, RaftKvError
 
 if TYPE_CHECKING:

@@ -10,13 +10,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 
-from raftkv.cluster_files import makes_its_own_secret
-from raftkv.config import Config
+from raftkv.config.schema import Config
+from raftkv.deploy.cluster_files import makes_its_own_secret
 from raftkv.errors import ConfigError
-from raftkv.server.first_password import first_password_warnings, read_password_file
-from raftkv.storage.data_keys import load_data_keys
-from raftkv.transport.certificates import missing_file, read_certificates, uses_tls
-from raftkv.transport.secret import load_secrets
+from raftkv.server.auth.initial_password import first_password_warnings, read_password_file
+from raftkv.storage.encryption_keys import load_data_keys
+from raftkv.transport.peer_secret import load_secrets
+from raftkv.transport.tls_certificates import missing_file, read_certificates, uses_tls
 
 _CANNOT_START = "a node cannot start here: "
 

@@ -16,10 +16,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from raftkv.client.policy import Request
 from raftkv.client.replies import decoded
+from raftkv.client.retry_policy import Request
 from raftkv.errors import RequestError
-from raftkv.kv.catalog import ROWS
+from raftkv.kv.catalog.table import ROWS
 
 T = TypeVar("T")
 

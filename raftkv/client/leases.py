@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.client.conversations import Ask, Outside, Steps, poll_pause_s, still_unknown
 from raftkv.client.lease_commands import build_lease_grant, build_lease_keepalive
-from raftkv.client.policy import Pause
-from raftkv.client.steps import Ask, Outside, Steps, poll_pause_s, still_unknown
+from raftkv.client.retry_policy import Pause
 from raftkv.errors import CommandError, IndefiniteError, RequestError
 
 # Share of the time to live that is believed; the rest allows for clocks.

@@ -29,7 +29,7 @@ from raftkv.errors import (
     ProtocolError,
     RequestError,
 )
-from raftkv.kv.databases import DATABASES
+from raftkv.kv.catalog.databases import DATABASES
 
 Argument = bytes | bytearray | memoryview | str | int | float
 

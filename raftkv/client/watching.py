@@ -21,8 +21,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
 import hiredis
 
-from raftkv.client import policy
-from raftkv.client.policy import back_off_s
+from raftkv.client import retry_policy
 from raftkv.client.protocol import (
     NOT_READY,
     Argument,
@@ -32,7 +31,8 @@ from raftkv.client.protocol import (
     encode_request,
     unreachable,
 )
-from raftkv.client.route import Route
+from raftkv.client.retry_policy import back_off_s
+from raftkv.client.topology import Route
 from raftkv.errors import (
     CompactedError,
     ConnectFailedError,
@@ -182,7 +182,7 @@ class Watching(Generic[V]):
         words: tuple[bytes, ...] = self._words
         if self._received is not None:
             words += (b"FROM", b"%d" % (self._reached() + 1))
-        handshake, _ = policy.handshake(self._route)
+        handshake, _ = retry_policy.handshake(self._route)
         return handshake + encode_request((*words, *self._options))
 
     def failed(self, error: Exception, now_s: float) -> float:
@@ -289,7 +289,7 @@ class Watching(Generic[V]):
             self._leave = str(reply)
 
     def _take_slots(self, reply: Any) -> None:
-        refusal = policy.accept_handshake(self._route, self._address, (self._hello, reply))
+        refusal = retry_policy.accept_handshake(self._route, self._address, (self._hello, reply))
         self._leave = self._leave or refusal or ""
 
     def _take_watch(self, reply: Any) -> None:

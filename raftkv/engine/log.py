@@ -8,7 +8,7 @@ Durability is tracked by that number, never by index: a truncation reuses
 indexes while an older fsync may still be in flight.
 
 The oldest entries leave the memory when it exceeds its budget, once they are
-applied and durable; their terms stay known (`engine.evicted`), and whoever needs
+applied and durable; their terms stay known (`engine.log_on_disk`), and whoever needs
 them has them read back from the disk (`Ready.wanted`).
 
 Invariants: position 0 stands for the entry before the first one in memory, or
@@ -23,7 +23,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import overload
 
-from raftkv.engine.evicted import ENTRY_OVERHEAD_BYTES, EvictedEntries, excess, memory_bytes
+from raftkv.engine.log_on_disk import ENTRY_OVERHEAD_BYTES, EvictedEntries, excess, memory_bytes
 from raftkv.engine.messages import APPEND_ENTRIES_MAX
 from raftkv.engine.ready import (
     KIND_NOOP,

@@ -23,7 +23,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from raftkv.engine.evicted import EvictedEntries
+from raftkv.engine.log_on_disk import EvictedEntries
 from raftkv.types import (
     Configuration,
     EntryId,
@@ -137,8 +137,8 @@ class PeerHello(NamedTuple):
         refusal_ms: How long it votes for nobody else after it has heard a leader,
             and after its start; 0 where it does not know the messages for reads
             (version 1 of the peer protocol).
-        level: The newest formats that it knows, as `kv.levels` says; 0 where it does
-            not say it (version 2 and below).
+        level: The newest formats that it knows, as `kv.catalog.cluster_version` says; 0 where it
+            does not say it (version 2 and below).
         version: Of its program; empty where it does not say it.
         misplaced: Its config file gives it other addresses than the cluster does.
         skipped: Entries that it does not apply (`raftkv wal skip`).

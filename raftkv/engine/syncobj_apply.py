@@ -23,7 +23,7 @@ from raftkv.engine.ready import (
     Outcome,
     Proposal,
 )
-from raftkv.engine.syncobj_changes import ChangeMends
+from raftkv.engine.syncobj_conf_change import ChangeMends
 from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.types import Index, Term
 

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, NoReturn
 from raftkv.engine import messages
 from raftkv.engine.configuration import ConfigurationHistory
 from raftkv.engine.log import RaftLog
-from raftkv.engine.own_stalls import OwnStalls
+from raftkv.engine.peer_silence import OwnStalls
 from raftkv.engine.ready import LogEntry, OutgoingMessage, PeerHello, Ready
 from raftkv.engine.syncobj_library import (
     CANDIDATE,

@@ -23,11 +23,16 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftkv.errors import CommandError, ProtocolError, format_traceback
-from raftkv.kv import levels, marks, once, parts, transactions
-from raftkv.kv.access.judge import Refusal
-from raftkv.kv.access.users import Users
-from raftkv.kv.codec import MALFORMED, decode_batch
-from raftkv.kv.commands import (
+from raftkv.kv.acl.checker import Refusal
+from raftkv.kv.acl.users import Users
+from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, transactions
+from raftkv.kv.apply.batch_codec import MALFORMED, decode_batch
+from raftkv.kv.apply.fast_path import get_run, set_run
+from raftkv.kv.apply.registry import HANDLERS, SLICED_HANDLERS
+from raftkv.kv.apply.state_hash import hash_results
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import MARK
+from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
     INTERNAL_ERROR,
     MACHINE_ERRORS,
@@ -40,17 +45,13 @@ from raftkv.kv.commands import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.databases import MARK
-from raftkv.kv.families import HANDLERS, SLICED_HANDLERS
-from raftkv.kv.history import HARD_BOUND_FACTOR, History
-from raftkv.kv.image import HistoryMeta, Image, ImageMeta
-from raftkv.kv.keyspace import Keyspace
-from raftkv.kv.rehearsal import Rehearsal
-from raftkv.kv.runs import get_run, set_run
-from raftkv.kv.scripting import Scripting
-from raftkv.kv.state_hash import hash_results
-from raftkv.kv.strings import Handler
-from raftkv.kv.usage import WRITTEN_BYTES_FREE, AbortError, Usage
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.lua.dry_run import Rehearsal
+from raftkv.kv.lua.effects import Scripting
+from raftkv.kv.snapshot_writer import HistoryMeta, Image, ImageMeta
+from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError, Usage
+from raftkv.kv.state.history import HARD_BOUND_FACTOR, History
+from raftkv.kv.state.keyspace import Keyspace
 
 STATE_HASH_BYTES: Final = 16
 
@@ -134,13 +135,17 @@ _HANDLERS: Final[dict[int, Handler]] = (
     {
         int(opcode): handler
         for opcode, handler in (
-            HANDLERS | transactions.HANDLERS | once.HANDLERS | parts.HANDLERS | marks.HANDLERS
+            HANDLERS
+            | transactions.HANDLERS
+            | exactly_once.HANDLERS
+            | chunked_commands.HANDLERS
+            | forward_markers.HANDLERS
         ).items()
     }
     | {int(opcode): _run_sliced(opcode) for opcode in SLICED_OPCODES}
     | {MALFORMED[0]: _refuse}
 )
-_HANDLERS[int(Opcode.WHOLE)] = parts.whole_with(_HANDLERS)
+_HANDLERS[int(Opcode.WHOLE)] = chunked_commands.whole_with(_HANDLERS)
 
 
 class KvStore:
@@ -387,7 +392,9 @@ class KvStore:
         self._check_next(index)
         batch = decode_batch(payload, commands)
         keyspace = self._keyspace
-        level = levels.WITH_HISTORY if batch.keeps_history else levels.WITHOUT_HISTORY
+        level = (
+            cluster_version.WITH_HISTORY if batch.keeps_history else cluster_version.WITHOUT_HISTORY
+        )
         if level > keyspace.level:
             keyspace.level = level
         if batch.log_time_ms > keyspace.log_time_ms:
@@ -408,7 +415,7 @@ class KvStore:
         keyspace.expire_due(EXPIRE_SLICE_KEYS + len(batch.commands))
         keyspace.sessions.expire_due(keyspace.lease_time_ms)
         if keyspace.parts:
-            parts.forget_late(keyspace)
+            chunked_commands.forget_late(keyspace)
         if keyspace.undo:
             keyspace.record()
         keyspace.leases.undo.clear()
@@ -504,7 +511,7 @@ class KvStore:
             The position from which the history may be cut back.
         """
         if trims_from is None:
-            is_old = self._keyspace.level < levels.VERSION_4
+            is_old = self._keyspace.level < cluster_version.VERSION_4
             trims_from = _after_last_history_read(commands) if is_old else 0
         if position >= trims_from:
             self._keyspace.history.enforce_early()
@@ -668,7 +675,7 @@ class KvStore:
         history = self._keyspace.history
         return Image(
             ImageMeta(
-                format=levels.image_format(self.level),
+                format=cluster_version.image_format(self.level),
                 level=self.level,
                 applied_index=self.applied_index,
                 log_time_ms=self.log_time_ms,

@@ -28,18 +28,14 @@ from typing import Self
 
 from raftkv import AsyncClient
 from raftkv.client.status import NodeStatus
-from raftkv.cluster_files import (
+from raftkv.config.schema import ListenConfig
+from raftkv.deploy.cluster_files import (
     LOCAL_HOST,
     PEER_SECRET_NAME,
     ensure_peer_secret,
     render_node_config,
 )
-from raftkv.config import ListenConfig
-from raftkv.errors import RaftKvError
-from raftkv.lab.node import WISHES_VARIABLE
-from raftkv.lab.nodes import Node, Process
-from raftkv.lab.proxies import Doorway, ProxiedLinks
-from raftkv.processes import (
+from raftkv.deploy.processes import (
     ProcessRecord,
     identity_of,
     is_free,
@@ -47,6 +43,10 @@ from raftkv.processes import (
     node_environment,
     save_record,
 )
+from raftkv.errors import RaftKvError
+from raftkv.lab.node import WISHES_VARIABLE
+from raftkv.lab.nodes import Node, Process
+from raftkv.lab.proxies import Doorway, ProxiedLinks
 from raftkv.types import Member, NodeId
 
 _PREFIX = "raftkv-lab-"

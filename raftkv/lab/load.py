@@ -29,7 +29,7 @@ from typing import Any
 
 from raftkv import AsyncClient
 from raftkv.errors import DefiniteError, RequestError
-from raftkv.lab.verdict import (
+from raftkv.lab.checker import (
     Check,
     Increment,
     Outcome,

@@ -19,10 +19,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import raftkv.node
+from raftkv.config.loader import load_config
 from raftkv.errors import DiskFailedError, DiskFullError
-from raftkv.lab.wishes import Wishes
-from raftkv.replica.shell import SystemClock
-from raftkv.settings import load_config
+from raftkv.lab.fault_flags import Wishes
+from raftkv.replica.event_loop import SystemClock
 from raftkv.storage.disk import RealDisk, RealFile
 
 WISHES_VARIABLE = "LAB_WISHES"

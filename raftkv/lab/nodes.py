@@ -16,7 +16,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Protocol
 
-from raftkv.lab.wishes import Wishes
+from raftkv.lab.fault_flags import Wishes
 
 
 class Process(Protocol):

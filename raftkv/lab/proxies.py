@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from raftkv.client.protocol import split_address
-from raftkv.framing import HEADER_SIZE, decode_frame_header
+from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header
 from raftkv.lab.links import Direction, Links
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,

@@ -18,11 +18,11 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from raftkv.errors import RaftKvError
+from raftkv.lab.checker import Check, Outcome
 from raftkv.lab.cluster import LabCluster, LabNode
+from raftkv.lab.explanations import elected
 from raftkv.lab.load import LabLoad, now_us
-from raftkv.lab.reasons import elected
 from raftkv.lab.scenarios import Scenario
-from raftkv.lab.verdict import Check, Outcome
 
 # A healed cluster is whole within a second or two; the machine may be busy.
 _WHOLE_S_MAX = 60.0

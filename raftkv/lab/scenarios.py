@@ -19,7 +19,7 @@ from typing import NamedTuple, Protocol
 from raftkv.client.protocol import split_address
 from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
-from raftkv.lab.reasons import words
+from raftkv.lab.explanations import words
 
 _SLOW_S = 0.1
 _FLOOD_CONNECTIONS = 200

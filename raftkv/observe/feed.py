@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raftkv.observe.exchange import Exchange, Peer
-from raftkv.observe.journal import Happening
+from raftkv.observe.event_log import Happening
+from raftkv.observe.peer_reports import Exchange, Peer
 from raftkv.observe.reports import NodeReport
 from raftkv.types import NodeId
 

@@ -4,7 +4,7 @@ Owns the bounds and the counts; a few readings of a clock and searches a batch, 
 command.
 
 Who calls: the replica, through `replica.ports.Stopwatch`; its sync worker; `observe.loop_lag`.
-`observe.metrics` and `observe.reports` read.
+`observe.prometheus_metrics` and `observe.reports` read.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Latencies:
 
 
 class Timings:
-    """All histograms of a node; `observe.metrics` says what each one means."""
+    """All histograms of a node; `observe.prometheus_metrics` says what each one means."""
 
     def __init__(self) -> None:
         self.write = Latencies()

@@ -13,15 +13,15 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from raftkv.config import Config, is_loopback, is_wildcard, split_address
-from raftkv.observe.exchange import Exchange, Links
+from raftkv.config.schema import Config, is_loopback, is_wildcard, split_address
+from raftkv.observe.event_log import Journal
 from raftkv.observe.feed import Feed
-from raftkv.observe.journal import Journal
 from raftkv.observe.latencies import Timings
+from raftkv.observe.login import Visitors
 from raftkv.observe.pages import LivePages
+from raftkv.observe.peer_reports import Exchange, Links
 from raftkv.observe.reports import NodeReport, Surroundings, node_report
-from raftkv.observe.visitors import Visitors
-from raftkv.replica.log_tail import LogTail
+from raftkv.replica.log.tail import LogTail
 from raftkv.seams import Observer
 from raftkv.types import Status
 

@@ -27,7 +27,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Final, TextIO
 
-from raftkv.observe.journal import Journal
+from raftkv.observe.event_log import Journal
 
 LOGGER_NAME: Final = "raftkv"
 # Limit: an event may write this many lines at once, then one in each period.

@@ -10,7 +10,7 @@ user may look no longer is closed with the next picture; nothing that a page sen
     /page/...     its script and its style
     /api/live     the WebSocket
 
-Who calls: `observe.http` adds the routes. Tests: tests/unit/observe/test_pages.py.
+Who calls: `observe.admin_http` adds the routes. Tests: tests/unit/observe/test_pages.py.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from typing import Final, NamedTuple, Protocol
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from raftkv.observe.access import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
-from raftkv.observe.exchange import ORIGINS_MAX
-from raftkv.observe.visitors import Visit, Visitors, let_in
+from raftkv.observe.login import Visit, Visitors, let_in
+from raftkv.observe.origin_check import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
+from raftkv.observe.peer_reports import ORIGINS_MAX
 
 # How often the picture is made anew, and how long answers of the others are waited for.
 BEAT_S: Final = 0.25

@@ -4,7 +4,7 @@ Owns the fields and how they are read; nothing is kept. No report holds a key, a
 or a secret. Fields may be added, with a default, and never change their meaning: nodes
 of several versions ask each other while a cluster is upgraded.
 
-Pure, but for the clock of the caller. Who calls: `observe.exchange`.
+Pure, but for the clock of the caller. Who calls: `observe.peer_reports`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from raftkv.observe.latencies import BOUNDS_MS
-from raftkv.replica.log_tail import LogTail
+from raftkv.replica.log.tail import LogTail
 from raftkv.types import Status
 
 # Silence of a peer is told from here on: below, it only says when the last message was.

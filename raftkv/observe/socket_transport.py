@@ -5,8 +5,8 @@ while reading is paused, nothing more is taken from the browser than one frame a
 server holds before that; a browser that takes nothing makes the write buffer grow, and the protocol
 hears of it.
 
-Knows nothing of what the bytes mean. Who calls: `observe.channels`.
-Tests: tests/unit/observe/test_channels.py.
+Knows nothing of what the bytes mean. Who calls: `observe.console_socket`.
+Tests: tests/unit/observe/test_console_socket.py.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ class Listener(Protocol):
         ...
 
     def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """An entry of another node had requests of these forwards in it (`kv.marks`)."""
+        """Called when another node's entry contained requests of these forwards."""
         ...
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:

@@ -4,7 +4,7 @@ What each level proves is in `engine.syncobj_reads`; here the proof is checked
 first, on a clock read anew, and the read is executed at once. The store cannot change in
 between, so however long the read takes, its result was right at the moment of the check.
 
-Base of replica.replica.Replica. Tests: tests/unit/replica/test_read_levels.py,
+Base of replica.replica.Replica. Tests: tests/unit/replica/reads/test_read_levels.py,
 tests/sim/read_levels.py.
 """
 
@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftkv.kv.commands import ErrorReply
-from raftkv.replica.follower_reads import BEHIND, FollowerReads
-from raftkv.replica.reads import Read
+from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
+from raftkv.replica.reads.linearizable import Read
 from raftkv.replica.requests import Command, ReplicaRequests
 from raftkv.seams import SHUTTING_DOWN, Clock, Failure, Slot
 from raftkv.types import Index, Term

@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from raftkv.config import Config
+from raftkv.config.schema import Config
 from raftkv.engine.core import EngineSettings, RaftCore, SafetyViolationError, join_log
 from raftkv.engine.ready import (
     KIND_CONFIGURATION,
@@ -24,11 +24,11 @@ from raftkv.engine.ready import (
     SnapshotRecord,
 )
 from raftkv.errors import ProtocolError
-from raftkv.kv.image_loader import ImageLoader
+from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
-from raftkv.replica.agreement import check_not_diverged
-from raftkv.replica.entries import replay_entry
-from raftkv.replica.standing import Standing
+from raftkv.replica.cluster.admission import Standing
+from raftkv.replica.snapshots.corruption_check import check_not_diverged
+from raftkv.replica.writes.apply import replay_entry
 from raftkv.seams import Clock, Disk, Observer
 from raftkv.storage.damage import damaged
 from raftkv.storage.identity import Identity, load_identity, save_identity

@@ -9,7 +9,7 @@ one message a peer.
 Order of effects in a turn: persist (one write), send what may leave, apply what
 is committed, answer, sync (on a worker where the disk is slow; reports through
 `_report_synced`). A follower syncs before it applies. Nothing leaves before what
-it speaks for is durable: see `replica.outbox`.
+it speaks for is durable: see `replica.log.outbox`.
 
 A failed write or fsync, damaged data, a broken invariant and any error that nobody
 expected, in a turn or in the report of a worker, stop the node at once, with no
@@ -25,7 +25,7 @@ from collections.abc import Callable, Sequence
 from traceback import clear_frames
 from typing import cast
 
-from raftkv.config import Config
+from raftkv.config.schema import Config
 from raftkv.engine import messages
 from raftkv.engine.core import ContradictionError, RaftCore
 from raftkv.engine.ready import (
@@ -46,32 +46,24 @@ from raftkv.engine.ready import (
     Synced,
 )
 from raftkv.errors import DamagedDataError, IdentityRefusedError, ProtocolError, StorageError
-from raftkv.kv import levels
-from raftkv.kv.codec import encode_batch
-from raftkv.kv.scripting import TRANSACTION_TIME_FACTOR
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.lua.effects import TRANSACTION_TIME_FACTOR
 from raftkv.kv.store import KvStore
-from raftkv.replica import transfer
-from raftkv.replica.agreement import Agreement
-from raftkv.replica.arrivals import ARRIVALS_BYTES_MAX, Arrivals
-from raftkv.replica.batches import Batch, Batches
-from raftkv.replica.checkpoints import Checkpoints
-from raftkv.replica.clockwork import BatchClock
-from raftkv.replica.compaction import Compactor
-from raftkv.replica.dataset_limit import DatasetLimit
-from raftkv.replica.disk_space import DiskSpaceGuard, needed_bytes
-from raftkv.replica.durability import Durability
-from raftkv.replica.entries import EntryFailedError, report_failed_entry
-from raftkv.replica.follower_reads import FollowerReads
-from raftkv.replica.gathering import GATHER_CLIENTS_MIN, STOP_RETURN_MS, Gathering
-from raftkv.replica.guarded_worker import GuardedWorker
-from raftkv.replica.handover import Handover
-from raftkv.replica.history_bounds import HistoryBounds
-from raftkv.replica.journeys import Journeys
-from raftkv.replica.level_switch import LevelSwitch
-from raftkv.replica.log_reader import LogReader
-from raftkv.replica.membership import Membership, PendingChange
-from raftkv.replica.outbox import Outbox
-from raftkv.replica.placement import Placement
+from raftkv.replica.clock.batch_clock import BatchClock
+from raftkv.replica.clock.time_keeper import TimeKeeper
+from raftkv.replica.cluster.address_check import Placement
+from raftkv.replica.cluster.admission import Standing
+from raftkv.replica.cluster.leader_transfer import Handover
+from raftkv.replica.cluster.membership import Membership, PendingChange
+from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.incremental_work import Slices
+from raftkv.replica.log.disk_space import DiskSpaceGuard, needed_bytes
+from raftkv.replica.log.durability import Durability
+from raftkv.replica.log.group_commit import GATHER_CLIENTS_MIN, STOP_RETURN_MS, Gathering
+from raftkv.replica.log.inbox import ARRIVALS_BYTES_MAX, Arrivals
+from raftkv.replica.log.outbox import Outbox
+from raftkv.replica.log.reader import LogReader
 from raftkv.replica.ports import (
     Collector,
     Listener,
@@ -81,14 +73,22 @@ from raftkv.replica.ports import (
     stopped_by,
 )
 from raftkv.replica.read_levels import ReadLevels
-from raftkv.replica.reads import Reads
+from raftkv.replica.reads.follower_reads import FollowerReads
+from raftkv.replica.reads.linearizable import Reads
 from raftkv.replica.recovery import Recovered
 from raftkv.replica.requests import Command
-from raftkv.replica.script_stops import ScriptStops
-from raftkv.replica.slices import Slices
-from raftkv.replica.stalls import Stalls, decode_busy
-from raftkv.replica.standing import Standing
-from raftkv.replica.time_keeper import TimeKeeper
+from raftkv.replica.runtime.guarded_worker import GuardedWorker
+from raftkv.replica.runtime.stalls import Stalls, decode_busy
+from raftkv.replica.snapshots import transfer
+from raftkv.replica.snapshots.checkpoints import Checkpoints
+from raftkv.replica.snapshots.corruption_check import Agreement
+from raftkv.replica.snapshots.snapshotter import Compactor
+from raftkv.replica.tracing import Journeys
+from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
+from raftkv.replica.writes.history_compaction import HistoryBounds
+from raftkv.replica.writes.maxmemory import DatasetLimit
+from raftkv.replica.writes.proposals import Batch, Batches
+from raftkv.replica.writes.script_barrier import ScriptStops
 from raftkv.seams import (
     DISCARDED,
     NOT_LEADER,
@@ -144,7 +144,7 @@ class Replica(ReadLevels):
         gather_clients_min: int = GATHER_CLIENTS_MIN,
         arrivals_bytes_max: int = ARRIVALS_BYTES_MAX,
         collector: Collector | None = None,
-        newest_level: int = levels.NEWEST,
+        newest_level: int = cluster_version.NEWEST,
         stopwatches: Stopwatches | None = None,
     ) -> None:
         """Take over what recovery found; `start` begins.
@@ -164,7 +164,7 @@ class Replica(ReadLevels):
             gather_clients_min: Clients on their way for whom newcomers wait.
             arrivals_bytes_max: What a turn takes of messages, apart from the last one.
             collector: Hears of large batches that are applied.
-            newest_level: What this node claims to know, as `kv.levels` says.
+            newest_level: What this node claims to know, as `kv.catalog.cluster_version` says.
             stopwatches: Hear how long things take.
         """
         syncer = GuardedWorker(syncer, self.fail)
@@ -514,7 +514,7 @@ class Replica(ReadLevels):
             self._batches.fail_new(NOT_LEADER)
             return []
         proposals: list[Proposal] = []
-        self._batches.cuts_up = self.store.level >= levels.SAID
+        self._batches.cuts_up = self.store.level >= cluster_version.SAID
         if self._batches.has_scripts:
             if not self._scripts.may_run(self.store):
                 self._batches.hold_up(now_ms)
@@ -551,7 +551,7 @@ class Replica(ReadLevels):
 
     def _stamped(self, commands: Sequence[Command]) -> bytes:
         log_time_ms, lease_time_ms = self._batch_clock.stamp(self.store)
-        version = levels.batch_version(self._levels.written(self.store.level))
+        version = cluster_version.batch_version(self._levels.written(self.store.level))
         seed = self._random.getrandbits(63)
         return encode_batch(log_time_ms, lease_time_ms, seed, commands, version)
 
@@ -791,7 +791,7 @@ class Replica(ReadLevels):
             store.applied_index,
             core.configuration,
             commit_index=core.commit_index,
-            image_format=levels.image_format(store.level),
+            image_format=cluster_version.image_format(store.level),
         )
 
     def _entries_read(self, read: EntriesRead) -> None:

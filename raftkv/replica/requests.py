@@ -11,19 +11,19 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Any
 
-from raftkv.kv.commands import ErrorReply, Opcode
-from raftkv.replica.answers import deliver
-from raftkv.replica.batches import Batches
-from raftkv.replica.gathering import Gathering
-from raftkv.replica.handover import Handover
-from raftkv.replica.journeys import Journeys
-from raftkv.replica.level_switch import LevelSwitch
-from raftkv.replica.membership import Membership
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.replica.cluster.leader_transfer import Handover
+from raftkv.replica.cluster.membership import Membership
+from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.incremental_work import Slices
+from raftkv.replica.log.group_commit import Gathering
 from raftkv.replica.ports import Stopped
-from raftkv.replica.reads import Read, Reads
-from raftkv.replica.script_stops import ScriptStops
-from raftkv.replica.slices import Slices
+from raftkv.replica.reads.linearizable import Read, Reads
+from raftkv.replica.tracing import Journeys
 from raftkv.replica.views import ReplicaViews
+from raftkv.replica.writes.delivery import deliver
+from raftkv.replica.writes.proposals import Batches
+from raftkv.replica.writes.script_barrier import ScriptStops
 from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Failure, Slot
 from raftkv.types import MembershipChange, NodeId
 

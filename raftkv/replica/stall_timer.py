@@ -1,4 +1,4 @@
-"""Interrupts long commands with a timer signal, so that `replica.stalls` can announce them.
+"""Interrupts long commands with a timer signal, so that `replica.runtime.stalls` can announce them.
 
 The timer counts processor time, and Python runs the handler on the main thread between two
 bytecodes. So a process that is idle, frozen or waiting for its disk announces nothing, and no
@@ -18,7 +18,8 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Final
 
-from raftkv.replica import shell, stalls
+from raftkv.replica import event_loop
+from raftkv.replica.runtime import stalls
 
 TICK_S: Final = 0.01
 
@@ -72,7 +73,7 @@ def may_interrupt(frame: FrameType | None) -> bool:
         if module.startswith(_PROTECTED):
             return False
         # The shell has the clock, which protected code reads too.
-        if module.startswith(_INTERRUPTIBLE) and module != shell.__name__:
+        if module.startswith(_INTERRUPTIBLE) and module != event_loop.__name__:
             return True
         frame = frame.f_back
     return False

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
-from raftkv.replica.disk_space import DiskSpaceGuard
+from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.types import Index, NodeId, Saving, Status
 
 

@@ -7,25 +7,25 @@ Base of replica.replica.Replica. Tests: tests/unit/replica, tests/sim.
 
 from __future__ import annotations
 
-from raftkv.config import Config
+from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerHello
-from raftkv.kv import levels
-from raftkv.kv.history import History
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
-from raftkv.replica.agreement import Agreement
-from raftkv.replica.batches import Batches
-from raftkv.replica.compaction import Compactor
-from raftkv.replica.disk_space import DiskSpaceGuard
-from raftkv.replica.durability import Durability
-from raftkv.replica.handover import Handover
-from raftkv.replica.level_switch import LevelSwitch
-from raftkv.replica.log_tail import LogTail, log_tail
-from raftkv.replica.membership import Membership
-from raftkv.replica.placement import Placement
-from raftkv.replica.standing import Standing
+from raftkv.replica.clock.time_keeper import TimeKeeper
+from raftkv.replica.cluster.address_check import Placement
+from raftkv.replica.cluster.admission import Standing
+from raftkv.replica.cluster.leader_transfer import Handover
+from raftkv.replica.cluster.membership import Membership
+from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.log.disk_space import DiskSpaceGuard
+from raftkv.replica.log.durability import Durability
+from raftkv.replica.log.tail import LogTail, log_tail
+from raftkv.replica.snapshots.corruption_check import Agreement
+from raftkv.replica.snapshots.snapshotter import Compactor
 from raftkv.replica.status import build_status
-from raftkv.replica.time_keeper import TimeKeeper
+from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import Clock
 from raftkv.types import Configuration, Member, NodeId, Status, Term
 
@@ -132,14 +132,14 @@ class ReplicaViews:
 
     @property
     def level_required(self) -> int:
-        """What a peer must know to be linked with, as `kv.levels` says."""
+        """What a peer must know to be linked with, as `kv.catalog.cluster_version` says."""
         return self._levels.required(self.store.level)
 
     @property
     def is_raising_level(self) -> bool:
         """Whether newer formats are about to begin, as in the first moments of a cluster."""
         level, switch = self.store.level, self._levels
-        if level == levels.UNKNOWN and not self._core.is_leader:
+        if level == cluster_version.UNKNOWN and not self._core.is_leader:
             # Members may still be starting; a leader does not wait for those that are down.
             return switch.may_all_know_the_newest
         return level < switch.newest and not switch.held_back_by(level, self.configuration)

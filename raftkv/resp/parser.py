@@ -21,7 +21,7 @@ import re
 
 import hiredis
 
-from raftkv.growing_bytes import GrowingBytes
+from raftkv.encoding.byte_buffer import GrowingBytes
 from raftkv.resp.inline import UnbalancedQuotesError, split_inline
 
 Request = list[bytes]

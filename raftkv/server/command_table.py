@@ -1,6 +1,6 @@
 """One table of all commands: what each is called, takes, touches and does.
 
-`CommandTable` joins the rows of `kv.catalog` with the parsers of the data
+`CommandTable` joins the rows of `kv.catalog.table` with the parsers of the data
 families and the handlers of the server's own families. The front-end looks a
 command up here once a request; COMMAND, COMMAND DOCS, INFO commandstats, MOVED
 and docs/reference/commands.md are made from the same rows.
@@ -17,12 +17,12 @@ from copy import copy
 from typing import Any
 
 from raftkv.errors import CommandError
-from raftkv.kv.acts import acts_inside
-from raftkv.kv.arguments import Parser, RunParser
-from raftkv.kv.catalog import ROWS, Row
-from raftkv.kv.categories import categories_of
-from raftkv.kv.key_places import ONCE_WORDS
-from raftkv.kv.syntax import shape_of
+from raftkv.kv.acl.audited_commands import acts_inside
+from raftkv.kv.catalog.acl_categories import categories_of
+from raftkv.kv.catalog.arguments import Parser, RunParser
+from raftkv.kv.catalog.key_specs import ONCE_WORDS
+from raftkv.kv.catalog.syntax import shape_of
+from raftkv.kv.catalog.table import ROWS, Row
 
 # Takes the client's connection and the words of the request.
 Handler = Callable[[Any, list[bytes]], object]

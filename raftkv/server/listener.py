@@ -16,14 +16,14 @@ import secrets
 import ssl
 from collections.abc import Callable
 
-from raftkv.config import Config
+from raftkv.config.schema import Config
 from raftkv.seams import PEER_PUBLISH, Clock, Observer
-from raftkv.server.command_set import standard_commands
 from raftkv.server.command_table import CommandTable
-from raftkv.server.connection import ClientConnection, ClientService
-from raftkv.server.encrypted import EncryptedConnection
+from raftkv.server.commands.registry import standard_commands
+from raftkv.server.net.connection import ClientConnection, ClientService
+from raftkv.server.net.tls_connection import EncryptedConnection
+from raftkv.server.net.tls_recheck import Recertified
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
-from raftkv.server.recertified import Recertified
 from raftkv.server.service import Service
 from raftkv.server.statistics import Statistics
 from raftkv.transport.listener import Listener

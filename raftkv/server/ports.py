@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Any, Protocol
 
-from raftkv.kv.access.judge import Refusal
-from raftkv.kv.access.users import Users
-from raftkv.kv.history import History
+from raftkv.kv.acl.checker import Refusal
+from raftkv.kv.acl.users import Users
+from raftkv.kv.state.history import History
 from raftkv.seams import Network, Slot
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
 
@@ -63,7 +63,7 @@ class ReplicaListener(Protocol):
         ...
 
     def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """An entry of another node had requests of these forwards in it (`kv.marks`)."""
+        """Called when another node's entry contained requests of these forwards."""
         ...
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:
@@ -81,7 +81,7 @@ class Store(Protocol):
 
     @property
     def level(self) -> int:
-        """What all members understand, as `kv.levels` says."""
+        """What all members understand, as `kv.catalog.cluster_version` says."""
         ...
 
     @property

@@ -13,52 +13,52 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Generic, Protocol, TypeVar
 
-from raftkv.config import Config
+from raftkv.config.schema import Config
 from raftkv.errors import CommandError, format_traceback
-from raftkv.kv.acts import ScriptAct
-from raftkv.kv.history import Change, History
+from raftkv.kv.acl.audited_commands import ScriptAct
+from raftkv.kv.state.history import Change, History
+from raftkv.resp.encoder import encode_error
 from raftkv.resp.parser import Request
-from raftkv.resp.values import encode_error
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Clock, Observer
-from raftkv.server.accounts import Accounts
-from raftkv.server.agenda import Agenda
-from raftkv.server.allowance import Allowance
-from raftkv.server.audit import note_script
-from raftkv.server.blocking import BlockedClients
-from raftkv.server.changes_of_users import ChangesOfUsers
-from raftkv.server.client import Client
-from raftkv.server.clients import Clients, OpenClient
+from raftkv.server.auth.accounts import Accounts
+from raftkv.server.auth.acl_log import Denials
+from raftkv.server.auth.initial_password import FirstPassword, open_address
+from raftkv.server.auth.logins import Logins
+from raftkv.server.auth.quotas import Quotas
+from raftkv.server.auth.rate_limiter import Quota
+from raftkv.server.blocking.blocked_clients import BlockedClients
+from raftkv.server.clients.client_pause import Pauses
+from raftkv.server.clients.flush_queue import Agenda
+from raftkv.server.clients.memory_budget import Allowance
+from raftkv.server.clients.multi import Transaction
+from raftkv.server.clients.redirect_close import Parting
+from raftkv.server.clients.registry import Clients, OpenClient
+from raftkv.server.clients.reply_sink import Client
+from raftkv.server.clients.request_hooks import Place, Stage
+from raftkv.server.clients.session import Session
+from raftkv.server.cluster.bgsave import Saves
+from raftkv.server.cluster.leader_tracker import Situation
 from raftkv.server.command_table import CommandTable
-from raftkv.server.context import Context
-from raftkv.server.denials import Denials
-from raftkv.server.dispatch import RequestDispatcher
-from raftkv.server.first_password import FirstPassword, open_address
-from raftkv.server.forwarding import Forwarder
-from raftkv.server.holding import Holding
-from raftkv.server.keyspace_events import KeyspaceEvents
-from raftkv.server.logins import Logins
-from raftkv.server.mailbox import Mailbox, Senders
-from raftkv.server.metering import Quota
-from raftkv.server.monitors import Monitors
-from raftkv.server.parting import Parting
-from raftkv.server.pauses import Pauses
+from raftkv.server.diagnostics.slowlog_sampler import SlowRuns
+from raftkv.server.pipeline.acl_reset import Resets
+from raftkv.server.pipeline.acl_setuser import ChangesOfUsers
+from raftkv.server.pipeline.audit import note_script
+from raftkv.server.pipeline.context import Context
+from raftkv.server.pipeline.dispatch import RequestDispatcher
+from raftkv.server.pipeline.forwarding import Forwarder
+from raftkv.server.pipeline.leader_wait import Holding
+from raftkv.server.pipeline.request_pipeline import RequestStream
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
-from raftkv.server.publications import Publications
-from raftkv.server.quotas import Quotas
-from raftkv.server.request_stages import Place, Stage
-from raftkv.server.resets import Resets
-from raftkv.server.saves import Saves
-from raftkv.server.sentinel_events import SentinelEvents
-from raftkv.server.session import Session
-from raftkv.server.situation import Situation
-from raftkv.server.slow_runs import SlowRuns
-from raftkv.server.standing_rights import first_refusal
+from raftkv.server.push.acl_recheck import first_refusal
+from raftkv.server.push.client_tracking import Tracking
+from raftkv.server.push.key_watches import WatchHub
+from raftkv.server.push.keyspace_events import KeyspaceEvents
+from raftkv.server.push.mailbox import Mailbox, Senders
+from raftkv.server.push.monitor import Monitors
+from raftkv.server.push.pubsub import Subscriptions
+from raftkv.server.push.pubsub_relay import Publications
+from raftkv.server.push.sentinel_events import SentinelEvents
 from raftkv.server.statistics import Rates, Statistics
-from raftkv.server.stream import RequestStream
-from raftkv.server.subscriptions import Subscriptions
-from raftkv.server.tracking import Tracking
-from raftkv.server.transactions import Transaction
-from raftkv.server.watches import WatchHub
 from raftkv.types import NodeId, Status
 
 

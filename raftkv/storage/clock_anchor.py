@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from typing import NamedTuple
 
-from raftkv.framing import HEADER_SIZE, decode_frame_header, encode_frame, verify_frame
+from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header, encode_frame, verify_frame
 from raftkv.seams import Disk
 
 ANCHOR_NAME = "clock"

@@ -29,7 +29,7 @@ from raftkv.errors import (
     StorageError,
 )
 from raftkv.seams import DataKeys
-from raftkv.storage.data_keys import NO_KEYS
+from raftkv.storage.encryption_keys import NO_KEYS
 
 LOCK_NAME = "lock"
 _ZEROS = bytes(1024 * 1024)

@@ -8,7 +8,7 @@ Invariant: the file grows only while far more than it takes is free, and never f
 disk; what a snapshot has used of it is taken again first of all. Whoever starts finds it
 as it was, or not at all.
 
-Who calls: `storage.snapshots`, and `replica.reserve` on a worker.
+Who calls: `storage.snapshots`, and `replica.log.disk_reserve` on a worker.
 """
 
 from __future__ import annotations

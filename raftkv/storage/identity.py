@@ -17,11 +17,11 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 
+from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header, encode_frame, verify_frame
 from raftkv.errors import IdentityRefusedError
-from raftkv.framing import HEADER_SIZE, decode_frame_header, encode_frame, verify_frame
 from raftkv.seams import Disk
 from raftkv.storage.damage import damaged, too_new
-from raftkv.storage.spread_syncs import sync_unpromised
+from raftkv.storage.incremental_sync import sync_unpromised
 from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
 
 IDENTITY_NAME = "identity"

@@ -12,8 +12,8 @@ from __future__ import annotations
 import contextlib
 
 from raftkv.seams import Disk
-from raftkv.storage.data_keys import key_id
-from raftkv.storage.sealed_file import read_label
+from raftkv.storage.encrypted_file import read_label
+from raftkv.storage.encryption_keys import key_id
 from raftkv.storage.snapshots import DIRECTORY as SNAPSHOTS
 from raftkv.storage.wal_format import (
     DIRECTORY,

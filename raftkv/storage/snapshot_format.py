@@ -17,8 +17,8 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from raftkv import deflate
-from raftkv.framing import (
+from raftkv.encoding import deflate
+from raftkv.encoding.framing import (
     HEADER_SIZE,
     FrameHeader,
     decode_frame_header,
@@ -33,7 +33,7 @@ VERSION = 1
 KIND_HEADER = 48
 KIND_CHUNK = 49
 KIND_FOOTER = 50
-# Of an encrypted file, around all others: see `storage.sealed_file`.
+# Of an encrypted file, around all others: see `storage.encrypted_file`.
 KIND_BLOCK = 51
 
 HASH_SIZE = 16

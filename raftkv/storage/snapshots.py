@@ -24,7 +24,8 @@ from raftkv.errors import DamagedDataError, DiskFullError, ProtocolError
 from raftkv.seams import Disk, DiskFile
 from raftkv.storage.damage import damaged, too_new
 from raftkv.storage.disk_reserve import RESERVE_NAME, DiskReserve
-from raftkv.storage.sealed_file import VERSION, begin_file, open_file, read_label
+from raftkv.storage.encrypted_file import VERSION, begin_file, open_file, read_label
+from raftkv.storage.incremental_sync import SpreadSyncs, sync_unpromised
 from raftkv.storage.snapshot_format import (
     DIGEST_SIZE,
     FOOTER_SIZE,
@@ -40,7 +41,6 @@ from raftkv.storage.snapshot_format import (
     read_header,
     walk,
 )
-from raftkv.storage.spread_syncs import SpreadSyncs, sync_unpromised
 from raftkv.types import SnapshotMeta
 
 DIRECTORY = "snapshots"

@@ -20,12 +20,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
+from raftkv.encoding.framing import HEADER_SIZE, encode_frame_header
 from raftkv.engine.ready import LogEntry, RecoveredLog, SnapshotRecord, WalRecord
 from raftkv.errors import DiskFailedError, DiskFullError, NoSpaceAtSyncError
-from raftkv.framing import HEADER_SIZE, encode_frame_header
 from raftkv.seams import Disk, DiskFile, Observer
 from raftkv.storage.damage import damaged
-from raftkv.storage.data_keys import SEAL_BYTES
+from raftkv.storage.encryption_keys import SEAL_BYTES
 from raftkv.storage.wal_format import (
     BATCH_HEAD,
     DIRECTORY,

@@ -20,6 +20,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header, encode_frame, verify_frame
 from raftkv.engine.ready import (
     EntryRecord,
     HardStateRecord,
@@ -27,9 +28,8 @@ from raftkv.engine.ready import (
     TruncateRecord,
     WalRecord,
 )
-from raftkv.framing import HEADER_SIZE, decode_frame_header, encode_frame, verify_frame
 from raftkv.seams import Cipher
-from raftkv.storage.data_keys import LABEL_BYTES
+from raftkv.storage.encryption_keys import LABEL_BYTES
 from raftkv.types import HardState, Index, NodeId, Term
 
 VERSION = 2

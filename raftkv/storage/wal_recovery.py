@@ -21,7 +21,8 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
 
-from raftkv.engine.evicted import (
+from raftkv.encoding.framing import HEADER_SIZE, MAGIC
+from raftkv.engine.log_on_disk import (
     ENTRY_OVERHEAD_BYTES,
     EvictedEntries,
     excess,
@@ -29,7 +30,6 @@ from raftkv.engine.evicted import (
 )
 from raftkv.engine.ready import EntryRecord, LogEntry, SnapshotRecord, TruncateRecord, WalRecord
 from raftkv.errors import DamagedDataError
-from raftkv.framing import HEADER_SIZE, MAGIC
 from raftkv.seams import Cipher, Disk, DiskFile, Observer
 from raftkv.storage.damage import damaged, too_new
 from raftkv.storage.wal_format import (

@@ -18,12 +18,12 @@ import hashlib
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from raftkv.engine.evicted import EvictedEntries
+from raftkv.encoding.framing import HEADER_SIZE
+from raftkv.engine.log_on_disk import EvictedEntries
 from raftkv.engine.ready import LogEntry
 from raftkv.errors import DiskFailedError, DiskFullError
-from raftkv.framing import HEADER_SIZE
 from raftkv.seams import Cipher, Disk, DiskFile
-from raftkv.storage.spread_syncs import sync_unpromised, take_space
+from raftkv.storage.incremental_sync import sync_unpromised, take_space
 from raftkv.storage.wal_format import (
     DIGEST_SIZE,
     DIRECTORY,

@@ -17,10 +17,10 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftkv.config import split_address
+from raftkv.config.schema import split_address
 from raftkv.transport.handshake import HandshakeState
 from raftkv.transport.link import PeerLink
-from raftkv.transport.names import KnownName
+from raftkv.transport.resolver import KnownName
 
 _TLS_HANDSHAKE_TIMEOUT_S: Final = 5.0
 # A link that comes up and breaks sooner than this does not reset the back-off.

@@ -6,14 +6,14 @@ number of times however small the pieces are; memory is what has arrived of one
 frame, never what its header declares; once the stream is broken nothing more
 comes out of it.
 
-Who calls: `transport.link`. The layout of a frame is `raftkv.framing`.
+Who calls: `transport.link`. The layout of a frame is `raftkv.encoding.framing`.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from raftkv.framing import (
+from raftkv.encoding.framing import (
     HEADER_SIZE,
     MAGIC,
     FrameHeader,

@@ -28,8 +28,8 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from raftkv.encoding.framing import encode_frame
 from raftkv.engine.ready import PeerHello
-from raftkv.framing import encode_frame
 from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId, NodeId
 
 # Kinds from 240 on are the link's own and never reach the replica.

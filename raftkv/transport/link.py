@@ -22,7 +22,7 @@ import time
 from collections.abc import Callable, Collection
 from typing import Any, Protocol, cast
 
-from raftkv.framing import HEADER_SIZE, encode_frame, encode_frame_header
+from raftkv.encoding.framing import HEADER_SIZE, encode_frame, encode_frame_header
 from raftkv.transport.frames import Frame, FrameDecoder
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,

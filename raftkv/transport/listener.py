@@ -27,7 +27,7 @@ import struct
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from raftkv.config import split_address
+from raftkv.config.schema import split_address
 from raftkv.seams import Observer
 
 # Connections that may wait to be accepted, where the system's limit allows (Linux: 4096).

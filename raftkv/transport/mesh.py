@@ -11,7 +11,7 @@ what a frame means. Invariants:
 * `on_up`, then any number of `on_frames`, then `on_down`, for each link once;
 * no callback runs inside a call of `send`, `flush`, `announce` or `set_members`.
 
-Who calls: `replica.shell` (one thread, that of the event loop), `node`.
+Who calls: `replica.event_loop` (one thread, that of the event loop), `node`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from raftkv.config import Limits, is_loopback
+from raftkv.config.schema import Limits, is_loopback
 from raftkv.engine.ready import PeerHello
 from raftkv.errors import ConfigError
 from raftkv.seams import Observer
@@ -45,9 +45,9 @@ from raftkv.transport.handshake import (
 )
 from raftkv.transport.link import PeerLink
 from raftkv.transport.listener import Listener
-from raftkv.transport.secret import PeerSecrets, sign
+from raftkv.transport.peer_secret import PeerSecrets, sign
 from raftkv.transport.side_links import SideLinks
-from raftkv.transport.totals import LinkTotals
+from raftkv.transport.statistics import LinkTotals
 from raftkv.types import Member, NodeId
 
 # Limit: connections that have not proven anything yet. A new one above it takes

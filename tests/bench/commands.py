@@ -17,7 +17,7 @@ import sys
 import time
 from collections import defaultdict
 
-from raftkv.kv.codec import encode_batch
+from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.store import KvStore
 from tests.unit.server.harness import Node, encode
 

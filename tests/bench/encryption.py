@@ -24,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from raftkv.storage.data_keys import add_data_key, load_data_keys
+from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.bench.turns import ATTEMPTS, Group, load
 from tests.bench.watchers import processor_s
 from tests.integration.cluster import Cluster

@@ -12,12 +12,12 @@ import sys
 import time
 from collections.abc import Iterator
 
-from raftkv.kv.commands import Command, Opcode
-from raftkv.kv.image_loader import ImageLoader
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
 from tests.bench.kv_slices import report
+from tests.unit.kv.commands.test_collections import ADD, TYPES
 from tests.unit.kv.driver import apply
-from tests.unit.kv.test_collections import ADD, TYPES
 
 CHANGES = 2000
 

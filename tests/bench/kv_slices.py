@@ -1,7 +1,7 @@
 """Prints what the store costs: a SET at apply, and the longest slices at a million keys.
 
 Run as `python -m tests.bench.kv_slices [keys]`. Processor time, garbage
-collection off. Nothing is asserted: `tests/unit/kv/test_slice_costs.py` guards
+collection off. Nothing is asserted: `tests/unit/kv/test_incremental_costs.py` guards
 the ratios.
 """
 
@@ -13,12 +13,12 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 
-from raftkv.kv.codec import decode_batch, encode_batch
-from raftkv.kv.commands import Opcode
-from raftkv.kv.image_loader import ImageLoader
+from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
 from tests.unit.kv.driver import apply
-from tests.unit.kv.test_slice_costs import batches_of_sets, frees, scan_pages
+from tests.unit.kv.test_incremental_costs import batches_of_sets, frees, scan_pages
 
 BATCHES = 2000
 BATCH_SETS = 100

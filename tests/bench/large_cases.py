@@ -13,8 +13,8 @@ import random
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from raftkv.config import Limits
-from raftkv.kv.catalog import ROWS
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog.table import ROWS
 
 Words = list[bytes]
 

@@ -26,13 +26,13 @@ from itertools import islice, pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import levels
-from raftkv.kv.commands import WRITE_OPCODES, ErrorReply, Opcode
-from raftkv.kv.families import PARSERS
-from raftkv.kv.known_scripts import digest_of
-from raftkv.kv.rehearsal import has_script
+from raftkv.kv.apply.registry import PARSERS
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import WRITE_OPCODES, ErrorReply, Opcode
+from raftkv.kv.lua.dry_run import has_script
+from raftkv.kv.state.script_cache import digest_of
 from raftkv.kv.store import KvStore
 from tests.bench.large_cases import DATA_SETS, SKETCHES, Words, lines_of, loads_of, request_of
 from tests.integration.cluster import Cluster
@@ -74,7 +74,7 @@ class BareStore:
     def __init__(self) -> None:
         self._store, self._scripts, self._limits = KvStore(), scripting(), Limits()
         self._store.run_scripts_with(self._scripts)
-        apply(self._store, [(int(Opcode.SET_LEVEL), levels.NEWEST)])
+        apply(self._store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
 
     def takes(self, line: str) -> bool:
         """Whether the store itself knows the command."""

@@ -27,7 +27,7 @@ from pathlib import Path
 import aiohttp
 from playwright.sync_api import Page, sync_playwright
 
-from raftkv.config import split_address
+from raftkv.config.schema import split_address
 from tests.integration.browser import DESK, QUIET, headline
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.wire import Wire

@@ -25,10 +25,10 @@ from typing import Any, NamedTuple
 
 from raftkv.cli.main import main
 from raftkv.node import Node
+from raftkv.replica.event_loop import ThreadWorker
 from raftkv.replica.replica import Replica
-from raftkv.replica.shell import ThreadWorker
-from raftkv.server.connection import ClientConnection
 from raftkv.server.listener import ClientListener
+from raftkv.server.net.connection import ClientConnection
 from raftkv.transport.link import PeerLink
 from raftkv.transport.mesh import PeerMesh
 

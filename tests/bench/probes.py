@@ -22,7 +22,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftkv.cli.bench_samples import Histogram, Samples, merge, percentile_ms
+from raftkv.cli.benchmark.samples import Histogram, Samples, merge, percentile_ms
 from tests.integration.cluster import ROOT
 
 WRITERS = 3

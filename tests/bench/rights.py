@@ -15,7 +15,7 @@ import tempfile
 from dataclasses import replace
 from pathlib import Path
 
-from raftkv.cli.bench_load import Load
+from raftkv.cli.benchmark.load import Load
 from raftkv.client.protocol import Login
 from tests.bench.tls import KEYS, LONGEST_S, PATIENT, WORKLOADS, Rate, rate_of
 from tests.integration.cluster import Cluster

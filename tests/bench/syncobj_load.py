@@ -22,7 +22,7 @@ from typing import Any
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf
 from pysyncobj.batteries import ReplDict
 
-from raftkv.cli.bench_samples import Samples
+from raftkv.cli.benchmark.samples import Samples
 
 # The best of a search over tick, append period and batching; see docs/performance.md.
 TUNED = {

@@ -25,7 +25,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.cli.bench_load import Load, Requests, run_load
+from raftkv.cli.benchmark.load import Load, Requests, run_load
 from raftkv.client.protocol import Login
 from raftkv.client.tls import Tls
 from tests.integration.cluster import Cluster

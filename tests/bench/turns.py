@@ -29,15 +29,15 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from raftkv.cluster_files import write_cluster
-from raftkv.kv.commands import Opcode
+from raftkv.config.loader import load_config
+from raftkv.deploy.cluster_files import write_cluster
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.replica.event_loop import SystemClock
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
-from raftkv.replica.shell import SystemClock
 from raftkv.seams import Failure
-from raftkv.settings import load_config
-from raftkv.storage.data_keys import NO_KEYS, DataKeys
 from raftkv.storage.disk import RealDisk
+from raftkv.storage.encryption_keys import NO_KEYS, DataKeys
 from raftkv.types import NodeId
 
 T = TypeVar("T")

@@ -13,8 +13,8 @@ import argparse
 import json
 import sys
 
-from raftkv.cli.bench import report
-from raftkv.cli.bench_load import Load, Requests, run_load
+from raftkv.cli.benchmark.load import Load, Requests, run_load
+from raftkv.cli.commands.bench import report
 
 _WAIT = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$4\r\n1000\r\n"
 

@@ -16,8 +16,8 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from raftkv.cluster_files import PEER_SECRET_NAME, ensure_peer_secret, render_node_config
-from raftkv.config import ListenConfig
+from raftkv.config.schema import ListenConfig
+from raftkv.deploy.cluster_files import PEER_SECRET_NAME, ensure_peer_secret, render_node_config
 from raftkv.lab.nodes import Process
 from raftkv.types import Member, NodeId
 from tests.chaos.platter import BALLAST, clear_directory, cut_power, forget_platter

@@ -23,7 +23,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv import Client, LeaseLostError, RequestError
-from raftkv.client.outside import boot_s
+from raftkv.client.environment import boot_s
 
 # How long a lock is held if nothing goes wrong, and pauses within.
 HELD_S = (0.3, 2.0)

@@ -22,8 +22,8 @@ import threading
 from pathlib import Path
 
 from raftkv.lab import node
+from raftkv.lab.fault_flags import Wishes
 from raftkv.lab.node import FaultyDisk, FaultyFile
-from raftkv.lab.wishes import Wishes
 from raftkv.storage.disk import RealDisk, RealFile
 
 SECTOR_BYTES = 512

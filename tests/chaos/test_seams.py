@@ -9,8 +9,8 @@ import hiredis
 import pytest
 
 from raftkv.errors import DiskFailedError
+from raftkv.lab.fault_flags import Wishes
 from raftkv.lab.node import FaultyClock
-from raftkv.lab.wishes import Wishes
 from tests.chaos.failover import gap_ms
 from tests.chaos.load import Recorder, is_read, judge, now_us, request, result_of
 from tests.chaos.platter import SECTOR_BYTES, PlatterDisk, cut_power

@@ -23,7 +23,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from raftkv.kv import levels
+from raftkv.kv.catalog import cluster_version
 from tests.chaos.asking import fill
 from tests.chaos.judgement import Witnesses, add_report_option
 from tests.chaos.script import Script
@@ -200,7 +200,9 @@ class Upgrade:
     def _wait_for_switch(self) -> None:
         def switched() -> bool:
             statuses = [node.status() for node in self._cluster.nodes]
-            return all(one is not None and one.get("level") == levels.NEWEST for one in statuses)
+            return all(
+                one is not None and one.get("level") == cluster_version.NEWEST for one in statuses
+            )
 
         self._cluster.wait_until(switched, "all nodes use what the new version knows")
 

@@ -17,10 +17,10 @@ from random import Random
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.access.coverage import CATEGORIES, CONTAINERS, NAMES
-from raftkv.kv.access.judge import Judge
-from raftkv.kv.access.preparation import prepared
-from raftkv.kv.access.users import User
+from raftkv.kv.acl.checker import Judge
+from raftkv.kv.acl.command_sets import CATEGORIES, CONTAINERS, NAMES
+from raftkv.kv.acl.setuser import prepared
+from raftkv.kv.acl.users import User
 from tests.differential.catalog import CATALOG
 from tests.differential.draw import Draw, Words
 from tests.differential.redis_process import Failed, RedisConnection, running_redis

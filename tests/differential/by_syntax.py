@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from raftkv.kv.catalog import Row
-from raftkv.kv.syntax import Argument, arguments_of
+from raftkv.kv.catalog.syntax import Argument, arguments_of
+from raftkv.kv.catalog.table import Row
 from tests.differential.draw import PATTERNS, Draw, Words
 
 TYPES = {"bitmap": "string", "sorted-set": "zset", "geo": "zset", "generic": "any"}

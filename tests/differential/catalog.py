@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from raftkv.kv.catalog import ROWS
-from raftkv.kv.dumps import seal
-from raftkv.kv.families import PARSERS
+from raftkv.kv.apply.registry import PARSERS
+from raftkv.kv.catalog.table import ROWS
+from raftkv.kv.rdb.dump_restore import seal
 from tests.differential.by_syntax import drawn
 from tests.differential.draw import FLOATS, PATTERNS, Draw, Words
 from tests.unit.kv.redis_payloads import PAYLOADS

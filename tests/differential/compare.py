@@ -10,10 +10,10 @@ from typing import Any
 
 import msgspec
 
-from raftkv.config import Limits
-from raftkv.kv.dumps import TYPE_STRING, parse_restore
-from raftkv.kv.hashes import Hash
-from raftkv.kv.sets import Set
+from raftkv.config.schema import Limits
+from raftkv.kv.commands.hashes import Hash
+from raftkv.kv.commands.sets import Set
+from raftkv.kv.rdb.dump_restore import TYPE_STRING, parse_restore
 from tests.differential.replies import Double, Failed, Map
 
 # Both sides read the clock, one after the other.

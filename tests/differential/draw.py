@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random
 
-from raftkv.kv.catalog import ROWS
+from raftkv.kv.catalog.table import ROWS
 
 KEYS = [b"a", b"b", b"c", b"d", b"{t}x", b"{t}y", b"", b"\x00\xff\r\n"]
 ELEMENTS = [b"m%d" % number for number in range(12)] + [

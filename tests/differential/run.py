@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from raftkv.kv.catalog import ROWS
+from raftkv.kv.catalog.table import ROWS
 from tests.differential.catalog import CATALOG, PLACES, WEIGHTS
 from tests.differential.compare import EXCEPTIONS
 from tests.differential.draw import BLOCKING, Draw, Words

@@ -8,18 +8,18 @@ from io import BytesIO
 from random import Random
 from typing import Any
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.codec import encode_batch
-from raftkv.kv.rehearsal import has_script
-from raftkv.kv.result_keys import client_result
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.request_keys import qualify
+from raftkv.kv.catalog.result_keys import client_result
+from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.store import KvStore
-from raftkv.kv.stored_requests import qualify
-from raftkv.resp.values import encode
-from raftkv.server.command_set import standard_commands
+from raftkv.resp.encoder import encode
+from raftkv.server.clients.multi import ABORTED
 from raftkv.server.command_table import Kind, check_inside
+from raftkv.server.commands.registry import standard_commands
 from raftkv.server.ports import Command
-from raftkv.server.transactions import ABORTED
 from raftkv.types import NoList
 from tests.differential.replies import Failed, Simple, read_reply
 from tests.unit.kv.driver import apply_scripts, scripting

@@ -9,8 +9,8 @@ import re
 
 import pytest
 
-from raftkv.config import Limits
-from raftkv.kv.catalog import ROWS
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog.table import ROWS
 from tests.cases import first_short
 from tests.differential.pair import Pair, words
 from tests.differential.replies import Failed

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.kv.dumps import seal
+from raftkv.kv.rdb.dump_restore import seal
 from tests.differential.pair import Pair
 from tests.differential.replies import Simple
 from tests.unit.kv.redis_payloads import PAYLOADS

@@ -9,11 +9,13 @@ import hashlib
 from io import BytesIO
 from typing import get_args
 
-from raftkv.cli.kv_dumps import DumpFile, Maker
-from raftkv.cli.rdb_file import RdbFile
-from raftkv.cli.redis_parts import parts_of
-from raftkv.cluster_files import local_members, render_node_config
-from raftkv.config import ListenConfig
+from raftkv.cli.migrate.etcd_consul import DumpFile, Maker
+from raftkv.cli.migrate.rdb_file import RdbFile
+from raftkv.cli.migrate.redis_chunks import parts_of
+from raftkv.config.loader import parse_config
+from raftkv.config.schema import ListenConfig
+from raftkv.deploy.cluster_files import local_members, render_node_config
+from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.errors import (
     ConfigError,
     DamagedDataError,
@@ -21,18 +23,16 @@ from raftkv.errors import (
     ProtocolError,
     RaftKvError,
 )
-from raftkv.framing import HEADER_SIZE
-from raftkv.settings import parse_config
-from raftkv.storage.data_keys import DataKeys, make_key, parse_keys
+from raftkv.storage.encrypted_file import SealedFile
+from raftkv.storage.encryption_keys import DataKeys, make_key, parse_keys
 from raftkv.storage.identity import IDENTITY_NAME, Identity, load_identity, save_identity
 from raftkv.storage.key_report import keys_in_use
-from raftkv.storage.sealed_file import SealedFile
 from raftkv.storage.snapshot_format import FOOTER_SIZE, KIND_FOOTER
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal_format import segment_tag
 from tests.fuzz.target import Script, Target, frame_ends, sign, signed, some
+from tests.unit.cli.migrate.test_etcd_consul import DUMPS
 from tests.unit.cli.rdb import EVERYTHING, database, entry, file_of, string
-from tests.unit.cli.test_kv_dumps import DUMPS
 from tests.unit.storage.crashing_disk import Content, CrashingDisk
 from tests.unit.storage.wal_steps import recover, segments, three_segments
 

@@ -6,12 +6,12 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv import dumps
-from raftkv.kv.codec import decode_batch, encode_batch
-from raftkv.kv.commands import Opcode
-from raftkv.kv.image_loader import ImageLoader
+from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.rdb import dump_restore
+from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
 from tests.fuzz.target import Script, Target, chunks
 from tests.unit.kv.redis_payloads import PAYLOADS
@@ -121,14 +121,16 @@ def run_dump(data: bytes) -> None:
     """Anything behind a right checksum is refused, or a value that DUMP returns as it is read."""
     store = KvStore()
     try:
-        command = dumps.parse_restore([b"", b"k", b"0", dumps.seal(data, 10)], Limits())
+        command = dump_restore.parse_restore(
+            [b"", b"k", b"0", dump_restore.seal(data, 10)], Limits()
+        )
     except CommandError:
         return
     dump = (int(Opcode.DUMP), b"k")
     done, written = store.apply(1, encode_batch(1, 1, 1, [command, dump]))
     assert done == "OK"
     assert isinstance(written, bytes)
-    again = dumps.parse_restore([b"", b"k", b"0", written], Limits())
+    again = dump_restore.parse_restore([b"", b"k", b"0", written], Limits())
     assert KvStore().apply(1, encode_batch(1, 1, 1, [again, dump]))[1] == written
 
 

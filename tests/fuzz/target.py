@@ -13,7 +13,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from raftkv.framing import HEADER_SIZE, MAGIC
+from raftkv.encoding.framing import HEADER_SIZE, MAGIC
 
 _LENGTH = struct.Struct("<I")
 

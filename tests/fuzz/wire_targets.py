@@ -8,16 +8,16 @@ from typing import Any
 
 import msgspec
 
-from raftkv.client.route import Route
+from raftkv.client.topology import Route
 from raftkv.client.watching import Watching
+from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.engine import messages
 from raftkv.errors import ProtocolError, RequestError
-from raftkv.framing import HEADER_SIZE, encode_frame
-from raftkv.observe.exchange import ORIGINS_MAX, Answer
-from raftkv.replica import agreement, transfer
+from raftkv.observe.peer_reports import ORIGINS_MAX, Answer
+from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.seams import PEER_PUBLISH
-from raftkv.server.forwarding import PEER_FORWARD, PEER_FORWARD_REPLY
+from raftkv.server.pipeline.forwarding import PEER_FORWARD, PEER_FORWARD_REPLY
 from raftkv.transport.frames import FrameDecoder
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,
@@ -167,18 +167,18 @@ def snapshot_message_seeds() -> list[bytes]:
 def run_state_report(data: bytes) -> None:
     """Any body of a state report is refused, or a report that comes back."""
     with contextlib.suppress(ProtocolError):
-        report = agreement.decode(data)
+        report = corruption_check.decode(data)
         assert len(report.state_hash) == (16 if report.index else 0)
         assert len(report.image_hash) == (16 if report.image_index else 0)
-        assert agreement.decode(msgspec.msgpack.encode(report)) == report
+        assert corruption_check.decode(msgspec.msgpack.encode(report)) == report
 
 
 def state_report_seeds() -> list[bytes]:
     return [
         msgspec.msgpack.encode(
-            agreement.StateReport(9, 7, b"s" * 16, 5, b"i" * 16, 1, True, False)
+            corruption_check.StateReport(9, 7, b"s" * 16, 5, b"i" * 16, 1, True, False)
         ),
-        msgspec.msgpack.encode(agreement.StateReport(0, 0, b"", 0, b"", 1, False, True)),
+        msgspec.msgpack.encode(corruption_check.StateReport(0, 0, b"", 0, b"", 1, False, True)),
     ]
 
 

@@ -17,19 +17,20 @@ from pathlib import Path
 
 import msgspec
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import levels, parts
-from raftkv.kv.access.passwords import SALT_BYTES, derive, redis_hash
-from raftkv.kv.access_commands import PreparedRequest
-from raftkv.kv.codec import encode_batch
-from raftkv.kv.commands import ONCE_OPCODES, Opcode
-from raftkv.kv.databases import prefix_of
-from raftkv.kv.rehearsal import has_script
-from raftkv.kv.slots import key_slot
+from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
+from raftkv.kv.algorithms.hash_slots import key_slot
+from raftkv.kv.apply import chunked_commands
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import prefix_of
+from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
+from raftkv.kv.catalog.request_keys import qualify
+from raftkv.kv.commands.acl import PreparedRequest
+from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.store import KvStore
-from raftkv.kv.stored_requests import qualify
-from raftkv.server.command_set import standard_commands
+from raftkv.server.commands.registry import standard_commands
 from tests.differential.catalog import CATALOG
 from tests.differential.draw import Draw
 from tests.differential.test_stream_groups import drawn as stream_request
@@ -51,7 +52,7 @@ class Log:
         self.entries = []
         self.snapshot = None
         self.now_ms = 0
-        self.append([(int(Opcode.SET_LEVEL), levels.NEWEST)])
+        self.append([(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
 
     def parse(self, request, database=0):
         """Return the command for a request, or None if it is refused before the log."""
@@ -74,7 +75,7 @@ class Log:
         self.now_ms += 7
         stamp = (START_MS + self.now_ms, self.now_ms, len(self.entries))
         if any(map(has_script, commands)):
-            rehearsal = self.store.rehearse(self.scripts, stamp, levels.NEWEST)
+            rehearsal = self.store.rehearse(self.scripts, stamp, cluster_version.NEWEST)
             commands = [rehearsal.perform(one, keeps_answer=forwarded).command for one in commands]
             rehearsal.close()
         payload = encode_batch(*stamp, commands)
@@ -149,7 +150,9 @@ def every_command():
     log.append([(int(Opcode.MEMORY_HELP),), (int(Opcode.COUNTKEYSINSLOT), key_slot(b"held"))])
     record = derive(redis_hash(b"password"), bytes(SALT_BYTES))
     log.append([(int(Opcode.ACL_SETUSER), b"pay", b"on", b"$" + record, b"~pay:*", b"+@all")])
-    first, *others = parts.cut(log.parse("RPUSH parted " + "element " * 40), 1, lambda: 100)
+    first, *others = chunked_commands.cut(
+        log.parse("RPUSH parted " + "element " * 40), 1, lambda: 100
+    )
     log.append([first])
     log.take_snapshot()
     for part in others:

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import msgspec
 
-from raftkv.kv import levels
-from raftkv.kv.access_commands import PreparedRequest
-from raftkv.kv.commands import Opcode
-from raftkv.resp.values import encode
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.commands.acl import PreparedRequest
+from raftkv.resp.encoder import encode
 from tests.differential.catalog import CATALOG
 from tests.differential.draw import Draw
 from tests.differential.store_under_test import StoreUnderTest
@@ -204,7 +204,7 @@ def replies(asked=None):
     The store is at the newest cluster version, as that of an upgraded cluster is.
     """
     store = StoreUnderTest()
-    apply(store.store, [(int(Opcode.SET_LEVEL), levels.NEWEST)])
+    apply(store.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
     # The bytes, as a client gets them.
     store._reply = lambda value: encode(value, store.protocol)
     understand = store._understand

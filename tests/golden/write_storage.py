@@ -24,8 +24,8 @@ from raftkv.engine.ready import (
     WalRecord,
 )
 from raftkv.seams import Disk
-from raftkv.storage.data_keys import DataKeys, make_key
 from raftkv.storage.disk import RealDisk
+from raftkv.storage.encryption_keys import DataKeys, make_key
 from raftkv.storage.identity import Identity, save_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal

@@ -18,8 +18,8 @@ import click
 
 import raftkv
 from raftkv.cli.main import command as command_line
-from raftkv.server.command_set import standard_commands
-from raftkv.settings import MEMBER_KEYS, MISSING, SETTINGS
+from raftkv.config.loader import MEMBER_KEYS, MISSING, SETTINGS
+from raftkv.server.commands.registry import standard_commands
 
 # Groups of names -> name -> what is known of it.
 Surface = dict[str, dict[str, Any]]

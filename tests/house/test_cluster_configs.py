@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cluster_files import write_cluster
-from raftkv.settings import SETTINGS, load_config
+from raftkv.config.loader import SETTINGS, load_config
+from raftkv.deploy.cluster_files import write_cluster
 from tests.house.tree import ROOT
 
 CONFIGS = ROOT / "cluster-configs"

@@ -13,9 +13,9 @@ from packaging.version import Version
 
 import raftkv
 from raftkv.cli.main import command
+from raftkv.config.loader import SETTINGS
 from raftkv.engine import syncobj_library
-from raftkv.server.descriptors import RESERVED
-from raftkv.settings import SETTINGS
+from raftkv.server.clients.fd_limit import RESERVED
 from tests.house.tree import PACKAGE, ROOT, project
 from tests.reference_pages import PAGES
 from tests.reference_tables import MARKED, TABLES

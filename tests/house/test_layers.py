@@ -63,28 +63,32 @@ def test_every_pure_module_that_is_named_exists() -> None:
 
 
 def test_the_engine_the_store_and_the_protocol_are_pure() -> None:
-    assert {"raftkv.engine", "raftkv.kv", "raftkv.resp", "raftkv.framing", "raftkv.types"} <= set(
-        PURE
-    )
+    assert {
+        "raftkv.engine",
+        "raftkv.kv",
+        "raftkv.resp",
+        "raftkv.encoding.framing",
+        "raftkv.types",
+    } <= set(PURE)
 
 
 # Each library has one home, so that it can be replaced and is loaded only where it is used.
 DOORS = {
     "aiohttp": {
-        "raftkv.observe.http",
+        "raftkv.observe.admin_http",
         "raftkv.observe.pages",
-        "raftkv.observe.channels",
+        "raftkv.observe.console_socket",
         "raftkv.observe.socket_transport",
-        "raftkv.observe.visitors",
+        "raftkv.observe.login",
         "raftkv.lab.reports",
-        "raftkv.lab.site",
+        "raftkv.lab.http",
     },
     "click": {"raftkv.cli"},
-    "prometheus_client": {"raftkv.observe.metrics"},
+    "prometheus_client": {"raftkv.observe.prometheus_metrics"},
     "prompt_toolkit": {"raftkv.cli"},
     "pysyncobj": {"raftkv.engine.syncobj_library"},
     "rich": {"raftkv.cli"},
-    "sortedcontainers": {"raftkv.kv", "raftkv.server.waiting"},
+    "sortedcontainers": {"raftkv.kv", "raftkv.server.blocking.wait_queues"},
 }
 
 

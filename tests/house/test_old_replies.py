@@ -7,7 +7,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raftkv.kv import arguments, scan
+from raftkv.kv.catalog import arguments
+from raftkv.kv.commands import scan
 from tests.golden.write_replies import replies
 
 RELEASED = sorted((Path(__file__).parents[1] / "golden" / "surface").glob("replies-*.bin"))

@@ -6,10 +6,15 @@ import re
 
 import pytest
 
-from raftkv.settings import SETTINGS
+from raftkv.config.loader import SETTINGS
 from tests.house.tree import modules
 
-OWN = {"raftkv.config", "raftkv.settings", "raftkv.setting_rules", "raftkv.cluster_files"}
+OWN = {
+    "raftkv.config.schema",
+    "raftkv.config.loader",
+    "raftkv.config.validation",
+    "raftkv.deploy.cluster_files",
+}
 CODE = "\n".join(
     path.read_text(encoding="utf-8") for name, path in modules().items() if name not in OWN
 )

@@ -22,8 +22,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar
 
-from raftkv.cluster_files import write_cluster
-from raftkv.kv.levels import NEWEST
+from raftkv.deploy.cluster_files import write_cluster
+from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.lab.nodes import Node, Process
 from tests.free_ports import can_listen
 from tests.integration.nursery import is_in_use, nursery_of

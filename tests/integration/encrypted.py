@@ -6,7 +6,7 @@ import ssl
 from datetime import UTC, datetime
 from pathlib import Path
 
-from raftkv.cli.certificates import write_certificates
+from raftkv.deploy.ca import write_certificates
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.wire import Wire
 

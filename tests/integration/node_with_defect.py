@@ -19,9 +19,10 @@ import time
 from collections.abc import Callable
 
 from raftkv.cli.main import main
-from raftkv.kv import store, strings
-from raftkv.kv.commands import Command, Opcode
-from raftkv.kv.keyspace import Keyspace, bucket_of
+from raftkv.kv import store
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.commands import strings
+from raftkv.kv.state.keyspace import Keyspace, bucket_of
 
 KEY = b"key"
 MEMBERS = 50

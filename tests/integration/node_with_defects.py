@@ -4,16 +4,17 @@ A defect fires when its step meets a key or value that begins with `defect:` and
 """
 
 from raftkv.__main__ import main
-from raftkv.kv import families, once, store, transactions
-from raftkv.kv.commands import Opcode
-from raftkv.kv.history import History
-from raftkv.kv.keyspace import Keyspace
-from raftkv.kv.sessions import Sessions
-from raftkv.server.blocking import BlockedClients
-from raftkv.server.lost_forwards import LostForwards
-from raftkv.server.publications import Publications
-from raftkv.server.runs import Run
-from raftkv.server.watches import WatchHub
+from raftkv.kv import store
+from raftkv.kv.apply import exactly_once, registry, transactions
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.state.history import History
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.sessions import Sessions
+from raftkv.server.blocking.blocked_clients import BlockedClients
+from raftkv.server.clients.runs import Run
+from raftkv.server.pipeline.forward_recovery import LostForwards
+from raftkv.server.push.key_watches import WatchHub
+from raftkv.server.push.pubsub_relay import Publications
 
 payload_being_applied = b""
 
@@ -76,12 +77,17 @@ def with_defects(handler):
 
 def plant_in_commands():
     for opcode in (Opcode.APPEND, Opcode.STRLEN):
-        defective = with_defects(families.HANDLERS[opcode])
-        for table in (families.HANDLERS, store._HANDLERS, transactions._INSIDE, once._INSIDE):
+        defective = with_defects(registry.HANDLERS[opcode])
+        for table in (
+            registry.HANDLERS,
+            store._HANDLERS,
+            transactions._INSIDE,
+            exactly_once._INSIDE,
+        ):
             if opcode in table:
                 table[opcode] = defective
     plant(store, "get_run", lambda _keyspace, commands, first, _: has("get_run", commands[first]))
-    keys = families.SLICED_HANDLERS[Opcode.KEYS]
+    keys = registry.SLICED_HANDLERS[Opcode.KEYS]
 
     def sliced(keyspace, command):
         result = yield from keys(keyspace, command)
@@ -89,7 +95,7 @@ def plant_in_commands():
             raise ZeroDivisionError
         return result
 
-    families.SLICED_HANDLERS[Opcode.KEYS] = sliced
+    registry.SLICED_HANDLERS[Opcode.KEYS] = sliced
 
 
 def plant_in_server():

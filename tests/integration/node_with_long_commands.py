@@ -13,9 +13,9 @@ import time
 
 from raftkv.cli.main import main
 from raftkv.kv import store
-from raftkv.kv.commands import Command, Opcode
-from raftkv.kv.keyspace import Keyspace
-from raftkv.replica import stalls
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.replica.runtime import stalls
 
 PREFIX = b"spin:"
 

@@ -26,7 +26,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
-from raftkv.server.handlers_sentinel import MASTER_NAME
+from raftkv.server.commands.sentinel import MASTER_NAME
 from tests.integration.wire import split_address
 
 # Above what a node may take to answer, so that no client gives up before it.

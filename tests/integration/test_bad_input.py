@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from tests.integration.cluster import PATIENT, Cluster, ClusterNode
 from tests.integration.wire import ReplyError, Wire, encode, split_address
 

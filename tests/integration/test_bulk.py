@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from raftkv import Client
-from raftkv.cli.bulk_format import PART_ELEMENTS, encode_command
+from raftkv.cli.migrate.jsonl import PART_ELEMENTS, encode_command
 from tests.integration.cluster import PATIENT, Cluster
 from tests.integration.test_cli_cluster import raftkv
 from tests.tools import require_tool

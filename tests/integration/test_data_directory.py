@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import raftkv
-from raftkv.cluster_files import write_cluster
+from raftkv.deploy.cluster_files import write_cluster
 from tests.free_ports import free_base_port
 
 pytestmark = pytest.mark.slow

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.data_keys import add_data_key, load_data_keys, write_plain
 from raftkv.storage.disk import RealDisk
+from raftkv.storage.encryption_keys import add_data_key, load_data_keys, write_plain
 from raftkv.storage.key_report import keys_in_use
 from tests.integration.cluster import (
     SMALL_LOG,

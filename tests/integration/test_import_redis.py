@@ -12,8 +12,8 @@ from urllib.parse import quote
 import pytest
 from click.testing import Result
 
-from raftkv.cli import redis_source
-from raftkv.cli.redis_source import RedisSource, parse_address
+from raftkv.cli.migrate import redis_source
+from raftkv.cli.migrate.redis_source import RedisSource, parse_address
 from raftkv.errors import RaftKvError
 from tests.differential.compare import restored
 from tests.differential.redis_process import RedisConnection, running_redis

@@ -21,10 +21,10 @@ from typing import Any
 import pytest
 
 from raftkv import AsyncClient
+from raftkv.deploy.processes import load_record
 from raftkv.errors import RaftKvError
 from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
-from raftkv.processes import load_record
 from tests.free_ports import free_port
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

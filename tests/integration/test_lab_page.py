@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from raftkv.processes import load_record
+from raftkv.deploy.processes import load_record
 from tests.integration.browser import check_every_view, headline
 from tests.integration.test_lab import Lab, a_lab
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 import redis
 
-from raftkv.kv.commands import OUT_OF_MEMORY
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.stalls import STEADY
 from tests.integration.wire import split_address

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.framing import encode_frame
-from raftkv.kv import levels
+from raftkv.encoding.framing import encode_frame
+from raftkv.kv.catalog import cluster_version
 from raftkv.seams import (
     PEER_FORWARD,
     PEER_FORWARD_REPLY,
@@ -37,7 +37,7 @@ from raftkv.transport.handshake import (
     LocalIdentity,
 )
 from raftkv.transport.link import KIND_PING, KIND_PONG
-from raftkv.transport.secret import load_secrets
+from raftkv.transport.peer_secret import load_secrets
 from raftkv.types import NodeId
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.stalls import STEADY, is_linked, wait_until_linked
@@ -223,7 +223,7 @@ def local_identity(
     assert known is not None
     hello = LocalHello(**{
         "cluster_id": known.cluster_id, "disk_id": known.disk_id, "term": 0, "last_index": 0,
-        "founding": False, "admitted": True, "level": levels.NEWEST, **facts,
+        "founding": False, "admitted": True, "level": cluster_version.NEWEST, **facts,
     })  # fmt: skip
     return LocalIdentity(
         node_id=NodeId(node_id), incarnation=os.urandom(16), hello=lambda: hello,

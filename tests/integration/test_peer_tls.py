@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.certificates import write_certificates
+from raftkv.deploy.ca import write_certificates
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.encrypted import (
     EncryptedWire,

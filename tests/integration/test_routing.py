@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftkv.kv.slots import key_slot
+from raftkv.kv.algorithms.hash_slots import key_slot
 from tests.cases import first_short
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.proxied import proxied

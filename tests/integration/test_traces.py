@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.server.traces import STEPS_MAX
+from raftkv.server.diagnostics.traces import STEPS_MAX
 from tests.integration.cluster import PATIENT, Cluster
 from tests.integration.wire import Wire
 

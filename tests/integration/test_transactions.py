@@ -13,7 +13,7 @@ import redis
 import redis.asyncio
 
 from raftkv import Client, DefiniteError, IndefiniteError, Transaction
-from raftkv.kv.slots import key_slot
+from raftkv.kv.algorithms.hash_slots import key_slot
 from tests.integration.cluster import Cluster, ClusterNode
 from tests.integration.proxied import proxied, proxied_redis
 from tests.integration.stalls import STEADY

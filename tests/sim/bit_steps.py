@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.commands import BitfieldKind, BitOperation, Opcode, Overflow
+from raftkv.kv.catalog.opcodes import BitfieldKind, BitOperation, Opcode, Overflow
 from tests.linearizability.history import Value
 from tests.sim.steps import Mix, Step, Steps, across, encoded, members_of, on_key
 

@@ -12,10 +12,10 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 
-from raftkv import deflate
-from raftkv.config import Config, Limits, ListenConfig, NodeConfig, TimingConfig
+from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig, TimingConfig
+from raftkv.encoding import deflate
 from raftkv.engine.core import RaftCore
-from raftkv.kv.commands import Command
+from raftkv.kv.catalog.opcodes import Command
 from raftkv.replica.ports import Stopped
 from raftkv.replica.replica import Replica
 from raftkv.types import Index, Member, NodeId

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.commands import (
+from raftkv.kv.catalog.opcodes import (
     Command,
     CopyFlag,
     ExpireFlag,

@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.seams import DataKeys
-from raftkv.storage.data_keys import NO_KEYS
+from raftkv.storage.encryption_keys import NO_KEYS
 from tests.sim.world import World
 
 SECTOR_BYTES = 512

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.commands import ExpireFlag, FieldFlag, HashFlag, Opcode
+from raftkv.kv.catalog.opcodes import ExpireFlag, FieldFlag, HashFlag, Opcode
 from tests.linearizability.history import Value
 from tests.sim.steps import (
     Mix,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.kv.commands import Opcode
+from raftkv.kv.catalog.opcodes import Opcode
 from tests.sim.cluster import Cluster, SimNode, SimSlot
 
 

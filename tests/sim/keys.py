@@ -15,7 +15,14 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from raftkv.storage.data_keys import KEY_BYTES, NONCE_BYTES, Cipher, DataKey, DataKeys, make_key
+from raftkv.storage.encryption_keys import (
+    KEY_BYTES,
+    NONCE_BYTES,
+    Cipher,
+    DataKey,
+    DataKeys,
+    make_key,
+)
 from raftkv.storage.key_report import UNKNOWN, keys_in_use
 from tests.sim.invariants import Violation
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.kv.commands import Command, CompareTarget, Comparison, Opcode
+from raftkv.kv.catalog.opcodes import Command, CompareTarget, Comparison, Opcode
 from tests.linearizability.history import Value
 from tests.sim.steps import Mix, Step, Steps, on_key, plain
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.kv.commands import ListFlag, Opcode, SortFlag
+from raftkv.kv.catalog.opcodes import ListFlag, Opcode, SortFlag
 from tests.linearizability.history import Value
 from tests.sim.steps import Mix, Step, Steps, across, encoded, members_of, on_key, plain
 

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from raftkv.kv.store import KvStore
-from raftkv.replica.log_time import SLEW_RATE
+from raftkv.replica.clock.log_time import SLEW_RATE
 from raftkv.types import Term
 from tests.sim.invariants import Violation
 

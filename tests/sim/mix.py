@@ -16,7 +16,7 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 
 KIB = 1024
 

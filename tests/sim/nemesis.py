@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
-from raftkv.kv.commands import Command, Opcode
+from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.types import NodeId
 from tests.sim import mix as mixes
 from tests.sim import schemes

@@ -20,8 +20,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from raftkv.engine.ready import PeerHello
-from raftkv.kv import levels
-from raftkv.replica.stalls import decode_busy
+from raftkv.kv.catalog import cluster_version
+from raftkv.replica.runtime.stalls import decode_busy
 from raftkv.types import NodeId
 from tests.sim.versions import can_link
 from tests.sim.world import World
@@ -308,7 +308,7 @@ class SimNetwork:
 
 def knows_busy_frames(node: SimNode) -> bool:
     """Whether a node runs, and in a version that does not ignore them."""
-    return node.alive and node.replica._levels.newest >= levels.VERSION_4
+    return node.alive and node.replica._levels.newest >= cluster_version.VERSION_4
 
 
 class NodeNetwork:

@@ -14,13 +14,13 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from raftkv.config import Config
+from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Ready, WalRecord
 from raftkv.errors import ConfigError, DamagedDataError, DiskFailedError, DiskFullError
 from raftkv.kv.store import KvStore
-from raftkv.replica.arrivals import ARRIVALS_BYTES_MAX
-from raftkv.replica.gathering import GATHER_CLIENTS_MIN
+from raftkv.replica.log.group_commit import GATHER_CLIENTS_MIN
+from raftkv.replica.log.inbox import ARRIVALS_BYTES_MAX
 from raftkv.replica.ports import Stopped
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica

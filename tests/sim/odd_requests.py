@@ -14,14 +14,14 @@ from collections import Counter
 from functools import cache
 from typing import Any
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import levels
-from raftkv.kv.catalog import ROWS, Row
-from raftkv.kv.commands import INTERNAL_ERROR, Command, Opcode
-from raftkv.kv.stored_requests import qualify
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Command, Opcode
+from raftkv.kv.catalog.request_keys import qualify
+from raftkv.kv.catalog.table import ROWS, Row
 from raftkv.seams import Failure
-from raftkv.server.command_set import standard_commands
+from raftkv.server.commands.registry import standard_commands
 from tests.sim.cluster import Cluster, SimSlot, Violation
 from tests.sweep.cases import LONG_NUMBER, Case, Words, cases_of
 from tests.sweep.contexts import CALL
@@ -82,7 +82,7 @@ class OddRequests:
         if leader is None or cluster.world.now_ms < cluster.quiet_until_ms:
             return
         # Databases came with this version.
-        if leader.replica.store.level < levels.SAID:
+        if leader.replica.store.level < cluster_version.SAID:
             return
         commands = self._draw() if self._session else [(int(Opcode.SESSION_OPEN), 600_000)]
 

@@ -21,8 +21,8 @@ from collections import Counter, deque
 from dataclasses import dataclass
 from typing import Any
 
-from raftkv.kv.commands import Command, ErrorReply, Opcode, RangeReadFlag
-from raftkv.kv.prefixes import prefix_end
+from raftkv.kv.algorithms.prefixes import prefix_end
+from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.store import KvStore
 from raftkv.seams import Failure
 from tests.sim.cluster import Cluster, SimNode, SimSlot, Violation

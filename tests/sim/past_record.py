@@ -12,11 +12,11 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from raftkv.kv.entries import Entry
-from raftkv.kv.generic import type_name
-from raftkv.kv.mortal_hashes import MortalHash
+from raftkv.kv.commands.generic import type_name
+from raftkv.kv.commands.hash_expire_value import MortalHash
+from raftkv.kv.commands.stream_value import Stream
+from raftkv.kv.state.entries import Entry
 from raftkv.kv.store import KvStore
-from raftkv.kv.streams import Stream
 
 # Keys that are told as those that have changed last.
 RECENT_KEYS = 40

@@ -26,15 +26,15 @@ from raftkv.engine.syncobj_library import CANDIDATE
 from raftkv.engine.syncobj_snapshot import SnapshotMends
 from raftkv.engine.syncobj_state import EngineState, PeerState
 from raftkv.errors import CommandError
-from raftkv.kv.commands import ErrorReply
+from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.store import KvStore
 from raftkv.replica import recovery as recovery_module
 from raftkv.replica import replica as replica_module
-from raftkv.replica.batches import Batch, Batches
-from raftkv.replica.clockwork import BatchClock
-from raftkv.replica.log_time import LogTime
-from raftkv.replica.outbox import Outbox
+from raftkv.replica.clock.batch_clock import BatchClock
+from raftkv.replica.clock.log_time import LogTime
+from raftkv.replica.log.outbox import Outbox
 from raftkv.replica.replica import Replica
+from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.seams import PEER_RAFT
 from raftkv.types import (
     ChangeKind,

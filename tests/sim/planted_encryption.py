@@ -11,8 +11,8 @@ from typing import Any
 
 from raftkv.errors import ConfigError
 from raftkv.storage import snapshots, wal_recovery
-from raftkv.storage.data_keys import NONCE_BYTES, Cipher, DataKeys
-from raftkv.storage.sealed_file import begin_file
+from raftkv.storage.encrypted_file import begin_file
+from raftkv.storage.encryption_keys import NONCE_BYTES, Cipher, DataKeys
 from raftkv.storage.wal_recovery import Recovery
 
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.commands import Command
-from raftkv.kv.history import EXPIRE, History
-from raftkv.kv.history_loader import HistoryLoader
-from raftkv.kv.image import HistoryMeta
-from raftkv.replica.history_bounds import HistoryBounds
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.snapshot_history import HistoryLoader
+from raftkv.kv.snapshot_writer import HistoryMeta
+from raftkv.kv.state.history import EXPIRE, History
+from raftkv.replica.writes.history_compaction import HistoryBounds
 
 
 def _begin_anew(_loader: Any, _meta: HistoryMeta, revision: int) -> History:

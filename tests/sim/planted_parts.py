@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.keyspace import Keyspace, View
+from raftkv.kv.state.keyspace import Keyspace, View
 
 _INIT = View.__init__
 

@@ -1,4 +1,4 @@
-"""Planted bugs of reads of the past: each takes one rule out of `kv.revisions` and `kv.ranges`.
+"""Planted bugs in reads of past revisions and of key ranges.
 
 Beside `tests.sim.planted`, which explains what a mutant is and collects them all.
 """
@@ -9,18 +9,18 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from raftkv.errors import CommandError
-from raftkv.kv import ranges, revisions
 from raftkv.kv import store as store_module
-from raftkv.kv.commands import Command, Opcode
-from raftkv.kv.families import SLICED_HANDLERS
-from raftkv.kv.keyspace import Keyspace
-from raftkv.replica.reads import Read
+from raftkv.kv.apply.registry import SLICED_HANDLERS
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.commands import mvcc_reads, ranges
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.replica.reads.linearizable import Read
 from raftkv.replica.requests import ReplicaRequests
 
 # Revisions that are refused although they are held.
 REFUSED = 20
 
-_check = revisions.check_revision
+_check = mvcc_reads.check_revision
 _take_back = ranges._Past._take_back
 _page = ranges._page
 _read_sliced = ReplicaRequests.read_sliced
@@ -29,7 +29,7 @@ _read_sliced = ReplicaRequests.read_sliced
 def _get_of_the_next(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
     """The change behind the revision counts as one before it."""
     opcode, key, revision = command
-    return revisions.get_at(keyspace, (opcode, key, min(revision + 1, keyspace.revision)))
+    return mvcc_reads.get_at(keyspace, (opcode, key, min(revision + 1, keyspace.revision)))
 
 
 def _take_back_without_gone(past: Any, changes: Any) -> None:

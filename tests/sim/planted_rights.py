@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from raftkv.engine.core import RaftCore
-from raftkv.server.accounts import Accounts
-from raftkv.server.situation import Situation
+from raftkv.server.auth.accounts import Accounts
+from raftkv.server.cluster.leader_tracker import Situation
 
 
 def _catch_up_at_once(self: Situation) -> bool:

@@ -11,7 +11,7 @@ from typing import Any
 
 from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
-from raftkv.replica.script_stops import ScriptStops
+from raftkv.replica.writes.script_barrier import ScriptStops
 
 
 def _whenever_it_leads(self: ScriptStops, _store: KvStore) -> bool:

@@ -10,12 +10,13 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from raftkv.engine.core import RaftCore
-from raftkv.kv import image, once
-from raftkv.kv.sessions import FENCED, Session, Sessions
+from raftkv.kv import snapshot_writer
+from raftkv.kv.apply import exactly_once
+from raftkv.kv.state.sessions import FENCED, Session, Sessions
 
 _FREE_BELOW = Sessions.free_below
 _KEEP = Sessions.keep
-_PARTS = image._session_parts
+_PARTS = snapshot_writer._session_parts
 
 # Results that a session keeps in the mutant that evicts them.
 _KEPT = 1
@@ -67,11 +68,11 @@ def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
 
     plant(
         "session image", "results of sessions are in snapshots",
-        image, _session_parts=_parts_without_answers,
+        snapshot_writer, _session_parts=_parts_without_answers,
     )  # fmt: skip
     plant(
         "session copies", "a copy is answered and not executed",
-        once, _answer_of=_always_new,
+        exactly_once, _answer_of=_always_new,
     )  # fmt: skip
     plant(
         "session evicts", "no result goes by itself while its session lives",

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from raftkv.engine.messages import Append
 from raftkv.engine.ready import PeerBusy
 from raftkv.engine.syncobj_snapshot import SnapshotMends
-from raftkv.replica.batches import Batches
-from raftkv.replica.stalls import Stalls
+from raftkv.replica.runtime.stalls import Stalls
+from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import READ_TIMEOUT
 from raftkv.types import NodeId
 

@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv import levels
-from raftkv.replica.level_switch import LevelSwitch
+from raftkv.kv.catalog import cluster_version
+from raftkv.replica.cluster.version_upgrade import LevelSwitch
 
 
 def _all_that_answer(switch: Any, node: Any) -> int:
     """A member that is down is taken for one that has been upgraded."""
     hello = switch._linked.get(node)
-    return hello.level if hello is not None else levels.NEWEST
+    return hello.level if hello is not None else cluster_version.NEWEST
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:

@@ -9,16 +9,16 @@ from collections.abc import Callable
 from typing import Any
 
 from raftkv.engine.ready import KIND_COMMANDS
-from raftkv.kv.codec import decode_batch
-from raftkv.kv.commands import Opcode
-from raftkv.kv.history import PUT, CompactedError, History
+from raftkv.kv.apply.batch_codec import decode_batch
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.state.history import PUT, CompactedError, History
 from raftkv.replica.views import ReplicaViews
-from raftkv.server import watches
-from raftkv.server.watch_index import Watch
-from raftkv.server.watches import WatchHub
+from raftkv.server.push import key_watches
+from raftkv.server.push.key_watches import WatchHub
+from raftkv.server.push.watch_index import Watch
 
 _add = WatchHub.add
-_revisions = watches._revisions
+_revisions = key_watches._revisions
 _wait = WatchHub._wait
 
 
@@ -103,7 +103,7 @@ def plant_all(
         lambda: patched(WatchHub, add=_adds_live)
     )
     mutant("watch halves", "a revision is told whole")(
-        lambda: patched(watches, _revisions=_half_revisions)
+        lambda: patched(key_watches, _revisions=_half_revisions)
     )
     mutant("watch twice", "a live watch is not told what it was told before")(
         lambda: patched(WatchHub, _find=_tells_again)

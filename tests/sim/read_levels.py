@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.commands import OK, Command, ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import OK, Command, ErrorReply, Opcode
 from raftkv.seams import Failure
 from raftkv.types import Index, Term
 from tests.sim.cluster import Cluster, SimNode, SimSlot, Violation

@@ -17,13 +17,13 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from raftkv.config import Config
-from raftkv.kv.commands import Command, ErrorReply, Opcode
+from raftkv.config.schema import Config
+from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import Failure
-from raftkv.server.accounts import Accounts
-from raftkv.server.first_password import FirstPassword
-from raftkv.server.session import Session
-from raftkv.server.situation import Situation
+from raftkv.server.auth.accounts import Accounts
+from raftkv.server.auth.initial_password import FirstPassword
+from raftkv.server.clients.session import Session
+from raftkv.server.cluster.leader_tracker import Situation
 from tests.sim.cluster import Cluster, SimNode, SimSlot, Violation
 
 USER = b"ann"

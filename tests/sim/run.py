@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from raftkv.engine.core import RaftCore
-from raftkv.replica.compaction import PATIENCE_MS
+from raftkv.replica.snapshots.snapshotter import PATIENCE_MS
 from raftkv.types import ChangeKind
 from tests.linearizability.history import Outcome
 from tests.sim import disk, hardware, keys, network, stalls

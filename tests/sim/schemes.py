@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from raftkv.replica.compaction import CHECKPOINT_WAIT_MS, RECHECK_MS
+from raftkv.replica.snapshots.snapshotter import CHECKPOINT_WAIT_MS, RECHECK_MS
 from tests.sim.cluster import Cluster, SimNode
 from tests.sim.network import Direction
 

@@ -21,8 +21,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.commands import ONCE_OPCODES, Command, ErrorReply, Opcode
-from raftkv.kv.once import EXPIRED, FENCED_REPLY, TOO_MANY_SESSIONS, WINDOW_FULL
+from raftkv.kv.apply.exactly_once import EXPIRED, FENCED_REPLY, TOO_MANY_SESSIONS, WINDOW_FULL
+from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Command, ErrorReply, Opcode
 from raftkv.seams import Failure
 from tests.linearizability.history import Outcome
 from tests.sim.cluster import Cluster, SimNode, SimSlot, Violation

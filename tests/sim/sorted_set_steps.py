@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.kv.commands import Aggregate, Opcode, RangeFlag, RangeKind, ZaddFlag
+from raftkv.kv.catalog.opcodes import Aggregate, Opcode, RangeFlag, RangeKind, ZaddFlag
 from raftkv.types import NoList
 from tests.linearizability.history import Value
 from tests.sim.steps import (

@@ -14,7 +14,7 @@ from collections import Counter
 from typing import Any
 
 from raftkv.engine.ready import PeerBusy
-from raftkv.replica.stalls import HOLD_MS_MAX, OTHER_MS_MAX
+from raftkv.replica.runtime.stalls import HOLD_MS_MAX, OTHER_MS_MAX
 from tests.sim import schemes
 from tests.sim.cluster import Cluster, SimNode, Violation
 from tests.sim.read_levels import read_at_every_level

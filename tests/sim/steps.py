@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from raftkv.kv.commands import Command, ErrorReply, Opcode, is_write
+from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, is_write
 from raftkv.types import NoList
 from tests.linearizability.history import Value
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftkv.kv.commands import ErrorReply, InfoKind, Opcode, TrimKind
+from raftkv.kv.catalog.opcodes import ErrorReply, InfoKind, Opcode, TrimKind
 from raftkv.types import NoList
 from tests.linearizability.history import Value
 from tests.sim.steps import Mix, Step, Steps, encoded, on_key, plain

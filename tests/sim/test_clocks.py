@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.kv.commands import Opcode, SetFlag
-from raftkv.replica.time_keeper import TimeKeeper
+from raftkv.kv.catalog.opcodes import Opcode, SetFlag
+from raftkv.replica.clock.time_keeper import TimeKeeper
 from tests.sim.cluster import Cluster
 from tests.sim.healthy_cluster import leader_of
 from tests.sim.node import SimSlot

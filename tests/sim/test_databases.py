@@ -9,11 +9,11 @@ from collections import Counter
 
 import pytest
 
-from raftkv.config import Limits
-from raftkv.kv import levels
-from raftkv.kv.commands import ErrorReply
-from raftkv.kv.stored_requests import qualify
-from raftkv.server.command_set import standard_commands
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.kv.catalog.request_keys import qualify
+from raftkv.server.commands.registry import standard_commands
 from tests.cases import first_short
 from tests.sim.cluster import Cluster, SimSlot
 from tests.sim.mix import draw
@@ -64,7 +64,7 @@ def test_a_wandering_counter_loses_nothing(seed):
     cluster.start()
     cluster.versions.upgrade_all(cluster.nodes.values())
     cluster.run(10_000)
-    assert cluster.leader().replica.store.level == levels.NEWEST
+    assert cluster.leader().replica.store.level == cluster_version.NEWEST
     assert answer(cluster, LOAD) == b"counters"
     assert answer(cluster, qualify([b"SET", b"n", b"0"], 1)) == "OK"
     nemesis, chance, asked = Nemesis(cluster), random.Random(seed), []

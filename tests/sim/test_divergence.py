@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import DamagedDataError
-from raftkv.kv import strings
-from raftkv.kv.commands import Command, Opcode
-from raftkv.kv.keyspace import Keyspace, bucket_of
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.commands import strings
+from raftkv.kv.state.keyspace import Keyspace, bucket_of
 from tests.sim.cluster import Cluster, SimNode, SimSlot
 from tests.sim.healthy_cluster import follower_of, healthy, leader_of
 from tests.sim.workload import LIMIT

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftkv.kv.store import KvStore
-from raftkv.replica.clockwork import BatchClock
-from raftkv.replica.log_time import LogTime
+from raftkv.replica.clock.batch_clock import BatchClock
+from raftkv.replica.clock.log_time import LogTime
 from raftkv.types import Term
 from tests.sim.cluster import Violation
 from tests.sim.lease_time import LeaseTimeWatch

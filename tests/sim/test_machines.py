@@ -6,10 +6,10 @@ from collections import Counter
 
 import pytest
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.engine import messages
 from raftkv.errors import DiskFailedError
-from raftkv.kv.commands import Opcode
+from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import PEER_RAFT
 from raftkv.types import NodeId
 from tests.sim.cluster import SimNode, SimSlot, Violation

@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.kv import store
-from raftkv.kv.commands import Opcode
+from raftkv.kv.catalog.opcodes import Opcode
 from tests.sim.cluster import Violation
 from tests.sim.odd_requests import takes_part
 from tests.sim.run import run_seed

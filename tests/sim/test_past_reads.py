@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.config import Limits
-from raftkv.kv.commands import Command, Opcode
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog.opcodes import Command, Opcode
 from tests.cases import first_short
 from tests.sim.cluster import Cluster, SimSlot
 from tests.sim.past_reads import PastReaders

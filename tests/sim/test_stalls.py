@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.kv.commands import Opcode
-from raftkv.replica.stalls import APPLY_MS_MAX, HOLD_MS_MAX, OTHER_MS_MAX
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.replica.runtime.stalls import APPLY_MS_MAX, HOLD_MS_MAX, OTHER_MS_MAX
 from raftkv.seams import TIMEOUT
 from tests.sim.cluster import Cluster, SimNode, SimSlot
 from tests.sim.healthy_cluster import healthy, leader_of, write

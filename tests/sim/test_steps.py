@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from raftkv.kv.codec import encode_batch
-from raftkv.kv.commands import ErrorReply, Opcode
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.commands.stream_groups import NO_STREAM
+from raftkv.kv.commands.streams import ID_IS_SMALL, SETID_IS_SMALL
 from raftkv.kv.store import KvStore
-from raftkv.kv.stream_commands import ID_IS_SMALL, SETID_IS_SMALL
-from raftkv.kv.stream_groups import NO_STREAM
 from tests.cases import first_short
 from tests.linearizability.checker import check
 from tests.linearizability.history import History, Operation

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import DiskFailedError
-from raftkv.kv.commands import Opcode
+from raftkv.kv.catalog.opcodes import Opcode
 from tests.sim.cluster import SimNode, SimSlot
 from tests.sim.disk import SimDisk
 from tests.sim.healthy_cluster import follower_of, healthy, leader_of, write

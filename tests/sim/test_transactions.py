@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.kv import store, transactions
-from raftkv.kv.commands import Command, Opcode
-from raftkv.kv.keyspace import Keyspace
+from raftkv.kv import store
+from raftkv.kv.apply import transactions
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.state.keyspace import Keyspace
 from tests.sim.cluster import Violation
 from tests.sim.test_workload import run
 

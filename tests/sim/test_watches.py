@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.engine.core import RaftCore
 from raftkv.engine.messages import Append, Message
-from raftkv.kv.commands import Command, Opcode
+from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.types import NodeId
 from tests.sim.cluster import Cluster, SimNode, SimSlot, Violation
 from tests.sim.planted import MUTANTS

@@ -6,8 +6,8 @@ from typing import Any, NoReturn
 
 import pytest
 
-from raftkv.kv.image import Image
-from raftkv.kv.image_loader import ImageLoader
+from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_writer import Image
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import EXIT_INTERNAL
 from raftkv.storage.wal import Wal

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.kv.commands import Command, Opcode
+from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.store import KvStore
 from tests.linearizability.checker import check
 from tests.linearizability.history import History, Outcome

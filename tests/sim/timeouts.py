@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from raftkv.config import Config
+from raftkv.config.schema import Config
 
 # The most stays: it decides when a deaf leader leaves, which is judged.
 _MAX_MS = 600

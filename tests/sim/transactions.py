@@ -14,7 +14,7 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from raftkv.kv.commands import (
+from raftkv.kv.catalog.opcodes import (
     Command,
     CompareTarget,
     Comparison,

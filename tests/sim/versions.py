@@ -13,7 +13,7 @@ import random
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from raftkv.kv import levels
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.store import KvStore
 from raftkv.types import Configuration
 from tests.sim.invariants import Violation
@@ -44,7 +44,7 @@ class Versions:
 
     def level_of(self, name: str) -> int:
         """Return what a node knows."""
-        return levels.WITH_HISTORY if name in self._older else levels.NEWEST
+        return cluster_version.WITH_HISTORY if name in self._older else cluster_version.NEWEST
 
     def starting(self, name: str) -> None:
         """Choose the version in which a node is started."""
@@ -88,7 +88,7 @@ class Versions:
 
     def seen(self, node: SimNode, store: KvStore) -> None:
         """An entry was applied, or an image loaded."""
-        if node.name in self._older and store.level > levels.WITH_HISTORY:
+        if node.name in self._older and store.level > cluster_version.WITH_HISTORY:
             raise Violation(
                 f"{node.name} was given what its version does not know",
                 invariant="older_members_read_everything",

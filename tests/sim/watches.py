@@ -21,12 +21,12 @@ from typing import Any, NamedTuple
 
 import hiredis
 
-from raftkv.kv.databases import database_of
-from raftkv.kv.generic import type_name
-from raftkv.kv.history import Change, CompactedError
+from raftkv.kv.catalog.databases import database_of
+from raftkv.kv.commands.generic import type_name
+from raftkv.kv.state.history import Change, CompactedError
 from raftkv.kv.store import KvStore
-from raftkv.server.watch_index import Watch
-from raftkv.server.watches import WatchHub
+from raftkv.server.push.key_watches import WatchHub
+from raftkv.server.push.watch_index import Watch
 from tests.sim.cluster import Cluster
 from tests.sim.invariants import Violation
 from tests.sim.node import SimNode

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from raftkv.replica.shell import SYNC_SLOW_S
+from raftkv.replica.event_loop import SYNC_SLOW_S
 
 if TYPE_CHECKING:
     from tests.sim.node import SimNode
@@ -77,7 +77,7 @@ class SimWorker:
 
 
 class SimSyncer(SimWorker):
-    """Syncs on the loop or on a thread, as `raftkv.replica.shell.SyncWorker` does.
+    """Syncs on the loop or on a thread, as `raftkv.replica.event_loop.SyncWorker` does.
 
     Each life of a process draws how fast it finds its disk: so fast that every sync is
     on the loop, never, or now and then. Other work on the disk and a slow sync send the

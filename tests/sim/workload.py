@@ -20,7 +20,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from raftkv.kv.commands import (
+from raftkv.kv.algorithms.hash_slots import key_slot
+from raftkv.kv.catalog.opcodes import (
     OUT_OF_MEMORY,
     SESSION_OPCODES,
     Command,
@@ -28,10 +29,9 @@ from raftkv.kv.commands import (
     Opcode,
     is_sliced,
 )
-from raftkv.kv.dataset import bytes_of
-from raftkv.kv.slots import key_slot
+from raftkv.kv.state.collection import Collection
+from raftkv.kv.state.memory_accounting import bytes_of
 from raftkv.kv.store import KvStore
-from raftkv.kv.values import Collection
 from raftkv.seams import NOT_LEADER, Failure
 from tests.linearizability.checker import CheckResult, check
 from tests.linearizability.history import History, Operation, Outcome, Value

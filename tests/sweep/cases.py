@@ -7,8 +7,8 @@ from functools import cache
 from itertools import islice
 from typing import NamedTuple
 
-from raftkv.kv.catalog import ROWS, Row
-from raftkv.kv.databases import prefix_of
+from raftkv.kv.catalog.databases import prefix_of
+from raftkv.kv.catalog.table import ROWS, Row
 from tests.sweep.examples import FIXTURES, TYPES, Word, examples, type_of
 
 Words = tuple[bytes, ...]

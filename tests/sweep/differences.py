@@ -10,8 +10,8 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from raftkv.kv.databases import MARK
-from raftkv.server.command_set import standard_commands
+from raftkv.kv.catalog.databases import MARK
+from raftkv.server.commands.registry import standard_commands
 from tests.differential.replies import Failed
 from tests.sweep.cases import LONG_NUMBER, NOT_UTF8, PREFIXED, Case
 from tests.sweep.contexts import Context

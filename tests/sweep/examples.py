@@ -12,9 +12,9 @@ import shlex
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from raftkv.kv.catalog import Row
-from raftkv.kv.dumps import seal
-from raftkv.kv.syntax import Argument, arguments_of
+from raftkv.kv.catalog.syntax import Argument, arguments_of
+from raftkv.kv.catalog.table import Row
+from raftkv.kv.rdb.dump_restore import seal
 
 SCRIPT = b"return {KEYS[1], ARGV[1]}"
 LIBRARY = b"""#!lua name=library

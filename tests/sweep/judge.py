@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from raftkv.kv.databases import MARK
+from raftkv.kv.catalog.databases import MARK
 from tests.differential.compare import same, with_plain_zeros
 from tests.differential.replies import Failed, Simple
 from tests.sweep.cases import Case

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import cycle, islice
 from random import Random
 
-from raftkv.kv.catalog import ROWS
+from raftkv.kv.catalog.table import ROWS
 from tests.sweep.cases import NOT_UTF8, ODD_NUMBERS, Case, all_cases, cases_of
 from tests.sweep.contexts import COMBINED, CONTEXTS, PLAIN, Context
 

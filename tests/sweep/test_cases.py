@@ -4,8 +4,8 @@ from io import BytesIO
 
 import pytest
 
-from raftkv.kv import levels
-from raftkv.kv.catalog import ROWS, Opcode
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.table import ROWS, Opcode
 from tests.differential.replies import Failed, Simple, read_reply
 from tests.differential.store_under_test import StoreUnderTest
 from tests.sweep.cases import NOT_UTF8, PREFIXED, Case, cases_of
@@ -22,7 +22,7 @@ GET = next(row for row in ROWS if row.name == "GET")
 def test_the_examples_of_commands_on_keys_succeed():
     """One that is refused would keep its odd variations from reaching the handler."""
     store, failed = StoreUnderTest(), {}
-    apply(store.store, [(int(Opcode.SET_LEVEL), levels.NEWEST)])
+    apply(store.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
     for row in ON_KEYS:
         for case in cases_of(row, varied=False):
             *_, reply = store.call_all([(b"FLUSHALL",), *case.fixtures(), case.words])

@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 
 from raftkv import node
-from raftkv.cluster_files import write_cluster
-from raftkv.config import Config
-from raftkv.observe.journal import Journal
+from raftkv.config.loader import load_config
+from raftkv.config.schema import Config
+from raftkv.deploy.cluster_files import write_cluster
+from raftkv.observe.event_log import Journal
 from raftkv.observe.logs import LogObserver
 from raftkv.seams import PEER_RAFT
-from raftkv.settings import load_config
 from tests.free_ports import free_base_port
 from tests.tools import require_tool
 
@@ -142,7 +142,7 @@ def test_only_a_small_read_from_the_leader_hurries_the_turn(config, peer, sizes,
 _COUNT_CERTIFICATES = """
 import gc, ssl, sys
 from raftkv import node
-from raftkv.settings import load_config
+from raftkv.config.loader import load_config
 
 make_admin = node.Node._make_admin
 

@@ -5,13 +5,13 @@ import dataclasses
 
 import pytest
 
-from raftkv.cluster_files import write_cluster
+from raftkv.deploy.cluster_files import write_cluster
 from raftkv.errors import ConfigError
-from raftkv.kv import levels
+from raftkv.kv.catalog import cluster_version
 from raftkv.secret_files import SecretFile, older_passwords_of, password_of, password_warnings
-from raftkv.server.first_password import read_password_file
-from raftkv.storage.data_keys import add_data_key, load_data_keys
-from raftkv.transport.secret import load_secrets, sign
+from raftkv.server.auth.initial_password import read_password_file
+from raftkv.storage.encryption_keys import add_data_key, load_data_keys
+from raftkv.transport.peer_secret import load_secrets, sign
 from tests.cases import first_short
 from tests.free_ports import free_port
 from tests.unit.cli.runner import run_command
@@ -80,10 +80,12 @@ def test_comments_do_not_make_up_for_a_missing_or_short_secret(tmp_path):
 def test_a_peer_proves_itself_by_a_comment_only_until_the_upgrade_is_complete(tmp_path):
     secrets = load_secrets(write(tmp_path / "secret", COMMENT + b"\n" + SECRET))
     assert "comment" in secrets.warnings[0]
-    assert COMMENT not in secrets.accepted_at(levels.UNKNOWN)
+    assert COMMENT not in secrets.accepted_at(cluster_version.UNKNOWN)
 
     async def scenario():
-        hello = dataclasses.replace(HELLO, level=levels.VERSION_4, level_required=levels.SAID)
+        hello = dataclasses.replace(
+            HELLO, level=cluster_version.VERSION_4, level_required=cluster_version.SAID
+        )
         node = Node("n1", free_port(), hello=hello)
         old = Node("n2", free_port(), secret=COMMENT, hello=hello)
         node.mesh.set_secrets(secrets)
@@ -91,7 +93,7 @@ def test_a_peer_proves_itself_by_a_comment_only_until_the_upgrade_is_complete(tm
             await cluster.linked()
             assert node.mesh.has_signed(b"reset", sign(SECRET, b"reset"))
             assert not node.mesh.has_signed(b"reset", sign(COMMENT, b"reset"))
-            object.__setattr__(hello, "level_required", levels.VERSION_4)
+            object.__setattr__(hello, "level_required", cluster_version.VERSION_4)
             await until(lambda: old.observer.named("peer_link_refused"))
             assert old.observer.named("peer_link_refused")[0]["reason"] == "wrong secret"
             assert not node.linked()

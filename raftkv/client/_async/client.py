@@ -18,7 +18,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, cast, overload
 
-from raftkv.client import commands, once, policy
+from raftkv.client import commands, retry_policy
+from raftkv.client import exactly_once as once
 from raftkv.client._async.keeper import AsyncKeeper
 from raftkv.client._async.methods import AsyncMethods
 from raftkv.client._async.pool import AsyncPool
@@ -27,7 +28,6 @@ from raftkv.client._async.waiting import caller, finished, for_each, sleep
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client.calls import Call
 from raftkv.client.pipeline import Commands, results_of
-from raftkv.client.policy import Pause, Request
 from raftkv.client.protocol import (
     Argument,
     asks_for_tls,
@@ -36,12 +36,13 @@ from raftkv.client.protocol import (
     parse_database,
     parse_login,
 )
-from raftkv.client.reading import Level, Reading, Session
+from raftkv.client.read_levels import Level, Reading, Session
+from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.revision_commands import build_history
-from raftkv.client.route import Route
-from raftkv.client.session_duties import DUTY_S_MAX, close_request
+from raftkv.client.session_keepalive import DUTY_S_MAX, close_request
 from raftkv.client.sessions import Outcome, Sessions
 from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply
+from raftkv.client.topology import Route
 from raftkv.client.transactions import Gather, Transaction, transact
 from raftkv.client.watching import Watching
 from raftkv.errors import ConnectFailedError, ConnectionLostError, RequestError
@@ -118,7 +119,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         user: str | None = ..., password: str | None = ...,
     ) -> None: ...  # fmt: skip
     def __init__(
-        self, nodes: str | Iterable[str], *, deadline_s: float = policy.DEADLINE_S_DEFAULT,
+        self, nodes: str | Iterable[str], *, deadline_s: float = retry_policy.DEADLINE_S_DEFAULT,
         reach_s_max: float | None = None, decode: bool = False,
         connections_max: int = 64, keep_state: bool = False, exactly_once: bool = True,
         tls: bool = False, cacert: str | None = None, cert: str | None = None,
@@ -320,7 +321,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         """
         self._pool.check_home()
         if self._pool.is_closed:
-            raise ConnectFailedError(policy.CLOSED)
+            raise ConnectFailedError(retry_policy.CLOSED)
         watching: Watching[V] = Watching(
             self._route,
             key=key,
@@ -425,7 +426,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         end_s = time.monotonic() + self._deadline_s + sum(one.waits_s for one in requests)
         me = caller()
 
-        def begin() -> policy.Conversation:
+        def begin() -> retry_policy.Conversation:
             return once.converse(
                 self._sessions, self._reading, self._route, requests,
                 end_s=end_s, reach_s_max=self._reach_s_max or self._deadline_s,
@@ -437,7 +438,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             return await self._pool.converse(me, self._route, begin, turn_s_max=turn_s_max)
         except ConnectionLostError:
             if all(request.reads for request in requests):
-                raise ConnectFailedError(policy.CLOSED) from None
+                raise ConnectFailedError(retry_policy.CLOSED) from None
             raise
         finally:
             if self._keeper is not None:

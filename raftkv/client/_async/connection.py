@@ -21,9 +21,9 @@ import time
 from collections.abc import Iterable
 from typing import Any, cast
 
-from raftkv.client.names import NAMES, Place
-from raftkv.client.policy import Exchanged, Fate
 from raftkv.client.protocol import NOT_READY, ReplyReader
+from raftkv.client.resolver import NAMES, Place
+from raftkv.client.retry_policy import Exchanged, Fate
 from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
 

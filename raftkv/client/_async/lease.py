@@ -15,11 +15,11 @@ from typing import NamedTuple, Self
 from raftkv.client._async.driver import AsyncAsker, drive
 from raftkv.client._async.waiting import Bell, Event, Worker
 from raftkv.client.commands import Text
+from raftkv.client.conversations import repeat
+from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id
 from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
 from raftkv.client.leases import Tenure, grant, ttl_to_ms
-from raftkv.client.outside import OUTSIDE, boot_s, new_lease_id
-from raftkv.client.recipes.claims import Claim, verify_claims
-from raftkv.client.steps import repeat
+from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import LeaseLostError, RequestError
 
 

@@ -15,13 +15,13 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
-from raftkv.client import policy
+from raftkv.client import retry_policy
 from raftkv.client._async.connection import AsyncConnection, end_all, open_connection
 from raftkv.client._async.waiting import Bell, begin_anew_in_forks, home, sleep
-from raftkv.client.policy import Conversation, Exchange, Exchanged, Fate, Pause
 from raftkv.client.pool import Idle, Living, Places
 from raftkv.client.protocol import unreachable
-from raftkv.client.route import Route
+from raftkv.client.retry_policy import Conversation, Exchange, Exchanged, Fate, Pause
+from raftkv.client.topology import Route
 from raftkv.errors import CommandError, ConnectFailedError, ConnectionLostError
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class AsyncPool:
         if self._home is None:
             self._home = here
         if self._home is not here:
-            raise ConnectFailedError(policy.ELSEWHERE)
+            raise ConnectFailedError(retry_policy.ELSEWHERE)
 
     async def keep(self, watch: _Closable) -> None:
         """Close a watch with the others.
@@ -78,7 +78,7 @@ class AsyncPool:
         self._watches.add(watch)
         if self.is_closed:
             await watch.close()
-            raise ConnectFailedError(policy.CLOSED)
+            raise ConnectFailedError(retry_policy.CLOSED)
 
     async def close(self) -> None:
         """End watches and connections."""
@@ -116,7 +116,7 @@ class AsyncPool:
             ConnectFailedError: The client is closed, or the turn did not come.
         """
         if self.is_closed:
-            raise ConnectFailedError(policy.CLOSED)
+            raise ConnectFailedError(retry_policy.CLOSED)
         places = self._places
         if turn_s_max is None or caller in places.callers:
             return await self._carry_out(begin(), route)
@@ -158,7 +158,7 @@ class AsyncPool:
             await sleep(effect.seconds)
             return Exchanged(Fate.COMPLETE)
         if self.is_closed:
-            raise ConnectionLostError(policy.CLOSED_UNDER_WAY)
+            raise ConnectionLostError(retry_policy.CLOSED_UNDER_WAY)
         end_s = time.monotonic() + effect.reply_s_max
         try:
             connection = self._idle.take(effect.address) or await self._connect(effect, route)
@@ -172,7 +172,7 @@ class AsyncPool:
             exchanged = await connection.exchange(
                 effect.payload, effect.reply_count, reply_s_max=end_s - time.monotonic()
             )
-            if policy.may_reuse(effect, exchanged, keep_state=self._keep_state):
+            if retry_policy.may_reuse(effect, exchanged, keep_state=self._keep_state):
                 # Nothing can come between these two: `append` is not written in Python.
                 is_idle = True
                 idle.append(connection)
@@ -188,20 +188,20 @@ class AsyncPool:
             self._idle.close()
 
     async def _connect(self, effect: Exchange, route: Route) -> AsyncConnection:
-        longest_s = min(effect.reply_s_max, policy.CONNECT_S_MAX)
+        longest_s = min(effect.reply_s_max, retry_policy.CONNECT_S_MAX)
         end_s = time.monotonic() + longest_s
         connection = await open_connection(effect.address, connect_s_max=longest_s, tls=self.tls)
         try:
             self._open.add(connection)
-            payload, reply_count = policy.handshake(route)
+            payload, reply_count = retry_policy.handshake(route)
             exchanged = await connection.exchange(
                 payload, reply_count, reply_s_max=end_s - time.monotonic()
             )
             if exchanged.fate is not Fate.COMPLETE:
                 raise ConnectionError(exchanged.detail)
-            refusal = policy.accept_handshake(route, effect.address, exchanged.replies)
+            refusal = retry_policy.accept_handshake(route, effect.address, exchanged.replies)
             if refusal:
-                raise policy.refused_login(refusal) or ConnectionError(refusal)
+                raise retry_policy.refused_login(refusal) or ConnectionError(refusal)
         except BaseException:
             connection.close()
             raise

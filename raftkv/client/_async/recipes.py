@@ -1,7 +1,7 @@
 """The recipes of the asyncio client, one class each; what they do is in the pure modules.
 
 A recipe object is one holder: use one for each task that wants to hold something. What it
-knows of the client is `AsyncAsker`. Waiting goes by `client.steps.poll`.
+knows of the client is `AsyncAsker`. Waiting goes by `client.conversations.poll`.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from raftkv.client._async.lease import AsyncLease
 from raftkv.client._async.waiting import Worker, caller
 from raftkv.client.collection_commands import build_llen, build_rpush
 from raftkv.client.commands import Text, build_delete, build_get, build_incrby, build_set
+from raftkv.client.conversations import Steps
+from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id, new_mark
 from raftkv.client.leases import ttl_to_ms
-from raftkv.client.outside import OUTSIDE, boot_s, new_lease_id, new_mark
 from raftkv.client.protocol import Argument, encode_arguments
-from raftkv.client.recipes.claims import Claim, Holding, read_holding, unmarked
-from raftkv.client.recipes.conditions import until_gone, until_held_anew
+from raftkv.client.recipes.barriers import until_gone, until_held_anew
+from raftkv.client.recipes.locks import Claim, Holding, read_holding, unmarked
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.client.replies import decoded
-from raftkv.client.steps import Steps
 from raftkv.errors import LeaseLostError, LockTimeoutError, RaftKvError, RequestError
 
 OnLost = Callable[[AsyncLease], object]

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
 from raftkv.client._async.connection import AsyncChannel, open_channel
 from raftkv.client._async.waiting import INTERRUPTIONS, sleep
-from raftkv.client.policy import CLOSED, CONNECT_S_MAX
+from raftkv.client.retry_policy import CLOSED, CONNECT_S_MAX
 from raftkv.client.watching import Change, Watching
 from raftkv.errors import ConnectFailedError
 

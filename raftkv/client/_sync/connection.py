@@ -20,9 +20,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from raftkv.client._sync.waiting import Bell
-from raftkv.client.names import NAMES, Place
-from raftkv.client.policy import Exchanged, Fate
 from raftkv.client.protocol import NOT_READY, ReplyReader, unreachable
+from raftkv.client.resolver import NAMES, Place
+from raftkv.client.retry_policy import Exchanged, Fate
 from raftkv.errors import ProtocolError
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from typing import Protocol, TypeVar
 
 from raftkv.client._sync.waiting import sleep
 from raftkv.client.calls import Call
-from raftkv.client.policy import Pause
-from raftkv.client.steps import Steps
+from raftkv.client.conversations import Steps
+from raftkv.client.retry_policy import Pause
 from raftkv.errors import RaftKvError
 
 T = TypeVar("T")

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv.client._sync.waiting import Bell, Worker, begin_anew_in_forks
-from raftkv.client.policy import Pause, Request
-from raftkv.client.session_duties import duties
+from raftkv.client.retry_policy import Pause, Request
+from raftkv.client.session_keepalive import duties
 from raftkv.client.sessions import Sessions
 from raftkv.errors import RaftKvError
 

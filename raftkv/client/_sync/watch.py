@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
 from raftkv.client._sync.connection import Channel, open_channel
 from raftkv.client._sync.waiting import INTERRUPTIONS, sleep
-from raftkv.client.policy import CLOSED, CONNECT_S_MAX
+from raftkv.client.retry_policy import CLOSED, CONNECT_S_MAX
 from raftkv.client.watching import Change, Watching
 from raftkv.errors import ConnectFailedError
 

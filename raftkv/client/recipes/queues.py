@@ -16,11 +16,19 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from raftkv.client.collection_commands import build_lrange
 from raftkv.client.commands import build_delex, make_call
+from raftkv.client.conversations import (
+    Ask,
+    Outside,
+    Steps,
+    poll,
+    poll_pause_s,
+    repeat,
+    still_unknown,
+)
 from raftkv.client.lease_commands import decide
-from raftkv.client.policy import Pause
 from raftkv.client.protocol import Argument
-from raftkv.client.recipes.claims import read_holding
-from raftkv.client.steps import Ask, Outside, Steps, poll, poll_pause_s, repeat, still_unknown
+from raftkv.client.recipes.locks import read_holding
+from raftkv.client.retry_policy import Pause
 from raftkv.errors import IndefiniteError, RequestError
 
 # So many items from the front are looked at; more workers than that wait.

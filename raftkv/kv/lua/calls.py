@@ -2,7 +2,7 @@
 
 Owns all that is true of the one script that runs: its database, time, protocol and chance, and
 its effects, which are the writes in it that changed something. Lua reaches the store by
-`functions` alone. Owner: `runner`. Tests: tests/unit/kv/test_scripting.py.
+`functions` alone. Owner: `runner`. Tests: tests/unit/kv/lua/test_scripting.py.
 """
 
 from __future__ import annotations
@@ -10,15 +10,16 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Generator
 from typing import Any, Final, NamedTuple
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import levels, result_keys, stored_requests
-from raftkv.kv.access.judge import CHANNEL, COMMAND, KEY, Judge
-from raftkv.kv.access.judges import Judges
-from raftkv.kv.acts import ACTS, ScriptAct
-from raftkv.kv.arguments import Parser
-from raftkv.kv.catalog import ROWS
-from raftkv.kv.commands import (
+from raftkv.kv.acl.audited_commands import ACTS, ScriptAct
+from raftkv.kv.acl.checker import CHANNEL, COMMAND, KEY, Judge
+from raftkv.kv.acl.checker_cache import Judges
+from raftkv.kv.apply.registry import HANDLERS, PARSERS, SLICED_HANDLERS
+from raftkv.kv.catalog import cluster_version, request_keys, result_keys
+from raftkv.kv.catalog.arguments import Parser
+from raftkv.kv.catalog.databases import MARK, parse_database
+from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
     INTERNAL_ERROR,
     OUT_OF_MEMORY,
@@ -27,16 +28,15 @@ from raftkv.kv.commands import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.databases import MARK, parse_database
-from raftkv.kv.families import HANDLERS, PARSERS, SLICED_HANDLERS
-from raftkv.kv.keyspace import Keyspace
-from raftkv.kv.known_scripts import digest_of
+from raftkv.kv.catalog.syntax import shape_of
+from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.lua.replies import error_table, format_number, to_lua
 from raftkv.kv.lua.runtime import ScriptError
-from raftkv.kv.scripts import Budget
-from raftkv.kv.shebang import REDIS_VERSION
-from raftkv.kv.syntax import shape_of
-from raftkv.kv.values import TOO_MUCH_ASKED
+from raftkv.kv.scripts.eval import Budget
+from raftkv.kv.scripts.shebang import REDIS_VERSION
+from raftkv.kv.state.collection import TOO_MUCH_ASKED
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.script_cache import digest_of
 
 TOO_EARLY: Final = "ERR not available before all members have been upgraded"
 # What asks about a whole database: fields of the command in front of its number.
@@ -150,7 +150,7 @@ class Calls:
         self._judges = Judges()
         self._judge: Judge | None = None
         self._user = b""
-        self.level = levels.NEWEST
+        self.level = cluster_version.NEWEST
         self.messages: list[list[bytes]] = []
         self.asker: object = None
         self.effects: list[Command] = []
@@ -211,7 +211,7 @@ class Calls:
     def _allow_growth(self) -> None:
         """Let the script go on at `maxmemory`; before level 4, apply would refuse its effects."""
         assert self._keyspace is not None
-        self._may_grow = self._may_grow or self._keyspace.level >= levels.VERSION_4
+        self._may_grow = self._may_grow or self._keyspace.level >= cluster_version.VERSION_4
 
     def limit_to(self, user: int) -> None:
         """Let the script do only what a user may do, by the newest rights.
@@ -263,7 +263,7 @@ class Calls:
                 size += len(word)
         self.size = size
         most = self._limits.request_bytes_max
-        if self.level < levels.SAID:
+        if self.level < cluster_version.SAID:
             most = min(most, _OLD_EFFECTS_BYTES_MAX)
         if size > most:
             raise OverError(
@@ -322,7 +322,7 @@ class Calls:
         assert keyspace is not None
         if not self.database:
             if _MARK_START in (joined := b"".join(words)) and MARK in joined:
-                stored_requests.check_unprefixed(words)
+                request_keys.check_unprefixed(words)
             if word.is_plain and self._judge is None:
                 assert word.parse is not None
                 return self._take(keyspace, word.parse(words, self._limits))
@@ -332,9 +332,7 @@ class Calls:
         """Carry out any command, in any database and for any user."""
         database, judge = self.database, self._judge
         stored = (
-            stored_requests.qualify(words, database)
-            if database and word.name not in _WHOLE
-            else words
+            request_keys.qualify(words, database) if database and word.name not in _WHOLE else words
         )
         if judge is not None and (refusal := judge.refusal(stored)) is not None:
             keyspace.note_denied(self._user, refusal)
@@ -386,7 +384,7 @@ class Calls:
             raise CommandError(_ONLY_READS)
         if not self._may_grow:
             self._check_room(opcode)
-        if levels.BEGAN.get(opcode, 0) > self.level:
+        if cluster_version.BEGAN.get(opcode, 0) > self.level:
             raise CommandError(TOO_EARLY)
         chance = keyspace.random_state
         try:
@@ -467,7 +465,7 @@ class Calls:
             return None if error.message == _UNKNOWN else True
         words = _words_of(given)
         if self._judge is not None and self._judge.refusal(
-            stored_requests.qualify(words, self.database) if self.database else words
+            request_keys.qualify(words, self.database) if self.database else words
         ):
             return False
         return word.parse is not None or word.name in _OWN

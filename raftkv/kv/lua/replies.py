@@ -13,10 +13,10 @@ from typing import Any, Final
 from lupa.lua51 import lua_type
 
 from raftkv.errors import CommandError
-from raftkv.kv.commands import ErrorReply
+from raftkv.kv.algorithms.numbers import INT64_MAX
+from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.lua.runtime import Runtime
-from raftkv.kv.numbers import INT64_MAX
-from raftkv.kv.scripts import UndoneError
+from raftkv.kv.scripts.eval import UndoneError
 from raftkv.types import Couples, Decimals, Members, NoList, Pairs, Table
 
 TOO_DEEP: Final = "ERR reached lua stack limit"

@@ -1,8 +1,8 @@
 """Runs one script: finds its text, lets Lua run it, and reads what it returns.
 
 Owns Lua, which is loaded with this module at the first script, and started anew when a script
-had to be ended. What a script does to the store is in `calls`. Owner: `kv.scripting`. Tests:
-tests/unit/kv/test_scripting.py, tests/unit/kv/test_functions.py.
+had to be ended. What a script does to the store is in `calls`. Owner: `kv.lua.effects`. Tests:
+tests/unit/kv/lua/test_scripting.py, tests/unit/kv/lua/test_functions.py.
 """
 
 from __future__ import annotations
@@ -10,13 +10,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv import levels
-from raftkv.kv.commands import OUT_OF_MEMORY, Command, Opcode, ScriptKind
-from raftkv.kv.families import HANDLERS
-from raftkv.kv.keyspace import Keyspace
-from raftkv.kv.known_scripts import (
+from raftkv.kv.apply.registry import HANDLERS
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode, ScriptKind
+from raftkv.kv.lua.calls import TOO_EARLY, Calls, OverError
+from raftkv.kv.lua.replies import ReplyReader
+from raftkv.kv.lua.runtime import EndedError, LocatedError, Runtime
+from raftkv.kv.scripts.eval import NO_SCRIPT, Budget, UndoneError, place_of
+from raftkv.kv.scripts.functions import name_of, read_payload
+from raftkv.kv.scripts.shebang import read_shebang
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.script_cache import (
     PASSING_MAX,
     Function,
     KnownScripts,
@@ -24,12 +30,6 @@ from raftkv.kv.known_scripts import (
     digest_of,
     pack_library,
 )
-from raftkv.kv.libraries import name_of, read_payload
-from raftkv.kv.lua.calls import TOO_EARLY, Calls, OverError
-from raftkv.kv.lua.replies import ReplyReader
-from raftkv.kv.lua.runtime import EndedError, LocatedError, Runtime
-from raftkv.kv.scripts import NO_SCRIPT, Budget, UndoneError, place_of
-from raftkv.kv.shebang import read_shebang
 
 _TEXT: Final = int(ScriptKind.TEXT)
 _DIGEST: Final = int(ScriptKind.DIGEST)
@@ -140,7 +140,7 @@ class Runner:
         calls = self.calls
         if kind == _DIGEST:
             known = keyspace.scripts.find(text)
-            if known is None and calls.level < levels.SAID:
+            if known is None and calls.level < cluster_version.SAID:
                 known = self._remembered.get(text)
             if known is None:
                 raise CommandError(NO_SCRIPT)
@@ -168,7 +168,7 @@ class Runner:
 
     def _keep(self, keyspace: Keyspace, text: bytes, *, is_loaded: bool) -> None:
         """Let every node know a script by its digest from now on."""
-        if self.calls.level < levels.SAID:
+        if self.calls.level < cluster_version.SAID:
             while len(self._remembered) >= PASSING_MAX:
                 del self._remembered[next(iter(self._remembered))]
             self._remembered[digest_of(text)] = text
@@ -207,7 +207,7 @@ class Runner:
     ) -> object:
         """Add a library, or those of a payload: all of them, or none."""
         calls = self.calls
-        if calls.level < levels.SAID:
+        if calls.level < cluster_version.SAID:
             raise CommandError(TOO_EARLY)
         if calls.was_full:
             raise CommandError(OUT_OF_MEMORY)

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from raftkv.errors import CommandError
-from raftkv.kv.interruptible import RUN_MAX
+from raftkv.kv.algorithms.interruptible import RUN_MAX
 
 # Limit: what a script may hold, and all that the ones before it have left to be collected.
 MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftkv.kv.crc64 import crc64
-from raftkv.kv.redis_packed import pack_items
+from raftkv.kv.algorithms.crc64 import crc64
+from raftkv.kv.rdb.listpack import pack_items
 from tests.unit.kv.redis_payloads import PAYLOADS
 
 

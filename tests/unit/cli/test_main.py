@@ -91,11 +91,11 @@ LOADED = "import sys; from raftkv.cli.main import main; sys.argv=['raftkv'] + {a
 @pytest.mark.parametrize(
     ("arguments", "unwanted"),
     [
-        (["--version"], ["hiredis", "rich", "asyncio", "raftkv.settings", "raftkv.client"]),
-        (["--help"], ["hiredis", "rich", "asyncio", "raftkv.settings", "raftkv.client"]),
+        (["--version"], ["hiredis", "rich", "asyncio", "raftkv.config.loader", "raftkv.client"]),
+        (["--help"], ["hiredis", "rich", "asyncio", "raftkv.config.loader", "raftkv.client"]),
         (
             ["get", "a", "--nodes", "127.0.0.1:1", "--deadline", "0.01"],
-            ["rich", "asyncio", "aiohttp", "prompt_toolkit", "msgspec", "raftkv.settings",
+            ["rich", "asyncio", "aiohttp", "prompt_toolkit", "msgspec", "raftkv.config.loader",
              "raftkv.node", "raftkv.server", "raftkv.engine", "pysyncobj"],
         ),
     ],

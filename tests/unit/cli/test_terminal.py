@@ -8,7 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.cli import bulk, terminal, watch
+from raftkv.cli import terminal
+from raftkv.cli.commands import export_import, watch
 from raftkv.cli.replies import render, uncoloured
 from raftkv.client.watching import Change, WatchEvent
 from raftkv.errors import CommandError
@@ -74,7 +75,9 @@ WRITERS = {
     "table": lambda: terminal.echo_table(("name",), [[HOSTILE], [(HOSTILE, "")]]),
     "typed error": lambda: print(render(CommandError(HOSTILE), paint=uncoloured)),
     "typed INFO": lambda: print(render(HOSTILE.encode(), command="INFO", paint=uncoloured)),
-    "export": lambda: bulk._Output("-", {"format": "resp"}, restart=False).write(HOSTILE.encode()),
+    "export": lambda: export_import._Output("-", {"format": "resp"}, restart=False).write(
+        HOSTILE.encode()
+    ),
 }
 
 

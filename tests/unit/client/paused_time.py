@@ -15,7 +15,7 @@ import pytest
 
 from raftkv.client._async.pool import AsyncPool
 from raftkv.client._sync.pool import Pool
-from raftkv.client.policy import Exchange
+from raftkv.client.retry_policy import Exchange
 
 WAIT_S = 20.0
 
@@ -31,7 +31,7 @@ class PausedTime:
 
     def install(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Make this the clock of both clients, and let every answer come in time."""
-        monkeypatch.setattr("raftkv.client.policy.CONNECT_S_MAX", WAIT_S)
+        monkeypatch.setattr("raftkv.client.retry_policy.CONNECT_S_MAX", WAIT_S)
         for shell, sleep in (("_sync", self._sleep), ("_async", self._sleep_async)):
             monkeypatch.setattr(f"raftkv.client.{shell}.client.time", self)
             monkeypatch.setattr(f"raftkv.client.{shell}.client.sleep", sleep)

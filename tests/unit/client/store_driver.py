@@ -14,14 +14,14 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from raftkv.client.calls import Call
-from raftkv.client.policy import Pause
-from raftkv.client.steps import Outside, Steps
-from raftkv.config import Limits
+from raftkv.client.conversations import Outside, Steps
+from raftkv.client.retry_policy import Pause
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError, ConnectFailedError, OutcomeUnknownError, RaftKvError
-from raftkv.kv.codec import encode_batch
-from raftkv.kv.commands import ErrorReply
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.store import KvStore
-from raftkv.server.command_set import standard_commands
+from raftkv.server.commands.registry import standard_commands
 from raftkv.types import NoList, Pairs
 from tests.unit.kv.driver import check_invariants
 

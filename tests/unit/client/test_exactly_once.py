@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from raftkv import AsyncClient, Client, Outcome
-from raftkv.client import once, sessions
+from raftkv.client import exactly_once, sessions
 from raftkv.client.calls import _KV_WRITES, READS, WRITES, request_of
 from raftkv.errors import (
     CommandError,
@@ -25,8 +25,8 @@ from raftkv.errors import (
     NotAppliedError,
     OutcomeUnknownError,
 )
-from raftkv.server.command_set import standard_commands
 from raftkv.server.command_table import Kind
+from raftkv.server.commands.registry import standard_commands
 from tests.unit.client.fake_cluster import FakeCluster
 
 Connect = Callable[..., Any]
@@ -314,7 +314,7 @@ class TestDeadline:
     def test_a_hanging_leader_is_left_for_another(
         self, cluster: FakeCluster, connect: Connect, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("raftkv.client.policy.READ_REPLY_S_MAX", 0.1)
+        monkeypatch.setattr("raftkv.client.retry_policy.READ_REPLY_S_MAX", 0.1)
         client = connect(cluster.addresses, exactly_once=True, deadline_s=5)
         client.incr("n")
         cluster.nodes[0].acts.append("hang")
@@ -343,7 +343,7 @@ class TestPipelines:
     def test_a_long_one_goes_in_parts(
         self, cluster: FakeCluster, client: Any, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(once, "PART_NUMBERS_MAX", 10)
+        monkeypatch.setattr(exactly_once, "PART_NUMBERS_MAX", 10)
         monkeypatch.setattr(sessions, "WINDOW_NUMBERS_MAX", 12)
         pipeline = client.pipeline()
         for _ in range(35):

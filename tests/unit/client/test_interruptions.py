@@ -115,7 +115,7 @@ def test_a_write_is_settled_though_waking_the_keeper_was_interrupted(
         for _ in range(100):
             client.incr("n")
         with monkeypatch.context() as patched:
-            patched.setattr("raftkv.client.once._execute", fail)
+            patched.setattr("raftkv.client.exactly_once._execute", fail)
             patched.setattr(client._sessions, "wake", fail)
             with pytest.raises(Interrupted):
                 client.incr("n")

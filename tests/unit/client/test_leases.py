@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.client import leases
 from raftkv.client.leases import BELIEVED_SHARE, Tenure, grant, ttl_to_ms
-from raftkv.client.policy import CLOSED, CLOSED_UNDER_WAY, Pause
+from raftkv.client.retry_policy import CLOSED, CLOSED_UNDER_WAY, Pause
 from raftkv.errors import (
     CommandError,
     ConnectFailedError,
@@ -14,7 +14,7 @@ from raftkv.errors import (
     NoLeaderError,
     OutcomeUnknownError,
 )
-from raftkv.kv.lease_commands import LEASE_EXISTS, TOO_MANY_LEASES
+from raftkv.kv.commands.leases import LEASE_EXISTS, TOO_MANY_LEASES
 from tests.unit.client.store_driver import World
 
 

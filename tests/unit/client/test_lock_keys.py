@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from raftkv import AsyncClient, Client, LeaseLostError
-from raftkv.client.recipes.claims import Claim, verify_claims
+from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import OutcomeUnknownError
 from tests.unit.client.store_driver import World
 from tests.unit.client.test_recipe_shells import TTL_S, WAIT_S

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from raftkv.client.leases import Tenure
-from raftkv.client.recipes.claims import MARK_BYTES, Claim, read_holding, unmarked
-from raftkv.client.recipes.conditions import until_gone, until_held_anew
+from raftkv.client.recipes.barriers import until_gone, until_held_anew
+from raftkv.client.recipes.locks import MARK_BYTES, Claim, read_holding, unmarked
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.errors import CommandError
 from tests.cases import first_short

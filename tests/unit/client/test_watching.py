@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.client.route import Route
+from raftkv.client.topology import Route
 from raftkv.client.watching import ANSWER_S_MAX, SILENCE_S_MAX, Watching
 from raftkv.errors import CommandError, CompactedError, ConnectFailedError
 

@@ -105,7 +105,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
         ["test_g_a_callback_is_never_called"],
         [
             f"{_ENGINE}/test_apply.py::test_a_follower_refuses_definitely",
-            "tests/unit/replica/test_batches.py"
+            "tests/unit/replica/writes/test_proposals.py"
             "::test_a_batch_that_times_out_is_unknown_and_its_result_goes_nowhere",
         ],
     ),
@@ -140,9 +140,9 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
     "H": (
         ["test_h_a_transfer_begins_anew_with_every_dump"],
         [
-            "tests/unit/replica/test_transfer.py"
+            "tests/unit/replica/snapshots/test_transfer.py"
             "::test_a_newer_snapshot_does_not_disturb_a_transfer_under_way",
-            "tests/unit/replica/test_transfer.py"
+            "tests/unit/replica/snapshots/test_transfer.py"
             "::test_a_transfer_goes_on_where_the_receiver_stopped",
             f"{_ENGINE}/test_replication.py"
             "::test_one_message_a_peer_and_step_also_while_a_snapshot_is_pending",
@@ -158,7 +158,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
     "P": (
         ["test_p_a_lone_client_waits_or_every_command_is_a_message"],
         [
-            "tests/unit/replica/test_batches.py"
+            "tests/unit/replica/writes/test_proposals.py"
             "::test_all_runs_of_a_turn_are_one_entry_and_get_their_own_results",
             f"{_ENGINE}/test_replication.py"
             "::test_a_leaders_appends_do_not_wait_for_the_entries_they_carry",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.engine import messages
-from raftkv.engine.own_stalls import EXCUSED_MAX
+from raftkv.engine.peer_silence import EXCUSED_MAX
 from raftkv.engine.ready import PeerBusy, PeerMessage
 from raftkv.types import Index, NodeId
 from tests.unit.engine.harness import SETTINGS, Cluster

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.engine.evicted import ENTRY_OVERHEAD_BYTES
 from raftkv.engine.log import APPEND_ENTRIES_MAX, RaftLog
+from raftkv.engine.log_on_disk import ENTRY_OVERHEAD_BYTES
 from raftkv.engine.ready import (
     EntryRecord,
     HardStateRecord,

@@ -17,7 +17,7 @@ from raftkv.engine.ready import (
     SnapshotReceived,
     SnapshotTaken,
 )
-from raftkv.engine.syncobj_changes import FAREWELL_MS, changed
+from raftkv.engine.syncobj_conf_change import FAREWELL_MS, changed
 from raftkv.types import (
     ChangeKind,
     Configuration,

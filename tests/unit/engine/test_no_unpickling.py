@@ -24,9 +24,9 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerMessage
 from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.errors import DamagedDataError, ProtocolError
-from raftkv.kv.codec import decode_batch
-from raftkv.kv.image_loader import ImageLoader
-from raftkv.replica import transfer
+from raftkv.kv.apply.batch_codec import decode_batch
+from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.replica.snapshots import transfer
 from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal

@@ -7,18 +7,19 @@ from collections.abc import Sequence
 from itertools import compress
 from typing import Any
 
-from raftkv.config import Limits
-from raftkv.kv import levels, sequences, tries
-from raftkv.kv.codec import encode_batch
-from raftkv.kv.commands import Command
-from raftkv.kv.databases import database_of
-from raftkv.kv.dataset import bytes_of
-from raftkv.kv.entries import FIELDS
-from raftkv.kv.history import ChangeKind, change_bytes
-from raftkv.kv.image_loader import ImageLoader
-from raftkv.kv.keyspace import Keyspace, bucket_of
-from raftkv.kv.mortal_hashes import MortalHash
-from raftkv.kv.scripting import Clockwork, Scripting
+from raftkv.config.schema import Limits
+from raftkv.kv.algorithms import persistent_list, persistent_map
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import database_of
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.commands.hash_expire_value import MortalHash
+from raftkv.kv.lua.effects import Clockwork, Scripting
+from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.state.entries import FIELDS
+from raftkv.kv.state.history import ChangeKind, change_bytes
+from raftkv.kv.state.keyspace import Keyspace, bucket_of
+from raftkv.kv.state.memory_accounting import bytes_of
 from raftkv.kv.store import KvStore
 
 
@@ -37,7 +38,7 @@ def rehearsed(
     scripts: Scripting,
     stamp: tuple[int, int, int],
     commands: Sequence[Command],
-    level: int = levels.NEWEST,
+    level: int = cluster_version.NEWEST,
 ) -> tuple[list[Command], dict[int, Any]]:
     """Return commands as the leader would log them, and the results of scripts by their places."""
     rehearsal = store.rehearse(scripts, stamp, level)
@@ -116,14 +117,14 @@ def _check_databases(keyspace: Keyspace) -> None:
 def _check_times(value: MortalHash, deadline_ms: int) -> None:
     """Check that the parts of a hash with mortal fields agree, and the deadline of its entry."""
     assert value.now_ms == 0
-    times = dict(tries.items(value.times))
-    ordered = [one for leaf in sequences.leaves(value.order) for one in leaf]
+    times = dict(persistent_map.items(value.times))
+    ordered = [one for leaf in persistent_list.leaves(value.order) for one in leaf]
     assert ordered == sorted((ms, field) for field, ms in times.items())
-    assert times.keys() <= set(tries.keys(value.root))
+    assert times.keys() <= set(persistent_map.keys(value.root))
     assert value.due_ms == ordered[0][0] > 0
     last_ms = ordered[-1][0] if len(times) == value.size else 0
     assert deadline_ms == min(filter(None, (last_ms, value.key_deadline_ms)), default=0)
-    words = sum(len(field) + len(text) for field, text in tries.items(value.root))
+    words = sum(len(field) + len(text) for field, text in persistent_map.items(value.root))
     assert value.content_bytes == words + 150 * len(times)
 
 

@@ -1,7 +1,8 @@
 """Logs of released versions give the same state here as there: results, hashes and images.
 
 Whoever makes one of these fail has changed what old entries do. That holds from a new level
-on (`raftkv.kv.levels`); before it, entries keep the effects and results that they had.
+on (`raftkv.kv.catalog.cluster_version`); before it, entries keep the effects and results that they
+had.
 """
 
 import zlib
@@ -10,17 +11,17 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raftkv.kv import levels
-from raftkv.kv.codec import decode_batch, encode_batch
-from raftkv.kv.commands import Opcode
-from raftkv.kv.image_loader import ImageLoader
+from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
+from raftkv.kv.apply.transactions import commands_inside
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
-from raftkv.kv.transactions import commands_inside
 from tests.cases import first_short
 from tests.unit.kv.driver import reload
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "kv"
-RELEASED = [levels.WITHOUT_HISTORY, levels.WITH_HISTORY, levels.SAID]
+RELEASED = [cluster_version.WITHOUT_HISTORY, cluster_version.WITH_HISTORY, cluster_version.SAID]
 
 
 def logs(level):
@@ -56,9 +57,9 @@ def test_an_image_keeps_the_level(level):
     assert reload(store).level == level
     store.apply(
         store.applied_index + 1,
-        encode_batch(0, 0, 0, [(int(Opcode.SET_LEVEL), levels.NEWEST)]),
+        encode_batch(0, 0, 0, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)]),
     )
-    assert reload(store).level == levels.NEWEST
+    assert reload(store).level == cluster_version.NEWEST
 
 
 # Written by tests/golden/write_command_logs.py.
@@ -90,7 +91,7 @@ def test_a_snapshot_of_version_3_and_the_rest_of_its_log_give_the_same_state(nam
     loader = ImageLoader()
     loader.feed(snapshot)
     store = loader.finish()
-    assert (store.applied_index, store.level) == (index, levels.SAID)
+    assert (store.applied_index, store.level) == (index, cluster_version.SAID)
     replay(store, entries)
     assert snapshot_hash(store) == image_hash
 
@@ -102,6 +103,8 @@ def test_the_logs_of_version_3_use_every_opcode_of_that_version():
             for command in decode_batch(payload).commands:
                 inner = commands_inside(command) if command[0] == Opcode.EXEC else []
                 used |= {one[0] for one in (command, *inner)}
-    known = {opcode for opcode in Opcode if levels.BEGAN.get(opcode, 0) <= levels.SAID}
+    known = {
+        opcode for opcode in Opcode if cluster_version.BEGAN.get(opcode, 0) <= cluster_version.SAID
+    }
     # The log holds the effects of a script, never the script.
     assert known - used == {Opcode.EVAL, Opcode.EVAL_RO}

@@ -5,18 +5,20 @@ A case removes one rule and expects the named test to fail.
 
 import pytest
 
-from raftkv.kv import levels, state_hash, store, transactions
-from raftkv.kv.commands import INTERNAL_ERROR, RESULT_LOST, Opcode
-from raftkv.kv.history import DELETE
-from raftkv.kv.keyspace import Keyspace
-from raftkv.kv.rehearsal import Rehearsal
+from raftkv.kv import store
+from raftkv.kv.apply import state_hash, transactions
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, RESULT_LOST, Opcode
+from raftkv.kv.lua.dry_run import Rehearsal
+from raftkv.kv.state.history import DELETE
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.store import KvStore
-from raftkv.replica import skipping
+from raftkv.replica.offline import skip_entry
 from raftkv.transport import handshake
-from tests.unit.kv import test_entry_memory as memory
 from tests.unit.kv.driver import apply
-from tests.unit.kv.test_scripting import command
-from tests.unit.replica import test_skipping
+from tests.unit.kv.lua.test_scripting import command
+from tests.unit.kv.state import test_entry_memory as memory
+from tests.unit.replica.offline import test_skip_entry
 from tests.unit.transport import test_handshake
 
 APPEND = int(Opcode.APPEND)
@@ -101,7 +103,7 @@ BUGS = {
         plain(memory.test_a_key_made_and_removed_by_a_transaction_leaves_no_event),
     ),
     "limit in old entries": (
-        (levels, "VERSION_4", levels.SAID),
+        (cluster_version, "VERSION_4", cluster_version.SAID),
         plain(memory.test_before_level_4_long_results_are_returned),
     ),
     "effects refused": (
@@ -114,8 +116,8 @@ BUGS = {
     ),
     "links despite skips": ((handshake, "_skip_alike", lambda *_: True), _other_skips),
     "skips a version": (
-        (skipping, "_NEVER_SKIPPED", {}),
-        plain(test_skipping.test_an_entry_that_raises_the_version_is_not_skipped),
+        (skip_entry, "_NEVER_SKIPPED", {}),
+        plain(test_skip_entry.test_an_entry_that_raises_the_version_is_not_skipped),
     ),
 }
 

@@ -9,12 +9,12 @@ from typing import Any, NoReturn
 import pytest
 
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv import state_hash
-from raftkv.kv.codec import encode_batch
-from raftkv.kv.commands import INTERNAL_ERROR, OK, Command, ErrorReply, Opcode, SetFlag
-from raftkv.kv.keyspace import Keyspace
+from raftkv.kv.apply import state_hash
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OK, Command, ErrorReply, Opcode, SetFlag
+from raftkv.kv.commands.strings import TOO_MUCH_COPIED
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.store import ALARMS_MAX, EXPIRE_SLICE_KEYS, KvStore
-from raftkv.kv.strings import TOO_MUCH_COPIED
 from tests.unit.kv.driver import apply, check_invariants, reload
 
 SET, GET, DEL = int(Opcode.SET), int(Opcode.GET), int(Opcode.DEL)

@@ -15,8 +15,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from raftkv.kv.codec import encode_batch
-from raftkv.kv.commands import OK, Command, ErrorReply, Opcode, SetFlag
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.opcodes import OK, Command, ErrorReply, Opcode, SetFlag
 from raftkv.kv.store import KvStore
 from tests.unit.kv.driver import check_invariants, reload
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.errors import DiskFailedError, DiskFullError
+from raftkv.lab.fault_flags import Wishes
 from raftkv.lab.node import FaultyDisk
-from raftkv.lab.wishes import Wishes
 
 
 @pytest.fixture

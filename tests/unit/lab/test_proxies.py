@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from raftkv.framing import HEADER_SIZE, decode_frame_header, encode_frame
+from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header, encode_frame
 from raftkv.lab.proxies import Doorway, ProxiedLinks
 from raftkv.transport.handshake import Handshake, LocalHello, LocalIdentity, claimed_sender
 from raftkv.types import NodeId

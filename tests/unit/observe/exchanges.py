@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.observe.exchange import Exchange
-from raftkv.observe.journal import Journal
+from raftkv.observe.event_log import Journal
+from raftkv.observe.peer_reports import Exchange
 from raftkv.observe.reports import NodeReport, Surroundings, node_report
-from raftkv.replica.log_tail import LogTail, TailEntry
+from raftkv.replica.log.tail import LogTail, TailEntry
 from raftkv.types import NodeId
 from tests.unit.observe.statuses import status
 

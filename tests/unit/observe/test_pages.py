@@ -15,14 +15,14 @@ import uvloop
 from aiohttp import web
 
 from raftkv.observe import pages
+from raftkv.observe.admin_http import CONNECTIONS_MAX, AdminServer
 from raftkv.observe.feed import Feed
-from raftkv.observe.http import CONNECTIONS_MAX, AdminServer
 from raftkv.observe.pages import LivePages
 from raftkv.types import NodeId
 from tests.free_ports import free_port
 from tests.unit.observe.exchanges import Network
 from tests.unit.observe.statuses import LEADER
-from tests.unit.observe.test_http import raw_reply
+from tests.unit.observe.test_admin_http import raw_reply
 
 HTML = {"Accept": "text/html,*/*"}
 

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from raftkv.config.validation import check_relations
 from raftkv.errors import DamagedDataError, IdentityRefusedError
-from raftkv.kv.commands import Opcode
+from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.recovery import Recovered, engine_settings, recover
-from raftkv.setting_rules import check_relations
 from raftkv.storage.identity import load_identity
 from tests.sim.cluster import Cluster, SimNode, SimSlot
 from tests.unit.replica.fakes import FakeClock, FakeObserver

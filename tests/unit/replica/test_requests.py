@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.kv.commands import Opcode
-from raftkv.kv.families import SLICED_HANDLERS
+from raftkv.kv.apply.registry import SLICED_HANDLERS
+from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import Failure
 from tests.sim.cluster import Cluster
 from tests.unit.replica.fakes import TestSlot

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftkv.errors import ProtocolError
 from raftkv.resp.elements import join_array, split_array, split_values
-from raftkv.resp.values import NULL_ARRAY, Verbatim, encode
+from raftkv.resp.encoder import NULL_ARRAY, Verbatim, encode
 
 VALUES: Any = st.recursive(
     st.one_of(

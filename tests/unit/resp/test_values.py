@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.errors import CommandError
-from raftkv.kv.commands import ErrorReply
-from raftkv.resp.values import (
+from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.resp.encoder import (
     LARGE_BYTES,
     NULL_ARRAY,
     SLICE_ELEMENTS,

@@ -13,12 +13,12 @@ import aiohttp
 import hiredis
 import uvloop
 
-from raftkv.observe.channels import Channels
+from raftkv.observe.admin_http import AdminServer
+from raftkv.observe.console_socket import Channels
 from raftkv.observe.feed import Feed
-from raftkv.observe.http import AdminServer
 from raftkv.observe.pages import LivePages
-from raftkv.server.page_client import PageEntrance
-from raftkv.server.visitors import Visitors
+from raftkv.server.admin_auth import Visitors
+from raftkv.server.net.websocket_connection import PageEntrance
 from tests.free_ports import free_port
 from tests.unit.observe.exchanges import Network
 from tests.unit.observe.statuses import LEADER

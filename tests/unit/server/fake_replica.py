@@ -12,16 +12,16 @@ import asyncio
 from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from raftkv.config import Config, ListenConfig, NodeConfig
-from raftkv.kv import levels
-from raftkv.kv.codec import encode_batch
-from raftkv.kv.commands import ErrorReply, Opcode
-from raftkv.kv.history import History
-from raftkv.kv.rehearsal import has_script
+from raftkv.config.schema import Config, ListenConfig, NodeConfig
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.lua.dry_run import has_script
+from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
 from raftkv.seams import Failure, Slot
 from raftkv.server.ports import Command, ReplicaListener
-from raftkv.transport.secret import sign
+from raftkv.transport.peer_secret import sign
 from raftkv.types import (
     Configuration,
     Index,
@@ -120,7 +120,7 @@ class SharedStore:
     def __init__(self, clock: FakeClock | None = None) -> None:
         self.store = KvStore()
         # All members know everything.
-        self.store._keyspace.level = levels.NEWEST
+        self.store._keyspace.level = cluster_version.NEWEST
         self.clock = clock or FakeClock()
         self.awaited: list[Container[bytes]] = []
         self.store.await_keys(self)
@@ -283,7 +283,7 @@ class FakeReplica:
         store = self.shared.store
         index = Index(store.applied_index)
         return Status(
-            level=levels.NEWEST,
+            level=cluster_version.NEWEST,
             node_id=self.node_id,
             role=Role.LEADER if self.is_leader else Role.FOLLOWER,
             term=Term(self.term),

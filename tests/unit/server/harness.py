@@ -13,9 +13,16 @@ from typing import Any, cast
 
 import hiredis
 
-from raftkv.config import Config, Limits, ReadsConfig, SecurityConfig, TimingConfig, WritesConfig
-from raftkv.server.connection import ClientConnection
+from raftkv.config.schema import (
+    Config,
+    Limits,
+    ReadsConfig,
+    SecurityConfig,
+    TimingConfig,
+    WritesConfig,
+)
 from raftkv.server.listener import ClientListener
+from raftkv.server.net.connection import ClientConnection
 from raftkv.types import Configuration, NodeId
 from tests.unit.server.fake_replica import (
     FakeClock,

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from raftkv.server.command_set import standard_commands
 from raftkv.server.command_table import CommandSpec, Kind
+from raftkv.server.commands.registry import standard_commands
 from tests.unit.server.absent import absent_section
 
 HEAD = """\
 # Commands
 
-<!-- Written by `python -m tests.reference_pages` from kv/catalog.py. -->
+<!-- Written by `python -m tests.reference_pages` from kv/catalog/table.py. -->
 
 Commands, replies and error texts follow Redis 7. This page explains the additions and differences,
 then lists every command. *Arity* includes the name; a negative number means "at least". *Where*

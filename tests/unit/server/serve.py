@@ -15,8 +15,8 @@ from collections.abc import Sequence
 
 import uvloop
 
-from raftkv.config import WritesConfig
-from raftkv.kv.commands import Opcode
+from raftkv.config.schema import WritesConfig
+from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import Slot
 from raftkv.server.listener import ClientListener
 from raftkv.server.ports import Command

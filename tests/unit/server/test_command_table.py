@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.commands import is_sliced, is_write
-from raftkv.server.command_set import HANDLERS, PARSERS, standard_commands
+from raftkv.kv.catalog.opcodes import is_sliced, is_write
 from raftkv.server.command_table import CommandSpec, Kind
+from raftkv.server.commands.registry import HANDLERS, PARSERS, standard_commands
 from tests.differential.redis_process import Failed, RedisConnection, running_redis
 from tests.unit.server.absent import is_newer, names
 from tests.unit.server.harness import Node, encode

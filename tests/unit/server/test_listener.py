@@ -27,7 +27,7 @@ from redis.cluster import ClusterNode, LoadBalancingStrategy, RedisCluster
 from redis.retry import Retry
 
 from raftkv import Client
-from raftkv.config import Limits, TimingConfig, WritesConfig
+from raftkv.config.schema import Limits, TimingConfig, WritesConfig
 from raftkv.server.listener import ClientListener
 from raftkv.types import Configuration, NodeId
 from tests.free_ports import free_port

@@ -9,7 +9,8 @@ import pytest
 
 from raftkv import seams
 from raftkv.resp import parser
-from raftkv.server import allowance, dispatch, forwarding, replies, stream
+from raftkv.server.clients import memory_budget, reply_queue
+from raftkv.server.pipeline import dispatch, forwarding, request_pipeline
 from tests.reference_pages import DOCS
 from tests.unit.server.reference_pages import TITLES
 from tests.unit.server.test_command_table import TABLE
@@ -41,7 +42,7 @@ def test_every_failure_has_its_row(failure: seams.Failure) -> None:
 
 
 def test_every_reason_in_the_code_has_its_row() -> None:
-    for module in (allowance, dispatch, forwarding, replies, stream):
+    for module in (memory_budget, dispatch, forwarding, reply_queue, request_pipeline):
         source = Path(module.__file__).read_text()
         for kind, reason in re.findall(r'"(NOTAPPLIED|UNKNOWN) ([a-z ]+)"', source):
             assert f"| `{reason}` |" in _section(f"Reasons of {kind}"), reason

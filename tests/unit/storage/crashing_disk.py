@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from raftkv.errors import DiskFailedError, DiskFullError, NoSpaceAtSyncError
 from raftkv.seams import DataKeys
-from raftkv.storage.data_keys import NO_KEYS
+from raftkv.storage.encryption_keys import NO_KEYS
 
 # (name of the file, ordinal of an unsynced write from 0, its size) -> the
 # half-open range of its bytes that reached the disk.

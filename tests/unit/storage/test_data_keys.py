@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.errors import ConfigError
-from raftkv.storage.data_keys import (
+from raftkv.storage.encryption_keys import (
     NO_KEYS,
     add_data_key,
     load_data_keys,

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
+from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.errors import ConfigError, DamagedDataError, DiskFullError
-from raftkv.framing import HEADER_SIZE, encode_frame
-from raftkv.storage.data_keys import NO_KEYS, NONCE_BYTES, DataKeys, make_key
+from raftkv.storage.encryption_keys import NO_KEYS, NONCE_BYTES, DataKeys, make_key
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal_format import (

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from raftkv.storage.data_keys import DataKeys
 from raftkv.storage.disk import RealDisk
+from raftkv.storage.encryption_keys import DataKeys
 from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal

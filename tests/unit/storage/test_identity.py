@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.encoding.framing import encode_frame
 from raftkv.errors import DamagedDataError, DiskFullError, IdentityRefusedError
-from raftkv.framing import encode_frame
 from raftkv.storage.identity import KIND_IDENTITY, Identity, load_identity, save_identity
 from tests.unit.storage.crashing_disk import CrashingDisk, PowerCutError
 

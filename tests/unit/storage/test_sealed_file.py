@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.storage.data_keys import DataKeys, make_key
-from raftkv.storage.sealed_file import BLOCK_BYTES, SealedFile, begin_file, open_file, read_label
+from raftkv.storage.encrypted_file import BLOCK_BYTES, SealedFile, begin_file, open_file, read_label
+from raftkv.storage.encryption_keys import DataKeys, make_key
 from raftkv.storage.snapshot_format import SnapshotFormatError
 from tests.unit.storage.crashing_disk import CrashingDisk
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.framing import HEADER_SIZE, encode_frame
+from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.storage.snapshot_format import (
     FOOTER_SIZE,
     Footer,

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.errors import DamagedDataError, DiskFailedError, DiskFullError, ProtocolError
+from raftkv.storage.incremental_sync import UNSYNCED_BYTES_MAX
 from raftkv.storage.snapshots import SnapshotStore, snapshot_name
-from raftkv.storage.spread_syncs import UNSYNCED_BYTES_MAX
 from raftkv.types import Configuration, Index, Member, NodeId, SnapshotMeta, Term
 from tests.sim.disk import SimDisk
 from tests.sim.world import World

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftkv.errors import DiskFullError
-from raftkv.storage import spread_syncs
-from raftkv.storage.spread_syncs import UNSYNCED_BYTES_MAX, SpreadSyncs, take_space
+from raftkv.storage import incremental_sync
+from raftkv.storage.incremental_sync import UNSYNCED_BYTES_MAX, SpreadSyncs, take_space
 from tests.unit.storage.crashing_disk import CrashingDisk, CrashingFile
 
 
@@ -37,14 +37,14 @@ def test_space_is_taken_in_steps_and_all_of_it_is_durable(monkeypatch: pytest.Mo
 
 
 def test_space_that_is_not_there_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(spread_syncs, "UNSYNCED_BYTES_MAX", 1000)
+    monkeypatch.setattr(incremental_sync, "UNSYNCED_BYTES_MAX", 1000)
     file = opened(CrashingDisk(capacity_bytes=2500))
     with pytest.raises(DiskFullError):
         take_space(file, 4000)
 
 
 def test_writes_are_synced_when_enough_has_come(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(spread_syncs, "UNSYNCED_BYTES_MAX", 1000)
+    monkeypatch.setattr(incremental_sync, "UNSYNCED_BYTES_MAX", 1000)
     file = opened(CrashingDisk())
     found = most_unsynced(file, monkeypatch)
     syncs = SpreadSyncs(file)

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.engine.ready import (
     EntryRecord,
     HardStateRecord,
@@ -13,7 +14,6 @@ from raftkv.engine.ready import (
     TruncateRecord,
     WalRecord,
 )
-from raftkv.framing import HEADER_SIZE, encode_frame
 from raftkv.storage.wal_format import (
     BATCH_HEAD,
     KIND_BATCH,

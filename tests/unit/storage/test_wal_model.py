@@ -20,7 +20,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from raftkv.engine.evicted import memory_bytes
+from raftkv.engine.log_on_disk import memory_bytes
 from raftkv.engine.ready import (
     EntryRecord,
     HardStateRecord,
@@ -30,7 +30,7 @@ from raftkv.engine.ready import (
     TruncateRecord,
     WalRecord,
 )
-from raftkv.storage.data_keys import NO_KEYS, DataKeys, make_key
+from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_segments import SyncJob
 from raftkv.types import HardState, Index, NodeId, Term, WriteSequence

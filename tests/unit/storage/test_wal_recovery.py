@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header
 from raftkv.engine.ready import TruncateRecord
 from raftkv.errors import DamagedDataError, DiskFailedError, DiskFullError
-from raftkv.framing import HEADER_SIZE, decode_frame_header
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import (
     SyncedEnd,
@@ -401,7 +401,7 @@ def test_a_segment_under_another_number_is_not_taken_for_it() -> None:
 
 
 def test_a_later_version_is_refused_with_other_advice() -> None:
-    from raftkv.framing import encode_frame
+    from raftkv.encoding.framing import encode_frame
 
     disk, _ = three_segments()
     data = disk.seen[segment_name(1)].seen

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.engine.evicted import memory_bytes
+from raftkv.engine.log_on_disk import memory_bytes
 from raftkv.engine.ready import RecoveredLog, TruncateRecord
 from raftkv.errors import DamagedDataError
 from raftkv.storage.wal import Wal

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.certificates import write_certificates
-from raftkv.config import Config, ListenConfig, NodeConfig, TlsConfig
+from raftkv.config.schema import Config, ListenConfig, NodeConfig, TlsConfig
+from raftkv.deploy.ca import write_certificates
 from raftkv.errors import ConfigError
-from raftkv.transport.certificates import client_address, common_name, read_certificates
+from raftkv.transport.tls_certificates import client_address, common_name, read_certificates
 from raftkv.types import Member, NodeId
 from tests.tools import require_tool
 

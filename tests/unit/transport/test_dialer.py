@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.transport.dialer import Backoff
 from raftkv.transport.handshake import RefusalReason
-from raftkv.transport.names import KnownName
+from raftkv.transport.resolver import KnownName
 from raftkv.types import NodeId
 from tests.free_ports import free_port
 from tests.unit.transport.wiring import (

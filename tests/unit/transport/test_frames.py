@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.framing import HEADER_SIZE, MAGIC, encode_frame
+from raftkv.encoding.framing import HEADER_SIZE, MAGIC, encode_frame
 from raftkv.transport.frames import Frame, FrameDecoder
 from tests.costs import assert_cheaper
 

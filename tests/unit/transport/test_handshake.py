@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.framing import encode_frame
+from raftkv.encoding.framing import encode_frame
 from raftkv.transport.frames import FrameDecoder
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,

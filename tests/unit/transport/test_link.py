@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from raftkv.config import Limits
-from raftkv.framing import HEADER_SIZE, encode_frame
+from raftkv.config.schema import Limits
+from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,
     KIND_CHALLENGE,

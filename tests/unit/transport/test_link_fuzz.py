@@ -7,7 +7,7 @@ import asyncio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.framing import encode_frame
+from raftkv.encoding.framing import encode_frame
 from raftkv.transport.frames import Frame, FrameDecoder
 from raftkv.transport.handshake import Handshake, LocalIdentity
 from raftkv.transport.link import KIND_LINK_FIRST, PeerLink

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.certificates import write_certificates
+from raftkv.deploy.ca import write_certificates
 from raftkv.transport.listener import HANDSHAKES_MAX, Listener
 from tests.free_ports import free_port
 from tests.unit.transport.wiring import RawPeer, RecordingObserver, run, until

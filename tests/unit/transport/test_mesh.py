@@ -7,7 +7,7 @@ import dataclasses
 
 import pytest
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
 from raftkv.errors import ConfigError
 from raftkv.transport.handshake import RefusalReason
 from raftkv.transport.mesh import MeshTiming

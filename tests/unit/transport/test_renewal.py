@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.certificates import write_certificates
-from raftkv.config import Config, ListenConfig, NodeConfig, SecurityConfig, TlsConfig
-from raftkv.transport.renewal import TLS_METRICS, Renewal
-from raftkv.transport.secret import PeerSecrets
+from raftkv.config.schema import Config, ListenConfig, NodeConfig, SecurityConfig, TlsConfig
+from raftkv.deploy.ca import write_certificates
+from raftkv.transport.credential_reload import TLS_METRICS, Renewal
+from raftkv.transport.peer_secret import PeerSecrets
 from raftkv.types import Member, NodeId
 from tests.free_ports import free_port
 from tests.unit.transport.wiring import (

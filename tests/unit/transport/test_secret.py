@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cluster_files import ensure_peer_secret
+from raftkv.deploy.cluster_files import ensure_peer_secret
 from raftkv.errors import ConfigError
-from raftkv.transport.secret import (
+from raftkv.transport.peer_secret import (
     SECRET_BYTES_MAX,
     SECRET_BYTES_MIN,
     load_secrets,

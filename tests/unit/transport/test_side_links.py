@@ -14,7 +14,7 @@ from raftkv.seams import PEER_BUSY, PEER_RAFT
 from raftkv.transport.handshake import Handshake, HandshakeState
 from raftkv.transport.link import PeerLink
 from raftkv.transport.mesh import TlsContexts
-from raftkv.transport.secret import PeerSecrets
+from raftkv.transport.peer_secret import PeerSecrets
 from tests.free_ports import free_port
 from tests.integration.encrypted import make_certificates
 from tests.unit.transport.wiring import (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv.transport.totals import PEER_METRICS
+from raftkv.transport.statistics import PEER_METRICS
 from tests.unit.transport.wiring import Cluster, make_nodes, run, until
 
 

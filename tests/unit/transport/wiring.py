@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import uvloop
 
-from raftkv.config import Limits
+from raftkv.config.schema import Limits
+from raftkv.encoding.framing import encode_frame
 from raftkv.engine.ready import PeerHello
-from raftkv.framing import encode_frame
 from raftkv.transport.frames import Frame, FrameDecoder
 from raftkv.transport.handshake import (
     Handshake,

@@ -1,4 +1,4 @@
-// What happened, as sentences. Nodes report events of their own (raftkv/observe/journal.py);
+// What happened, as sentences. Nodes report events of their own (raftkv/observe/event_log.py);
 // several of them notice one and the same thing, which is told once. Pure.
 
 import type { Cluster, Happening, Node } from "./cluster";

@@ -7,7 +7,7 @@ export const STEP_MS = 100;
 // Going back begins at the state that was kept last.
 const KEPT_EACH = 50;
 
-/** Unpack what raftkv/lab/saved.py has packed. */
+/** Unpack what raftkv/lab/replay_file.py has packed. */
 export async function unpack(text: string): Promise<LabMessage[]> {
   const packed = Uint8Array.from(atob(text.trim()), (letter) => letter.charCodeAt(0));
   const stream = new Blob([packed]).stream().pipeThrough(new DecompressionStream("gzip"));

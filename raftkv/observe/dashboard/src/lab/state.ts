@@ -1,5 +1,5 @@
 // The lab as its page knows it: the cluster, and what is done to it. Pure: the fields are
-// those of raftkv/lab/picture.py and raftkv/lab/book.py.
+// those of raftkv/lab/page_state.py and raftkv/lab/narration.py.
 
 import type { Message } from "../cluster";
 import { type Live, START, advance } from "../live";

@@ -1,0 +1,372 @@
+"""`raftkv export` and `raftkv import`: all keys to a file, and back.
+
+Owns the options, the files and the progress that is shown. What a file holds is
+the business of cli.bulk_format; reading and writing the cluster, of
+cli.bulk_export and cli.bulk_import.
+
+An export writes to `FILE.partial` and notes after each page how far it came, so
+that the same command goes on after an interruption; FILE appears when it is
+whole.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import sys
+import time
+import zlib
+from collections.abc import Iterator
+from functools import cache, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO, cast
+
+import click
+
+from raftkv.cli import terminal
+from raftkv.cli.migrate.progress import shown_progress
+from raftkv.cli.options import Target, target_options
+from raftkv.errors import CommandError, ConfigError, IndefiniteError, RaftKvError
+from raftkv.file_writing import PRIVATE, create_file, link_target
+from raftkv.kv.catalog.databases import DATABASES
+
+if TYPE_CHECKING:
+    from raftkv import Client
+    from raftkv.cli.migrate.databases import Clients
+    from raftkv.cli.migrate.importer import Importer
+    from raftkv.cli.migrate.jsonl import Part
+    from raftkv.cli.migrate.leased_keys import LeasedKeys
+    from raftkv.cli.migrate.redis_importer import RedisImporter
+
+_STDIO = "-"
+_PAGE_KEYS = 500
+
+
+class _Output:
+    """Where an export goes: standard output, or a file that can be gone on with.
+
+    Attributes:
+        cursor: Of the scan, where to go on.
+        keys: Written so far.
+    """
+
+    def __init__(self, name: str, request: dict[str, Any], *, restart: bool) -> None:
+        self.cursor = 0
+        self.keys = 0
+        self._request = request
+        self._path: Path | None = None
+        self._stream: BinaryIO = sys.stdout.buffer
+        if name == _STDIO:
+            return
+        if os.path.exists(name) and not os.path.isfile(name):
+            # A pipe or a device must not be renamed over.
+            self._stream = Path(name).open("wb")  # noqa: SIM115
+            return
+        self._path = link_target(name)
+        self._partial = self._path.with_name(self._path.name + ".partial")
+        self._state = self._path.with_name(self._path.name + ".partial.state")
+        if not restart and self._state.exists() and self._partial.exists():
+            size = self._read_state()
+            self._stream = self._partial.open("r+b")
+            os.fchmod(self._stream.fileno(), PRIVATE)
+            self._stream.truncate(size)
+            self._stream.seek(size)
+        else:
+            self._state.unlink(missing_ok=True)
+            self._partial.unlink(missing_ok=True)
+            self._stream = create_file(self._partial)
+
+    def _read_state(self) -> int:
+        """Take over how far an earlier export came; return the bytes it was sure of."""
+        try:
+            state = json.loads(self._state.read_text(encoding="utf-8"))
+            size = int(state["bytes"])
+            self.cursor, self.keys = int(state["cursor"]), int(state["keys"])
+            request = state["request"]
+        except (ValueError, KeyError, TypeError):
+            raise RaftKvError(f"{self._state} cannot be read; --restart begins anew") from None
+        if request != self._request or size > self._partial.stat().st_size:
+            raise RaftKvError(
+                f"{self._partial} is of an export with other options; --restart begins anew"
+            )
+        return size
+
+    def write(self, data: bytes) -> None:
+        """Add bytes; for a terminal, without what could control it."""
+        if self._path is None and terminal.is_terminal() and self._stream is sys.stdout.buffer:
+            if self._request["format"] == "jsonl":
+                data = terminal.printable_json(data.decode()).encode()
+            else:
+                data = terminal.printable(data.replace(b"\r\n", b"\n"), "\n\t").encode()
+        self._stream.write(data)
+
+    def page_done(self, cursor: int) -> None:
+        """Note how far it is: what is noted is on the disk."""
+        self._stream.flush()
+        if self._path is None:
+            return
+        os.fsync(self._stream.fileno())
+        state = {
+            "cursor": cursor, "keys": self.keys, "bytes": self._stream.tell(),
+            "request": self._request,
+        }  # fmt: skip
+        fresh = self._state.with_name(self._state.name + ".new")
+        fresh.unlink(missing_ok=True)
+        with create_file(fresh) as file:
+            file.write(json.dumps(state).encode())
+        fresh.replace(self._state)
+
+    def finish(self) -> None:
+        """Give a file its name."""
+        if self._path is not None:
+            self._stream.close()
+            self._partial.replace(self._path)
+            self._state.unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """Let go of the file."""
+        if self._stream is not sys.stdout.buffer:
+            self._stream.close()
+
+
+@click.command("export")
+@click.argument("file", default=_STDIO, type=click.Path(dir_okay=False, allow_dash=True))
+@click.option("--format", "format_", type=click.Choice(["jsonl", "resp"]),
+              help="JSON lines or Redis commands; default: by the ending of FILE.")  # fmt: skip
+@click.option("--match", metavar="PATTERN", help="Only keys that match, such as user:*.")
+@click.option("--type", "kind", metavar="KIND", help="Only keys of this type, such as hash.")
+@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+@click.option("--restart", is_flag=True, help="Start again instead of resuming.")
+@click.option("--data-dir", type=click.Path(file_okay=False, exists=True), metavar="DIR",
+              help="Read the data directory of a stopped node instead of the cluster.")  # fmt: skip
+@click.option("--data-key-file", default="", metavar="KEYS",
+              help="File of keys, where that directory is encrypted.")  # fmt: skip
+@target_options
+def export(
+    file: str, format_: str | None, match: str | None, kind: str | None, force: bool,
+    restart: bool, data_dir: str | None, data_key_file: str, target: Target,
+) -> None:  # fmt: skip
+    """Write all keys to FILE, or to standard output.
+
+    Each key is written as it is at some moment during the run. To resume after an
+    interruption, run the same command again.
+
+    With --data-dir, the export holds everything in the log of that node, including
+    writes that it did not know to be committed. The directory is not changed.
+    """
+    if file != _STDIO and os.path.exists(file) and not force:
+        raise click.UsageError(f"{file} exists; --force replaces it.")
+    format_ = format_ or ("resp" if file.endswith(".resp") else "jsonl")
+    request = {"format": format_, "match": match, "type": kind}
+    if data_dir is not None:
+        request["data_dir"] = os.path.abspath(data_dir)
+    advice = "what was written is not all"
+    if file != _STDIO:
+        advice = f"the same command{' without --restart' if restart else ''} goes on"
+    with _told_of_interruption(advice):
+        keys, leased = _export(file, request, target, restart=restart, key_file=data_key_file)
+    count = len(leased.left_out)
+    text = f"exported {_counted(keys, 'key')}"
+    if count:
+        text += f"; left out {_counted(count, 'key')} of leases, which nothing would end in a copy"
+    if leased.unknown:
+        warning = f"{leased.unknown}: keys of leases, such as locks, may be in there for ever"
+        click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
+    _summarise({"keys": keys, "leased": count}, target, text, err=file == _STDIO)
+
+
+def _export(
+    file: str, request: dict[str, Any], target: Target, *, restart: bool, key_file: str
+) -> tuple[int, LeasedKeys]:
+    """Write the keys; return how many, and what is known of those that have a lease."""
+    from raftkv.cli.migrate.exporter import pages_of
+    from raftkv.cli.migrate.jsonl import encode_command, line_of, replay_commands
+    from raftkv.cli.migrate.leased_keys import LeasedKeys
+
+    # Databases come in ascending order, so a resumed export at worst repeats a SELECT.
+    selected = 0
+
+    def encode(part: Part) -> bytes:
+        nonlocal selected
+        if request["format"] == "jsonl":
+            return line_of(part)
+        commands = replay_commands(part)
+        if part.database != selected:
+            selected = part.database
+            commands.insert(0, (b"SELECT", b"%d" % selected))
+        return b"".join(map(encode_command, commands))
+
+    match, kind = request["match"], request["type"]
+    with _told_of_files(file), _source(request.get("data_dir"), key_file, target) as clients:
+        output = _Output(file, request, restart=restart)
+        if output.cursor and not target.json:
+            click.echo(f"going on behind {_counted(output.keys, 'key')}", err=True)
+        total = None if match or kind else _key_count(clients(0))
+        with contextlib.closing(output), shown_progress("export", total, as_bytes=False) as show:
+            leased = LeasedKeys()
+            pages = pages_of(
+                clients, cursor=output.cursor, match=match, kind=kind, count=_PAGE_KEYS,
+                leased=leased,
+            )  # fmt: skip
+            for cursor, parts in pages:
+                for part in parts:
+                    output.write(encode(part))
+                    output.keys += not part.more
+                output.page_done(cursor)
+                show(output.keys)
+            output.finish()
+    return output.keys, leased
+
+
+def _key_count(client: Client[bytes]) -> int | None:
+    """Return how many keys there are for the progress bar; None if the user may not ask."""
+    try:
+        return client.dbsize() or None
+    except CommandError:
+        return None
+
+
+@contextlib.contextmanager
+def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Clients]:
+    """Give what the keys are read from: the cluster, or the directory of a stopped node."""
+    if data_dir is None:
+        from raftkv.cli.migrate.databases import open_clients
+
+        with contextlib.ExitStack() as stack:
+            yield open_clients(target, stack, exactly_once=False)
+        return
+    from raftkv.cli.migrate.offline_client import StoreClient
+    from raftkv.replica.offline.data_dir_reader import salvage
+    from raftkv.storage.encryption_keys import load_data_keys
+
+    try:
+        found = salvage(data_dir, load_data_keys(key_file))
+    except ConfigError as error:
+        problem = error.problems[0].replace("security.data_key_file:", "--data-key-file:")
+        raise click.UsageError(problem) from error
+    if found.damage:
+        warning = f"the log is damaged, so the newest writes are missing: {found.damage}"
+        click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
+    yield cast("Clients", cache(partial(StoreClient, found.store)))
+
+
+@click.command("import")
+@click.argument("file", default=_STDIO, metavar="[FILE | redis://...]",
+                type=click.Path(dir_okay=False, allow_dash=True))  # fmt: skip
+@click.option("--keep-existing", is_flag=True, help="Skip keys that exist already.")
+@click.option("--offset", type=click.IntRange(min=0), default=0, metavar="BYTES",
+              help="Start here; a failed import says which value to give.")  # fmt: skip
+@click.option("--db", "database", type=click.IntRange(min=0), metavar="NUMBER",
+              help="Only this database of a Redis; default: all.")  # fmt: skip
+@click.option("--into", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
+              help="Where that database goes; default: the same number.")  # fmt: skip
+@target_options
+def import_(
+    file: str, keep_existing: bool, offset: int, database: int | None, into: int | None,
+    target: Target,
+) -> None:  # fmt: skip
+    """Load the keys of a file, of standard input or of a Redis into the cluster.
+
+    A file holds JSON lines as `raftkv export` writes them, Redis commands (RESP), what
+    Redis saves (RDB), or what `etcdctl get --prefix "" -w json` or `consul kv export`
+    prints. A running Redis is redis://[USER:PASSWORD@]HOST[:PORT][/DB]; without a password
+    there, REDISCLI_AUTH has it. All its databases are copied, unless one is named.
+
+    Keys are replaced as a whole, so an import of them may be repeated. Commands are sent
+    unchanged, and each takes effect once.
+    """
+    began_s = time.monotonic()
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(_told_of_files(file))
+        with _told_of_interruption("nothing was imported"):
+            from raftkv.cli.migrate.redis_source import is_address
+            from raftkv.cli.migrate.sources import Choices, open_file, open_redis
+
+            choices = Choices(offset, database, into, keep_existing)
+            if is_address(file):
+                importer, advice = open_redis(file, choices, target, stack)
+            else:
+                stream = (
+                    sys.stdin.buffer if file == _STDIO else stack.enter_context(open(file, "rb"))
+                )
+                importer, advice = open_file(stream, choices, target, stack)
+        try:
+            with _told_of_files(file):
+                importer.run()
+        except (RaftKvError, KeyboardInterrupt) as error:
+            done = _counted(importer.counts.keys, importer.thing)
+            again = f"{done} done; go on {advice.format(importer.offset, importer.offset + 1)}"
+            if selected := getattr(importer, "database_to_select", 0):
+                again += f", with SELECT {selected} as the first command"
+            unknown = isinstance(error, IndefiniteError | KeyboardInterrupt)
+            kind = IndefiniteError if unknown else RaftKvError
+            raise kind(f"{str(error) or 'interrupted'}\n{again}") from None
+    _report(importer, time.monotonic() - began_s, target)
+
+
+def _report(importer: Importer | RedisImporter, seconds: float, target: Target) -> None:
+    """Say what an import has done, and what not."""
+    counts = importer.counts
+    words = [f"imported {_counted(counts.keys, importer.thing)}"]
+    words += [
+        f"{number:,} {what}"
+        for number, what in (
+            (counts.kept, "kept"), (counts.expired, "expired"), (counts.empty, "empty"),
+            (counts.failed, "failed"),
+        )
+        if number
+    ]  # fmt: skip
+    for failure in counts.failures:
+        terminal.echo_error(failure)
+    shown: dict[str, Any] = {
+        "done": counts.keys, "kept": counts.kept, "expired": counts.expired,
+        "empty": counts.empty, "failed": counts.failed,
+    }  # fmt: skip
+    text = ", ".join(words)
+    if importer.left_out is not None:
+        if counts.keys:
+            kinds = ", ".join(f"{kind} {count:,}" for kind, count in importer.kinds.most_common())
+            text += (
+                f" ({kinds}) in {seconds:,.1f} s, {counts.keys / max(seconds, 0.001):,.0f} a second"
+            )
+        if importer.libraries:
+            text += f", libraries of functions: {importer.libraries}"
+        for line in importer.left_out.lines():
+            shown_line = terminal.printable_text(line)
+            click.echo(f"{click.style('left out:', fg='yellow')} {shown_line}", err=True)
+        shown |= {"types": importer.kinds, "libraries": importer.libraries}
+        shown |= importer.left_out.as_json()
+    _summarise(shown, target, text, err=False)
+    if counts.failed or (importer.left_out and importer.left_out.is_incomplete):
+        raise SystemExit(terminal.EXIT_FAILED)
+
+
+@contextlib.contextmanager
+def _told_of_interruption(advice: str) -> Iterator[None]:
+    """Turn Ctrl-C where nothing is written to the cluster into an error that says so."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        raise RaftKvError(f"interrupted\n{advice}") from None
+
+
+@contextlib.contextmanager
+def _told_of_files(file: str) -> Iterator[None]:
+    """Turn trouble with a file into an error of the command line."""
+    try:
+        yield
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise RaftKvError(f"{file}: {error.strerror or error}") from error
+    except (EOFError, zlib.error) as error:
+        raise RaftKvError(f"{file}: {error}") from error
+
+
+def _counted(number: int, thing: str) -> str:
+    return f"{number:,} {thing}" if number == 1 else f"{number:,} {thing}s"
+
+
+def _summarise(counts: dict[str, Any], target: Target, text: str, *, err: bool) -> None:
+    click.echo(json.dumps(counts) if target.json else text, err=err)

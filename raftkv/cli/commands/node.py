@@ -1,0 +1,240 @@
+"""Commands about one node's process and settings: start, init, config.
+
+Owns how problems of a config are shown. What the settings are is in
+raftkv.config.loader, what the files of a cluster look like in raftkv.deploy.cluster_files,
+and what a node does in raftkv.node; none is imported before it is needed.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import click
+
+from raftkv.cli import terminal
+from raftkv.errors import ConfigError
+
+if TYPE_CHECKING:
+    from raftkv.config.loader import LoadedConfig
+
+OVERRIDES = click.option(
+    "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
+    help="Override one setting; may be repeated.",
+)  # fmt: skip
+
+
+def refuse(error: ConfigError) -> NoReturn:
+    """Show every problem and end as a bad config does."""
+    count = len(error.problems)
+    title = "1 problem in the config:" if count == 1 else f"{count} problems in the config:"
+    click.secho(title, fg="red", bold=True, err=True)
+    for problem in error.problems:
+        click.echo(f"  {problem}", err=True)
+    raise SystemExit(terminal.EXIT_USAGE)
+
+
+def load_file(path: str, overrides: tuple[str, ...]) -> LoadedConfig:
+    """Read the config of a node and show its warnings; end the process where it is bad."""
+    from raftkv.config.loader import load_config
+
+    try:
+        loaded = load_config(path, environment=os.environ, overrides=overrides)
+    except ConfigError as error:
+        refuse(error)
+    for warning in loaded.warnings:
+        click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
+    return loaded
+
+
+def _check_working_directory(path: str, data_directory: str) -> None:
+    """Refuse to begin a second, empty data directory because of where somebody stands.
+
+    Relative paths start at the working directory. A node that is started again
+    from another one would find nothing there and come up as new.
+    """
+    home = os.path.dirname(path)
+    beside_the_file = os.path.join(home, data_directory)
+    if os.path.isabs(data_directory) or os.path.exists(data_directory):
+        return
+    if os.path.exists(os.path.join(beside_the_file, "identity")):
+        refuse(ConfigError([
+            f"node.data_dir: {data_directory} starts at the working directory, and is not there; "
+            f"the data of this node is in {beside_the_file}. "
+            f"Start it with: cd {home} && raftkv start --config {os.path.basename(path)}"
+        ]))  # fmt: skip
+
+
+@click.command()
+@click.option("--config", "-c", "path", required=True, metavar="FILE", help="Config file.")
+@OVERRIDES
+def start(path: str, overrides: tuple[str, ...]) -> None:
+    """Run one node in the foreground until SIGTERM or Ctrl-C.
+
+    \b
+    Exit codes:
+      0  stopped on request
+      2  bad config; lists every problem
+      3  damaged data; says where, and what to do
+      4  a port or the data directory is in use
+      6  the disk failed, no memory was left, or an internal error
+      7  removed from the cluster, or refused by it
+    """
+    loaded = load_file(path, overrides)
+    _check_working_directory(path, loaded.config.node.data_dir)
+    from raftkv.node import run
+
+    raise SystemExit(run(loaded.config))
+
+
+@click.command()
+@click.option("--nodes", type=click.IntRange(1, 15), default=3, show_default=True,
+              metavar="N", help="Number of nodes.")  # fmt: skip
+@click.option("--hosts", metavar="HOST,...", help="One node on each of these machines.")
+@click.option("--dir", "directory", type=click.Path(file_okay=False, path_type=Path),
+              default=Path("cluster-configs"), show_default=True, metavar="DIR",
+              help="Directory for the files.")  # fmt: skip
+@click.option("--base-port", type=int, default=7001, show_default=True, metavar="PORT",
+              help="Client port of the first node; with --hosts, of each node.")  # fmt: skip
+@click.option("--force", is_flag=True, help="Replace existing config files, but never the secret.")
+def init(nodes: int, hosts: str | None, directory: Path, base_port: int, force: bool) -> None:
+    """Write a config file for each node, and the secret that the nodes share.
+
+    The files are for a cluster on this machine or, with --hosts, on several machines.
+    """
+    from raftkv.deploy.cluster_files import (
+        HOST_CONFIG,
+        HOST_PASSWORD,
+        HOST_SECRET,
+        write_cluster,
+        write_for_hosts,
+    )
+
+    names = [host.strip() for host in (hosts or "").split(",") if host.strip()]
+    try:
+        if hosts is not None:
+            files = write_for_hosts(directory, names, base_port=base_port, overwrite=force)
+        else:
+            files = write_cluster(directory, nodes=nodes, base_port=base_port, overwrite=force)
+    except ConfigError as error:
+        refuse(error)
+    if hosts is not None:
+        for host, path in zip(names, files.configs, strict=True):
+            click.echo(f"{path} is {HOST_CONFIG} on {host}")
+        click.echo(f"{files.peer_secret} is {HOST_SECRET} on all of them: nobody else may read it")
+        click.echo(f"{files.password} is {HOST_PASSWORD} on all of them: likewise")
+        click.echo(
+            "\nThat is the password of the user `default`, which clients need:\n"
+            f"  raftkv status --nodes {files.members[0].client} --password-file {files.password}"
+        )
+        return
+    for path in files.configs:
+        click.echo(f"wrote {path}")
+    click.echo(f"secret of the peers: {files.peer_secret}")
+    for node_directory in files.used_data_directories:
+        warning = f"{node_directory} holds data of an earlier node, which would be used"
+        click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
+    click.echo(
+        "\nStart each node from this directory, in which the paths of data and secret begin:"
+    )
+    click.echo(f"  raftkv start --config {files.configs[0]}")
+
+
+@click.group()
+def config() -> None:
+    """Check or show the settings of a node."""
+
+
+@config.command(short_help="List every problem in config FILES.")
+@click.argument("files", nargs=-1, required=True, metavar="FILE...")
+@OVERRIDES
+def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
+    """Check config FILES and list every problem; the exit code is 2 if there is one."""
+    from raftkv.cli.secret_checks import check_secret_files
+    from raftkv.config.loader import load_config
+
+    problems = []
+    for path in files:
+        try:
+            loaded = load_config(path, environment=os.environ, overrides=overrides)
+        except ConfigError as error:
+            prefix = f"{path}: " if len(files) > 1 else ""
+            problems += [
+                problem if problem.startswith(path) else prefix + problem
+                for problem in error.problems
+            ]
+            continue
+        warnings, broken = check_secret_files(loaded.config)
+        for warning in (*loaded.warnings, *warnings):
+            click.echo(f"{click.style('warning:', fg='yellow')} {path}: {warning}", err=True)
+        if broken:
+            problems += [f"{path}: {problem}" for problem in broken]
+            continue
+        click.echo(f"{path}: {click.style('ok', fg='green')}")
+    if problems:
+        refuse(ConfigError(problems))
+
+
+@config.command()
+@click.argument("file", required=False)
+@click.option("--config", "-c", "path", metavar="FILE", help="The same as the argument.")
+@OVERRIDES
+@click.option("--json", "json_output", is_flag=True, help="Write JSON.")
+def show(file: str | None, path: str | None, overrides: tuple[str, ...], json_output: bool) -> None:
+    """Show the effective settings of FILE and where each comes from.
+
+    Without FILE, show every setting with its default and the allowed values.
+    """
+    chosen = file or path
+    if chosen is None:
+        _show_settings(json_output)
+        return
+    loaded = load_file(chosen, overrides)
+    if json_output:
+        terminal.echo_json({
+            value.key: {"value": _plain(value.value), "origin": value.origin}
+            for value in loaded.values
+        })  # fmt: skip
+        return
+    rows: list[list[terminal.Cell]] = [
+        [value.key, _shown(value.value), (value.origin, "dim" if value.origin == "default" else "")]
+        for value in loaded.values
+    ]
+    terminal.echo_table(("setting", "value", "from"), rows)
+
+
+def _show_settings(json_output: bool) -> None:
+    from raftkv.config.loader import MISSING, list_settings
+
+    settings = list_settings()
+    defaults = [None if one.default is MISSING else one.default for one in settings]
+    if json_output:
+        terminal.echo_json({
+            one.key: {"default": _plain(default), "allowed": one.kind.allowed}
+            for one, default in zip(settings, defaults, strict=True)
+        })  # fmt: skip
+        return
+    rows: list[list[terminal.Cell]] = [
+        [one.key, "(required)" if default is None else _shown(default), one.kind.allowed]
+        for one, default in zip(settings, defaults, strict=True)
+    ]
+    terminal.echo_table(("setting", "default", "allowed"), rows)
+
+
+def _plain(value: Any) -> Any:
+    """Return a setting's value for JSON; a member becomes an object."""
+    if isinstance(value, tuple):
+        return [_plain(item) for item in value]
+    if hasattr(value, "peer"):
+        return {"id": value.id, "client": value.client, "peer": value.peer}
+    return value
+
+
+def _shown(value: Any) -> str:
+    """Return a setting's value as a person writes it."""
+    if isinstance(value, tuple):
+        return ", ".join(_shown(item) for item in value)
+    if hasattr(value, "peer"):
+        return f"{value.id} ({value.client})"
+    return '""' if value == "" else str(value)

@@ -1,0 +1,49 @@
+"""`raftkv cli`: commands typed in a terminal, given by --eval, or read from a pipe.
+
+Owns where the lines come from. What becomes of one is in cli.shell, the prompt in cli.prompt.
+
+One connection is kept, so that READONLY, SELECT or RAFT ROUTING hold for the
+commands that follow, as in redis-cli.
+"""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from raftkv.cli import terminal
+from raftkv.cli.options import Target, target_options
+from raftkv.cli.shell.evaluator import Shell
+from raftkv.client.protocol import decode_text
+
+
+@click.command()
+@click.option("--eval", "-e", "lines", multiple=True, metavar="COMMAND",
+              help="Run COMMAND and exit; may be repeated.")  # fmt: skip
+@click.option("--typed", is_flag=True, help="Show the types of replies, as at the prompt.")
+@target_options
+def cli(lines: tuple[str, ...], typed: bool, target: Target) -> None:
+    """Enter commands as in redis-cli, with completion, hints and history.
+
+    \b
+    raftkv cli                                   opens a prompt
+    raftkv cli --eval "SET a 1" --eval "GET a"   runs these commands
+    raftkv cli < commands.txt                    runs one command per line
+
+    Without a prompt, the exit code is 1 if a command failed, and 5 if the outcome
+    of one is unknown.
+    """
+    with target.open(keep_state=True) as client:
+        shell = Shell(client, target, typed=typed or terminal.is_terminal())
+        if lines:
+            shell.run_lines(lines)
+        elif sys.stdin.isatty():
+            from raftkv.cli.shell.prompt import prompt_loop
+
+            prompt_loop(shell, client)
+            return  # Who typed it has seen what failed.
+        else:
+            source = sys.stdin.buffer
+            shell.run_lines(decode_text(line) for line in source)
+    raise SystemExit(shell.exit_code)

@@ -1,0 +1,1 @@
+"""Export and import: JSON Lines, Redis, RDB files, etcd and Consul dumps."""

@@ -1,0 +1,97 @@
+"""Large values of Redis as parts, which an import puts together under another name.
+
+RESTORE takes what fits one request. Anything larger goes the way of large keys in a file of
+`raftkv export`. Used by cli.import_redis.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, cast
+
+from raftkv.cli.migrate.jsonl import PART_BYTES, PART_ELEMENTS, Command, Kind, Part, flat_commands
+from raftkv.cli.migrate.redis_records import Record, kind_of
+from raftkv.kv.commands.stream_value import LOWEST
+from raftkv.kv.rdb.dump_restore import VERSION_MAX, seal
+from raftkv.kv.rdb.hash_expire import MORTAL_HASHES, read_mortal_hash
+from raftkv.kv.rdb.reader import Reader, groups_of
+from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
+from raftkv.kv.rdb.writer import write_value
+
+# No limit: whoever imports has asked for all of it.
+_ANY: Final = 1 << 62
+_WIDTHS: Final = {"hash": 2, "zset": 2}
+
+
+def parts_of(record: Record) -> Iterator[Part]:
+    """Yield the parts of a key that is no string.
+
+    Raises:
+        ProtocolError: The value is not readable.
+    """
+    code = record.value[0]
+    kind = cast(Kind, kind_of(code))
+    reader = Reader(record.value, bytes_max=_ANY, items_max=_ANY)
+    reader.take(1)
+    elements: Iterable[tuple[Any, ...]]
+    if kind == "stream":
+        elements = _commands_of(read_stream(code, reader))
+    elif code in MORTAL_HASHES:
+        elements = _tuples(read_mortal_hash(code, reader), 3)
+    else:
+        items = (item for group in groups_of(code, reader) for item in group)
+        elements = _tuples(items, _WIDTHS.get(kind, 1))
+    number = 0
+    before: Part | None = None
+    for piece in _pieces(elements):
+        if before is not None:
+            yield before
+            number += 1
+        mortal = tuple((one[0], one[2]) for one in piece if code in MORTAL_HASHES and one[2])
+        words = flat_commands(piece) if kind == "stream" else _joined(piece)
+        before = Part(record.key, kind, words, 0, number, more=True, mortal=mortal)
+    if before is not None:
+        yield before._replace(more=False, expires_at_ms=record.expires_at_ms)
+
+
+def _tuples(items: Iterable[Any], width: int) -> Iterator[tuple[Any, ...]]:
+    return zip(*[iter(items)] * width, strict=True)
+
+
+def _joined(elements: Iterable[tuple[Any, ...]]) -> list[bytes]:
+    """Return the words of elements without deadlines; a score is written as text."""
+    words = (word for element in elements for word in element[:2])
+    return [word if isinstance(word, bytes) else repr(word).encode() for word in words]
+
+
+def _pieces(elements: Iterable[tuple[Any, ...]]) -> Iterator[list[tuple[Any, ...]]]:
+    """Yield elements together, as many as fit a part."""
+    some: list[tuple[Any, ...]] = []
+    size = 0
+    for element in elements:
+        element_size = sum(len(word) for word in element if isinstance(word, bytes))
+        if some and (len(some) == PART_ELEMENTS or size + element_size > PART_BYTES):
+            yield some
+            some, size = [], 0
+        some.append(element)
+        size += element_size
+    if some:
+        yield some
+
+
+def _id(id_: tuple[int, int]) -> bytes:
+    return b"%d-%d" % id_
+
+
+def _commands_of(stream: StoredStream) -> Iterator[Command]:
+    """Yield what makes a stream, without its key.
+
+    The groups come first: they are small, and only a payload tells all of them.
+    """
+    empty = StoredStream(LOWEST, 0, LOWEST, [], stream.groups)
+    payload = seal(write_value(build_stream(empty)), VERSION_MAX)
+    yield b"RESTORE", b"0", payload, b"REPLACE"
+    for ms, number, words in stream.entries:
+        yield b"XADD", _id((ms, number)), *words
+    added, removed = b"%d" % stream.added, _id(stream.removed)
+    yield b"XSETID", _id(stream.last), b"ENTRIESADDED", added, b"MAXDELETEDID", removed

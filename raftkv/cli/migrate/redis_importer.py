@@ -1,0 +1,250 @@
+"""Copies the keys of a Redis, running or saved, into a cluster, so that it can be gone on with.
+
+Each key is replaced as a whole at one moment, so it may be sent again when the outcome is unknown.
+What the cluster refuses for the value itself is left out and told of at the end; anything else
+ends the import.
+
+Invariant: everything in front of `RedisImporter.offset` is acknowledged.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
+from re import compile as regex
+from typing import Any, Final
+
+from raftkv.cli.migrate.databases import Clients
+from raftkv.cli.migrate.importer import TRIES, Counts, is_unsettled
+from raftkv.cli.migrate.jsonl import Command, import_commands, staging_key
+from raftkv.cli.migrate.redis_chunks import parts_of
+from raftkv.cli.migrate.redis_records import UNREADABLE, Record, Source, kind_of
+from raftkv.cli.terminal import printable
+from raftkv.errors import CommandError, ProtocolError, RaftKvError, RequestError
+from raftkv.kv.catalog.databases import RESERVED_NAME
+from raftkv.kv.commands.generic import NO_SUCH_KEY
+from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_MAX, seal
+from raftkv.kv.rdb.hash_expire import MORTAL_HASHES, read_mortal_hash
+from raftkv.kv.rdb.reader import STRING, TOO_LARGE, TOO_MANY, Reader, read_string
+
+# Larger values go in parts: nodes read a payload in one piece, which holds up their clients.
+# Streams have few and large elements.
+_WHOLE_BYTES_MAX: Final = {"stream": 2 * 1024 * 1024}
+_WHOLE_BYTES_MAX_DEFAULT: Final = 256 * 1024
+_IN_PARTS: Final = (TOO_LARGE, TOO_MANY)
+_TOO_LONG: Final = "strings longer than limits.value_bytes_max of the cluster"
+# How refusals begin that concern one key, and what they are told as.
+_REASONS: Final = {
+    BAD_DATA: UNREADABLE,
+    "ERR key exceeds": "keys longer than limits.key_bytes_max of the cluster",
+    RESERVED_NAME: "keys of database 0 whose names begin with bytes that raftkv reserves",
+    "ERR string exceeds": _TOO_LONG,
+    "ERR Protocol error": _TOO_LONG,
+    TOO_MANY: "streams with more consumers than limits.request_arguments_max lets in",
+    TOO_LARGE: "streams with more in their groups than limits.request_bytes_max lets in",
+}
+
+_LIBRARY_EXISTS: Final = regex("ERR Library .* already exists")
+
+
+class RedisImporter:
+    """One run over one source.
+
+    Attributes:
+        counts: So far.
+        kinds: Keys that were put in place, by their type.
+        libraries: Of functions that were added.
+        left_out: What was not copied, and why.
+        offset: Where to go on.
+    """
+
+    thing = "key"
+
+    def __init__(
+        self,
+        clients: Clients,
+        source: Source,
+        *,
+        keep_existing: bool = False,
+        into: int | None = None,
+        progress: Callable[[int, int], None] = lambda _place, _keys: None,
+        offset: int = 0,
+    ) -> None:
+        """Take over a source.
+
+        Args:
+            clients: Of the cluster; they make sure that writes take effect once.
+            source: Stands at `offset`.
+            keep_existing: Leave a key alone that exists.
+            into: The database for all keys; None for those that they come from.
+            progress: Called with the place behind what is done, and the keys before it.
+            offset: What the source was told.
+        """
+        self._clients = clients
+        # Of the database that is being filled.
+        self._client = clients(0)
+        self._source = source
+        self._keep_existing = keep_existing
+        self._into = into
+        self._progress = progress
+        self._seen = 0
+        self.counts = Counts()
+        self.left_out = source.left_out
+        self.kinds: Counter[str] = Counter()
+        self.libraries = 0
+        self.offset = offset
+
+    def run(self) -> None:
+        """Copy everything.
+
+        Raises:
+            RaftKvError: The source ends, or the cluster refuses more than a value.
+        """
+        for place, records in self._source.groups():
+            for database, some in groupby(records, attrgetter("database")):
+                self._client = self._clients(database if self._into is None else self._into)
+                self._send(list(some))
+            self.offset = place
+            self._seen += len(records)
+            self._progress(place, self._seen)
+        if self.left_out.one_database:
+            self.left_out.functions = len(self._source.libraries)
+        else:
+            self._send_libraries()
+
+    def _send_libraries(self) -> None:
+        """Add the libraries of functions, of which one has its own name only."""
+        replace = () if self._keep_existing else (b"REPLACE",)
+        commands = [(b"FUNCTION", b"LOAD", *replace, code) for code in self._source.libraries]
+        replies = _repeated(partial(self._ask, commands))
+        for code, reply in zip(self._source.libraries, replies, strict=True):
+            if not isinstance(reply, RaftKvError):
+                self.libraries += 1
+            elif not (self._keep_existing and _LIBRARY_EXISTS.fullmatch(str(reply))):
+                first_line = printable(code.partition(b"\n")[0])
+                self.left_out.refused.append(f"the library of functions {first_line}: {reply}")
+
+    def _send(self, records: Sequence[Record]) -> None:
+        """Put keys in place; again where the outcome is unknown."""
+        if not records:
+            return
+        small = [record for record in records if self._is_small(record)]
+        commands = [self._command(record) for record in small]
+        replies = _repeated(lambda: self._ask([(b"TIME",), *commands]))
+        now_ms = int(replies[0][0]) * 1000 + int(replies[0][1]) // 1000
+        large = [record for record in records if not self._is_small(record)]
+        for record, reply in zip(small, replies[1:], strict=True):
+            if isinstance(reply, CommandError) and str(reply) in _IN_PARTS:
+                large.append(record)
+            else:
+                self._count(record, reply, now_ms)
+        for record in large:
+            self._count(record, _repeated(partial(self._in_parts, record)), now_ms)
+
+    @staticmethod
+    def _is_small(record: Record) -> bool:
+        kind = kind_of(record.value[0]) or ""
+        most = _WHOLE_BYTES_MAX.get(kind, _WHOLE_BYTES_MAX_DEFAULT)
+        return kind == "string" or len(record.value) <= most
+
+    def _command(self, record: Record) -> Command:
+        """Return what puts a key in place at once."""
+        deadline = b"%d" % record.expires_at_ms
+        if record.value[0] == STRING:
+            # What is set most often is cheaper without a checksum.
+            reader = Reader(record.value, bytes_max=1 << 62, items_max=1)
+            reader.take(1)
+            times = (b"PXAT", deadline) if record.expires_at_ms else ()
+            only = (b"NX",) if self._keep_existing else ()
+            return b"SET", record.key, read_string(reader), *times, *only
+        replace = () if self._keep_existing else (b"REPLACE",)
+        payload = seal(record.value, VERSION_MAX)
+        return b"RESTORE", record.key, deadline, payload, b"ABSTTL", *replace
+
+    def _ask(self, commands: Sequence[Command]) -> list[Any]:
+        """Carry out commands; those that were refused have their errors.
+
+        Raises:
+            RequestError: The outcome of one is unknown.
+        """
+        pipeline = self._client.pipeline()
+        for command in commands:
+            pipeline.command(*command)
+        replies = pipeline.execute(raise_first=False)
+        for reply in replies:
+            if isinstance(reply, RequestError) and is_unsettled(reply):
+                raise reply
+        return replies
+
+    def _in_parts(self, record: Record) -> object:
+        """Put a large key together, then in place; return the reply that tells what came of it."""
+        stage = staging_key(record.key)
+        rename: list[Command] = []
+        try:
+            for part in parts_of(record):
+                commands = import_commands(part, keep_existing=self._keep_existing)
+                # Nothing takes its place before all of it is there.
+                rename = [one for one in commands if one[0].startswith(b"RENAME")]
+                fill = commands[: commands.index(rename[0])] if rename else commands
+                refusals = [one for one in self._ask(fill) if isinstance(one, RaftKvError)]
+                if refusals:
+                    self._ask([(b"DEL", stage)])
+                    return refusals[0]
+        except ProtocolError:
+            self._ask([(b"DEL", stage)])
+            return CommandError(BAD_DATA)
+        if not rename:
+            return CommandError(BAD_DATA)  # It has no elements.
+        reply = self._ask([*rename, (b"DEL", stage)])[0]
+        if str(reply) == NO_SUCH_KEY:
+            # Its time was over; so is that of what it replaces.
+            self._ask([] if self._keep_existing else [(b"DEL", record.key)])
+        return reply
+
+    def _count(self, record: Record, reply: object, now_ms: int) -> None:
+        """Note what became of a key.
+
+        Raises:
+            RaftKvError: The cluster refuses more than this one.
+        """
+        text = str(reply)
+        if reply is None or reply == 0 or text == BUSY_KEY:
+            self.counts.kept += 1
+        elif 0 < record.expires_at_ms <= now_ms or text == NO_SUCH_KEY:
+            self.counts.expired += 1
+        elif not isinstance(reply, RaftKvError):
+            if _is_over(record, now_ms):
+                self.counts.expired += 1
+                return
+            self.counts.keys += 1
+            self.kinds[kind_of(record.value[0]) or ""] += 1
+        else:
+            reasons = (why for begin, why in _REASONS.items() if text.startswith(begin))
+            reason = next(reasons, None)
+            if reason is None:
+                raise RaftKvError(f"the key {record.key!r:.200}: {reply}")
+            self.left_out.add(record.key, reason)
+
+
+def _is_over(record: Record, now_ms: int) -> bool:
+    """Whether a hash has only fields whose time was over."""
+    code = record.value[0]
+    if code not in MORTAL_HASHES:
+        return False
+    reader = Reader(record.value, bytes_max=1 << 62, items_max=1 << 62)
+    reader.take(1)
+    return all(0 < one <= now_ms for one in read_mortal_hash(code, reader)[2::3])
+
+
+def _repeated(ask: Callable[[], Any]) -> Any:
+    """Return what `ask` returns, which may be done any number of times."""
+    for _ in range(TRIES - 1):
+        try:
+            return ask()
+        except RequestError as error:
+            if not is_unsettled(error):
+                raise
+    return ask()

@@ -1,0 +1,80 @@
+"""What the shell knows about commands: names, arguments, one line of explanation.
+
+The syntax is that of the catalogue. Names and explanations come from the server when it
+answers COMMAND DOCS, so that a newer server's commands are completed too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from raftkv import Client
+from raftkv.client.replies import to_mapping
+from raftkv.errors import ProtocolError, RequestError
+from raftkv.kv.catalog.table import ROWS
+
+
+class CommandBook:
+    """Names, arguments and explanations of all known commands, in upper case."""
+
+    def __init__(self, summaries: Mapping[str, str] | None = None) -> None:
+        """Know the commands of this version, and what a server says of its own."""
+        self._rows = {row.name: row for row in ROWS}
+        self._summaries = {row.name: row.summary for row in ROWS} | dict(summaries or {})
+
+    @property
+    def names(self) -> list[str]:
+        """All names, sorted."""
+        return sorted(name for name in self._summaries if "|" not in name)
+
+    def subcommands(self, name: str) -> list[str]:
+        """Return the subcommands of a command; empty where there are none."""
+        container = f"{name.upper()}|"
+        return [row[len(container) :] for row in self._rows if row.startswith(container)]
+
+    def usage(self, name: str) -> str:
+        """Return a command with its arguments; empty for an unknown one."""
+        if name not in self._summaries:
+            return ""
+        row = self._rows.get(name)
+        arguments = " | ".join(self.subcommands(name)) or (row.syntax if row else "")
+        return f"{name.replace('|', ' ')} {arguments}".rstrip()
+
+    def summary(self, name: str) -> str:
+        """Return what a command does; empty for an unknown one."""
+        return self._summaries.get(name, "")
+
+    def hint(self, line: str) -> str:
+        """Return in one line what the command at the beginning of `line` takes and does."""
+        return "   ".join(self._about(line))
+
+    def explanation(self, line: str) -> str:
+        """Return the same, a line each; empty for an unknown command."""
+        return "\n".join(self._about(line))
+
+    def _about(self, line: str) -> list[str]:
+        words = line.upper().split()[:2]
+        name = "|".join(words) if "|".join(words) in self._rows else "".join(words[:1])
+        return [text for text in (self.usage(name), self.summary(name)) if text]
+
+
+def load_book(client: Client[Any]) -> CommandBook:
+    """Return the book with what the server says of its commands, if it says something."""
+    try:
+        documents = to_mapping(client.within(2.0).execute("COMMAND", "DOCS"))
+        return CommandBook({
+            name.upper(): str(to_mapping_text(document).get("summary", ""))
+            for name, document in documents.items()
+        })  # fmt: skip
+    except (RequestError, ProtocolError):
+        return CommandBook()
+
+
+def to_mapping_text(document: Any) -> dict[str, Any]:
+    """Return one command's documentation, which RESP2 gives as a flat list."""
+    if isinstance(document, dict):
+        return document
+    if isinstance(document, list) and len(document) % 2 == 0:
+        return dict(zip(document[::2], document[1::2], strict=True))
+    return {}

@@ -1,0 +1,118 @@
+"""What becomes of one typed line: the reply, or the error and a hint.
+
+Owns what the shell does not support, how replies are written (typed and coloured in a
+terminal, raw in a pipe, a line of JSON each with --json), and the exit code. Used by cli.repl
+and cli.prompt.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+import click
+
+from raftkv import Client
+from raftkv.cli import terminal
+from raftkv.cli.options import Target
+from raftkv.cli.replies import coloured, render, uncoloured
+from raftkv.cli.shell.command_help import CommandBook
+from raftkv.cli.shell.multi import ShellTransaction
+from raftkv.client.protocol import decode_text, encode_text
+from raftkv.errors import IndefiniteError, RaftKvError
+from raftkv.resp.inline import UnbalancedQuotesError, split_inline
+
+# Replies that took longer are shown with their time.
+_SLOW_S = 0.5
+# Commands that are answered later and again, for which a prompt has no place; what has one.
+_MESSAGES = "messages come later; `redis-cli {0} ...` shows them"
+_UNSUPPORTED = {
+    "SUBSCRIBE": _MESSAGES,
+    "PSUBSCRIBE": _MESSAGES,
+    "SSUBSCRIBE": _MESSAGES,
+    "KV WATCH": "changes come later; `raftkv watch KEY` shows them",
+    "KV UNWATCH": "`raftkv watch KEY` ends with Ctrl-C",
+    "MONITOR": "`raftkv watch --prefix ''` shows every change",
+    "SYNC": "`raftkv export` writes all keys",
+    "PSYNC": "`raftkv export` writes all keys",
+}
+
+
+class Shell:
+    """Runs lines and remembers the worst that happened.
+
+    Attributes:
+        exit_code: 0, or 1 after an error, or 5 after an unknown outcome.
+        transaction: What was typed since MULTI.
+    """
+
+    def __init__(self, client: Client[bytes], target: Target, *, typed: bool) -> None:
+        self.exit_code = 0
+        self.transaction = ShellTransaction(client)
+        self._target = target
+        self._typed = typed
+        self._paint = coloured if terminal.is_terminal() else uncoloured
+
+    def run_line(self, line: str) -> None:
+        """Run one line; an empty one and a comment do nothing."""
+        if not line.strip() or line.lstrip().startswith("#"):
+            return
+        try:
+            words = split_inline(encode_text(line))
+        except UnbalancedQuotesError:
+            self._show_error(RaftKvError("Invalid argument(s): a quote is not closed"), "")
+            return
+        for name in (decode_text(b" ".join(words[:count])).upper() for count in (1, 2)):
+            if name in _UNSUPPORTED:
+                advice = _UNSUPPORTED[name].format(name)
+                self._show_error(RaftKvError(f"{name} is not supported here: {advice}"), "")
+                return
+        started_s = time.monotonic()
+        try:
+            reply = self.transaction.execute(words)
+        except RaftKvError as error:
+            self._show_error(error, decode_text(words[0]))
+            if self._typed and str(error).startswith("ERR unknown command"):
+                self._suggest(decode_text(words[0]))
+            return
+        self._show(reply, decode_text(words[0]))
+        elapsed_s = time.monotonic() - started_s
+        if self._typed and elapsed_s > _SLOW_S:
+            click.echo(self._paint(f"({elapsed_s:.2f}s)", "nil"))
+
+    def _suggest(self, name: str) -> None:
+        """Name the command that was probably meant."""
+        import difflib  # only for a mistake
+
+        near = difflib.get_close_matches(name.upper(), CommandBook().names)
+        # Two letters in the wrong order are likelier than others.
+        near.sort(key=lambda one: sorted(one) != sorted(name.upper()))
+        if near:
+            click.echo(self._paint(f"Did you mean {near[0]}?", "nil"))
+
+    def run_lines(self, lines: Iterable[str]) -> None:
+        """Run one line after the other, whatever comes of them."""
+        for line in lines:
+            if line.strip().lower() in ("quit", "exit"):
+                return
+            self.run_line(line.rstrip("\r\n"))
+
+    def _show(self, reply: object, command: str) -> None:
+        if self._target.json:
+            terminal.echo_json(reply)
+        elif self._typed:
+            click.echo(render(reply, command=command, paint=self._paint))
+        else:
+            terminal.echo_value(reply)
+
+    def _show_error(self, error: RaftKvError, command: str) -> None:
+        code = terminal.exit_code_of(error)
+        self.exit_code = max(self.exit_code, code)
+        if self._target.json:
+            terminal.echo_json(error)
+        elif self._typed:
+            click.echo(render(error, command=command, paint=self._paint))
+            if isinstance(error, IndefiniteError):
+                click.echo(self._paint("The command may or may not have been executed.", "nil"))
+        else:
+            terminal.echo_error(error)

@@ -1,0 +1,1 @@
+"""Node settings: schema, validation and loading."""

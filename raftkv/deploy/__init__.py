@@ -1,0 +1,1 @@
+"""Cluster setup: config files, certificates and local node processes."""

@@ -1,0 +1,239 @@
+"""Makes a CA of a cluster's own, and the certificates that it gives to nodes and clients.
+
+Owns what stands in them: the names by which `transport.tls_certificates` and clients know
+their owners, the times, and the modes of the files. A CA that exists is kept, so that the
+same call renews the certificates of its nodes. Every file is replaced as a whole, the key
+before its certificate: who reads between the two finds a pair that does not fit, and has
+to look again.
+
+Who calls: `cli.commands.certs`. Tests make their certificates with it, too.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import secrets
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import cast
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from raftkv.config.schema import is_node_id, split_address
+from raftkv.errors import ConfigError
+from raftkv.file_writing import replace_file
+from raftkv.transport.tls_certificates import NODE_URI
+
+CA_NAME = "ca"
+CA_DAYS = 3650
+# Clocks of other machines may be behind.
+_EARLIER = timedelta(hours=1)
+
+
+@dataclass(frozen=True, slots=True)
+class CertificateFiles:
+    """One certificate and its key."""
+
+    certificate: Path
+    key: Path
+
+
+def files_of(directory: Path, name: str) -> CertificateFiles:
+    """Return where the certificate of that name is."""
+    return CertificateFiles(directory / f"{name}.pem", directory / f"{name}-key.pem")
+
+
+def node_uri(cluster: str, node_id: str) -> str:
+    """Return the name that proves a node to the others; see `transport.tls_certificates`."""
+    return f"{NODE_URI}{cluster}/{node_id}"
+
+
+class Authority:
+    """A CA, and the key that signs for it."""
+
+    def __init__(self, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
+        self.certificate = certificate
+        self._key = key
+
+    def sign(
+        self,
+        name: str,
+        now: datetime,
+        days: int,
+        *,
+        names: Sequence[x509.GeneralName] = (),
+        is_node: bool = False,
+    ) -> tuple[bytes, bytes]:
+        """Return a new certificate and its key, both as PEM."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        # Nodes are on both ends of their links.
+        usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
+        if is_node:
+            usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
+        builder = (
+            _begun(name, self.certificate.subject, key, now, days, is_authority=False)
+            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()),
+                critical=False,
+            )
+        )
+        if names:
+            builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
+        certificate = builder.sign(self._key, hashes.SHA256())
+        return certificate.public_bytes(serialization.Encoding.PEM), _pem_of(key)
+
+
+def write_certificates(
+    directory: Path,
+    hosts: Sequence[str],
+    *,
+    cluster: str,
+    clients: Sequence[str] = (),
+    days: int,
+    now: datetime,
+) -> list[CertificateFiles]:
+    """Write the certificates of nodes and clients, and their CA unless there is one.
+
+    Args:
+        directory: For all files; made if absent.
+        hosts: Names or addresses of the machines of n1, n2, ..., as for `raftkv init`.
+        cluster: Its name: nodes accept only those of the same one.
+        clients: Names of clients or users.
+        days: How long the certificates are valid.
+        now: The time.
+
+    Returns:
+        The files of the CA, then those of each node and of each client.
+
+    Raises:
+        ConfigError: A name is none, or a file cannot be read or written.
+    """
+    _check(hosts, cluster, clients)
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        authority_files = files_of(directory, CA_NAME)
+        authority = _open_authority(authority_files, cluster, now)
+        made = [authority_files]
+        for number, host in enumerate(hosts, start=1):
+            node_id = f"n{number}"
+            names = [
+                *dict.fromkeys(map(_host_name, (host, "localhost", "127.0.0.1", "::1"))),
+                x509.UniformResourceIdentifier(node_uri(cluster, node_id)),
+            ]
+            pair = authority.sign(node_id, now, days, names=names, is_node=True)
+            made.append(_write(files_of(directory, f"node{number}"), *pair))
+        for name in clients:
+            made.append(_write(files_of(directory, name), *authority.sign(name, now, days)))
+    except OSError as error:
+        where = error.filename or directory
+        raise ConfigError([f"{where}: {error.strerror or error}"]) from None
+    return made
+
+
+def _check(hosts: Sequence[str], cluster: str, clients: Sequence[str]) -> None:
+    problems = []
+    for host in hosts:
+        try:
+            split_address(f"[{host.strip('[]')}]:1" if ":" in host else f"{host}:1")
+        except ValueError:
+            problems.append(f"{host}: is no name or address of a machine")
+    problems += [f"{name}: is no name" for name in (cluster, *clients) if not is_node_id(name)]
+    taken = {CA_NAME, *(f"node{number}" for number in range(1, len(hosts) + 1))}
+    problems += [f"{name}: is the name of another file" for name in clients if name in taken]
+    if problems:
+        raise ConfigError(problems)
+
+
+def _open_authority(files: CertificateFiles, cluster: str, now: datetime) -> Authority:
+    """Read the CA that is there, or make one.
+
+    Raises:
+        ConfigError: What is there is none.
+    """
+    if files.certificate.exists() or files.key.exists():
+        try:
+            certificate = x509.load_pem_x509_certificate(files.certificate.read_bytes())
+            key = serialization.load_pem_private_key(files.key.read_bytes(), password=None)
+        except FileNotFoundError as error:
+            raise ConfigError([f"{error.filename}: is missing; the CA cannot sign"]) from None
+        except (ValueError, TypeError) as error:
+            raise ConfigError([f"{files.certificate}, {files.key}: {error}"]) from None
+        if certificate.public_key() != key.public_key():
+            raise ConfigError([f"{files.key}: is not the key of {files.certificate}"])
+        return Authority(certificate, cast(ec.EllipticCurvePrivateKey, key))
+    key = ec.generate_private_key(ec.SECP256R1())
+    # Two CAs of one name would be taken for each other when one replaces the other.
+    name = f"{cluster} CA {secrets.token_hex(4)}"
+    certificate = _begun(name, None, key, now, CA_DAYS, is_authority=True).sign(
+        key, hashes.SHA256()
+    )
+    _write(files, certificate.public_bytes(serialization.Encoding.PEM), _pem_of(key))
+    return Authority(certificate, key)
+
+
+def _begun(
+    name: str,
+    issuer: x509.Name | None,
+    key: ec.EllipticCurvePrivateKey,
+    now: datetime,
+    days: int,
+    *,
+    is_authority: bool,
+) -> x509.CertificateBuilder:
+    """Return what all certificates have: owner, times, and what the key may do."""
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer or subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - _EARLIER)
+        .not_valid_after(now + timedelta(days=days))
+        .add_extension(
+            x509.BasicConstraints(ca=is_authority, path_length=0 if is_authority else None),
+            critical=True,
+        )
+        .add_extension(
+            x509.KeyUsage(
+                digital_signature=not is_authority,
+                key_cert_sign=is_authority,
+                crl_sign=is_authority,
+                content_commitment=False,
+                key_encipherment=False,
+                data_encipherment=False,
+                key_agreement=False,
+                encipher_only=False,
+                decipher_only=False,
+            ),
+            critical=True,
+        )
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
+    except ValueError:
+        return x509.DNSName(host.rstrip("."))
+
+
+def _pem_of(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.NoEncryption(),
+    )
+
+
+def _write(files: CertificateFiles, certificate: bytes, key: bytes) -> CertificateFiles:
+    replace_file(files.key, key)
+    replace_file(files.certificate, certificate, mode=0o644)
+    return files

@@ -1,0 +1,1 @@
+"""Byte-level building blocks: checksummed frames, compression and buffers."""

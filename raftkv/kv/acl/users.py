@@ -1,0 +1,210 @@
+"""The users of a cluster: an immutable value, and the rules that make another one of it.
+
+The log has the rules of ACL SETUSER in the language of Redis 7, with one difference: in the place
+of passwords are their records (`passwords`). `$record` adds one, and `!$record` removes it.
+`preparation` turns what clients send into that.
+
+Pure. A part of the log format. Owner: `keyspace`. Tests: tests/unit/kv/test_acl.py.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from types import MappingProxyType
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv.acl.passwords import is_record
+from raftkv.kv.acl.selectors import SYNTAX, RuleError, Selector
+
+DEFAULT: Final = b"default"
+NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"
+# Limits decide what is refused, and so are part of the log format.
+USERS_MAX: Final = 10_000
+RULES_BYTES_MAX: Final = 16 * 1024 * 1024
+# What a user counts for besides the bytes of his name and rules.
+_USER_BYTES: Final = 64
+# Whatever is behind one of these signs, also in parentheses.
+_SECRET: Final = re.compile(rb"((?:^|[(\s])[<>#!$]).*", re.DOTALL)
+# How Redis checks payloads of RESTORE for a user; here they always are.
+_OF_PAYLOADS: Final = (b"sanitize-payload", b"skip-sanitize-payload")
+
+
+class User(NamedTuple):
+    """Who may log in, and what he may do then.
+
+    Attributes:
+        number: No other user has or had it, so that a connection knows its own.
+        is_on: He may log in.
+        needs_no_password: Any password will do.
+        passwords: Records, any of which will do.
+        selectors: His own, and those in parentheses.
+    """
+
+    number: int
+    is_on: bool = False
+    needs_no_password: bool = False
+    passwords: tuple[bytes, ...] = ()
+    selectors: tuple[Selector, ...] = (Selector(),)
+
+    def with_rule(self, rule: bytes, *, checks_names: bool) -> User:
+        """Return the user behind one more rule, whose password is a record if it has one.
+
+        Raises:
+            RuleError: The rule is wrong, or has no effect.
+        """
+        word = rule.lower()
+        if word in (b"", *_OF_PAYLOADS):
+            return self
+        if word in (b"on", b"off"):
+            return self._replace(is_on=word == b"on")
+        if word in (b"nopass", b"resetpass"):
+            return self._replace(needs_no_password=word == b"nopass", passwords=())
+        if word == b"reset":
+            return User(self.number)
+        if word == b"clearselectors":
+            return self._replace(selectors=self.selectors[:1])
+        if rule.startswith(b"(") and rule.endswith(b")"):
+            selector = Selector()
+            for inner in rule[1:-1].split():
+                selector = selector.with_rule(inner, checks_names=checks_names)
+            return self._replace(selectors=(*self.selectors, selector))
+        if rule.startswith((b"$", b"!$")):
+            return self._with_password(rule)
+        own, *others = self.selectors
+        return self._replace(selectors=(own.with_rule(rule, checks_names=checks_names), *others))
+
+    def _with_password(self, rule: bytes) -> User:
+        record = rule.lstrip(b"!")[1:]
+        if not is_record(record):
+            raise RuleError(SYNTAX)
+        others = tuple(one for one in self.passwords if one != record)
+        if rule.startswith(b"$"):
+            return self._replace(needs_no_password=False, passwords=(*others, record))
+        if len(others) == len(self.passwords):
+            raise RuleError(NO_SUCH_PASSWORD)
+        return self._replace(passwords=others)
+
+    def flags(self) -> list[bytes]:
+        """Return what ACL GETUSER calls so."""
+        return [b"on" if self.is_on else b"off", *([b"nopass"] if self.needs_no_password else [])]
+
+    def rules(self) -> bytes:
+        """Return the rules that make this user of a new one, as ACL LIST shows them."""
+        passwords = (b"$" + record for record in self.passwords)
+        own, *others = self.selectors
+        rest = (b"(%b)" % one.rules() for one in others)
+        return b" ".join((*self.flags(), *passwords, own.rules(), *rest))
+
+
+_OPEN: Final = User(
+    0,
+    is_on=True,
+    needs_no_password=True,
+    selectors=(Selector((b"+@all",), has_all_keys=True, has_all_channels=True),),
+)
+
+
+def _size_of(name: bytes, user: User) -> int:
+    return _USER_BYTES + len(name) + len(user.rules())
+
+
+class Users(NamedTuple):
+    """All of them; never changed, but replaced.
+
+    Attributes:
+        by_name: There always is the one called `default`, who is asked for nothing at first.
+        last_number: That of the newest user.
+        size: What all of them count for.
+        is_decided: The log has said what `default` needs.
+    """
+
+    by_name: Mapping[bytes, User] = MappingProxyType({DEFAULT: _OPEN})
+    last_number: int = 0
+    size: int = _size_of(DEFAULT, _OPEN)
+    is_decided: bool = False
+
+    def with_rules(self, name: bytes, rules: Iterable[bytes]) -> Users:
+        """Return all users behind a change of one, who is made if he is not there.
+
+        Raises:
+            CommandError: One of the rules does not fit, or there are too many users or rules.
+        """
+        before = self.by_name.get(name)
+        user = User(self.last_number + 1) if before is None else before
+        for rule in rules:
+            try:
+                user = user.with_rule(rule, checks_names=False)
+            except RuleError as error:
+                raise wrong_rule(rule, error) from None
+        size = self.size + _size_of(name, user) - (0 if before is None else _size_of(name, before))
+        if len(self.by_name) + (before is None) > USERS_MAX or size > RULES_BYTES_MAX:
+            raise CommandError("ERR too many users, or too many rules")
+        by_name = {**self.by_name, name: user}
+        number = max(self.last_number, user.number)
+        return Users(by_name, number, size, self.is_decided or name == DEFAULT)
+
+    def without(self, names: Iterable[bytes]) -> Users:
+        """Return those who are left.
+
+        Raises:
+            CommandError: One of the names is `default`.
+        """
+        gone = set(names)
+        if DEFAULT in gone:
+            raise CommandError("ERR The 'default' user cannot be removed")
+        size = sum(_size_of(name, self.by_name[name]) for name in gone & self.by_name.keys())
+        by_name = {name: user for name, user in self.by_name.items() if name not in gone}
+        return self._replace(by_name=by_name, size=self.size - size)
+
+    def with_user(self, name: bytes, user: User) -> Users:
+        """Return all users and one that an image holds.
+
+        Raises:
+            ProtocolError: He is there already, or newer than any can be.
+        """
+        if name in self.by_name or not 0 <= user.number <= self.last_number:
+            raise ProtocolError("a user is twice in the image, or has a wrong number")
+        by_name = {**self.by_name, name: user}
+        return self._replace(by_name=by_name, size=self.size + _size_of(name, user))
+
+
+def wrong_rule(rule: bytes, error: RuleError) -> CommandError:
+    """Return Redis' error for a rule."""
+    return CommandError(f"ERR Error in ACL SETUSER modifier '{shown_rule(rule)}': {error.message}")
+
+
+def shown_rule(rule: bytes) -> str:
+    """Show a rule, but nothing in it that may be a password."""
+    return _SECRET.sub(rb"\1(redacted)", rule).decode("utf-8", "surrogateescape")
+
+
+def joined_selectors(rules: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield rules, and those in one pair of parentheses as one.
+
+    Raises:
+        CommandError: A parenthesis is not closed.
+    """
+    first, inside = b"", []
+    for rule in rules:
+        if rule.startswith(b"(") and not rule.endswith(b")"):
+            first, inside = rule, [rule]
+        elif inside:
+            inside.append(rule)
+            if rule.endswith(b")"):
+                yield b" ".join(inside)
+                inside = []
+        else:
+            yield rule
+    if inside:
+        text = f"Unmatched parenthesis in acl selector starting at '{shown_rule(first)}'."
+        raise CommandError(f"ERR {text}")
+
+
+NOBODY: Final = Users({}, size=0)
+
+pack_user: Final = msgspec.msgpack.Encoder().encode
+unpack_user: Final = msgspec.msgpack.Decoder(tuple[bytes, User]).decode

@@ -1,0 +1,277 @@
+"""How many different elements there were, without keeping them: HyperLogLog, as Redis 7 has it.
+
+A sketch is a string in Redis' format, so that it may be moved there and back. It has 16,384
+registers of 6 bits, each the longest run of zeros among the hashes that belong to it; while few are
+set, it is a list of runs of equal registers. The estimate needs nothing but operations that IEEE
+754 defines exactly, so every node finds the same.
+
+Pure. Used by `counting`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from math import inf, sqrt
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.interruptible import dict_from_keys
+
+NOT_A_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
+CORRUPTED: Final = "INVALIDOBJ Corrupted HLL object detected"
+
+REGISTERS: Final = 1 << 14
+_HASH_BITS: Final = 50  # of a hash, besides those that choose the register
+_ALPHA: Final = 0.721347520444481703680
+# What a reply can hold; only a sketch that somebody made up comes to more.
+_MOST: Final = (1 << 63) - 1
+
+_MAGIC: Final = b"HYLL"
+_HEADER_BYTES: Final = 16
+_DENSE: Final = 0
+_SPARSE: Final = 1
+_DENSE_BYTES: Final = _HEADER_BYTES + REGISTERS * 6 // 8
+# Limit: bytes of a list of runs, which has to be taken apart and put together for a change.
+_RUNS_BYTES_MAX: Final = 1024
+# Highest register that a run can hold, and its longest runs.
+_RUN_VALUE_MAX: Final = 32
+_RUN_MAX: Final = 4
+_ZEROS_MAX: Final = 64
+
+# Registers that are set, in a row.
+_SET: Final = re.compile(rb"[^\0]+")
+
+_TOP_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
+
+# The estimate that the header keeps is not that of the registers.
+_UNKNOWN: Final = b"\0\0\0\0\0\0\0\x80"
+
+_MASK: Final = (1 << 64) - 1
+_MULTIPLIER: Final = 0xC6A4A7935BD1E995
+_SEED: Final = 0xADC83B19
+
+
+def _hash(element: bytes) -> int:
+    """Return MurmurHash64A."""
+    size = len(element)
+    number = _SEED ^ (size * _MULTIPLIER & _MASK)
+    end = size & ~7
+    for place in range(0, end, 8):
+        word = int.from_bytes(element[place : place + 8], "little") * _MULTIPLIER & _MASK
+        word = (word ^ word >> 47) * _MULTIPLIER & _MASK
+        number = (number ^ word) * _MULTIPLIER & _MASK
+    if size > end:
+        number = (number ^ int.from_bytes(element[end:], "little")) * _MULTIPLIER & _MASK
+    number = (number ^ number >> 47) * _MULTIPLIER & _MASK
+    return number ^ number >> 47
+
+
+def places_of(elements: Iterable[bytes]) -> dict[int, int]:
+    """Return the registers that elements belong to, and the least that each has to be."""
+    found: dict[int, int] = {}
+    for element in elements:
+        number = _hash(element)
+        register = number & REGISTERS - 1
+        rest = number >> 14 | 1 << _HASH_BITS
+        zeros = (rest & -rest).bit_length()
+        if zeros > found.get(register, 0):
+            found[register] = zeros
+    return found
+
+
+def registers_of(sketch: bytes) -> bytearray:
+    """Read a sketch.
+
+    Returns:
+        A byte for each register.
+
+    Raises:
+        CommandError: The string is no sketch.
+    """
+    encoding = sketch[4] if len(sketch) >= _HEADER_BYTES and sketch[:4] == _MAGIC else -1
+    if encoding not in (_DENSE, _SPARSE) or (encoding == _DENSE and len(sketch) != _DENSE_BYTES):
+        raise CommandError(NOT_A_SKETCH)
+    if encoding == _DENSE:
+        return _spread(sketch[_HEADER_BYTES:])
+    registers = bytearray()
+    for value, count in _runs(sketch):
+        registers += bytes([value]) * count
+    if len(registers) != REGISTERS:
+        raise CommandError(CORRUPTED)
+    return registers
+
+
+def merged(sketches: Iterable[bytes]) -> bytes:
+    """Return the registers of what several sketches have counted: the highest of each.
+
+    Raises:
+        CommandError: A string is no sketch.
+    """
+    # All registers are compared at once, as the bytes of two large numbers. A register has six
+    # bits, so a byte with its top bit set keeps that bit unless a higher register is subtracted.
+    highest = 0
+    for sketch in dict_from_keys(sketches):
+        other = int.from_bytes(registers_of(sketch), "little")
+        stays = ((highest | _TOP_BITS) - other) & _TOP_BITS
+        mask = stays - (stays >> 7)
+        highest = (highest & mask) | (other & ~mask)
+    return highest.to_bytes(REGISTERS, "little")
+
+
+def _runs(sketch: bytes) -> Iterator[tuple[int, int]]:
+    """Yield the registers of a sketch that is a list, equal ones together."""
+    codes = iter(sketch[_HEADER_BYTES:])
+    for code in codes:
+        if code & 0x80:
+            yield (code >> 2 & 31) + 1, (code & 3) + 1
+        elif code & 0x40:
+            yield 0, ((code & 63) << 8 | next(codes, 0)) + 1
+        else:
+            yield 0, (code & 63) + 1
+
+
+def _spread(packed: bytes) -> bytearray:
+    """Give each register of 6 bits a byte; the lowest bits come first."""
+    registers = bytearray(REGISTERS)
+    # Three bytes hold four registers: they are taken apart for all of them at once.
+    first, second, third = packed[::3], packed[1::3], packed[2::3]
+    registers[::4] = first.translate(_LOW_6)
+    registers[1::4] = _either(first.translate(_HIGH_2), second.translate(_LOW_4))
+    registers[2::4] = _either(second.translate(_HIGH_4), third.translate(_LOW_2))
+    registers[3::4] = third.translate(_HIGH_6)
+    return registers
+
+
+def _packed(registers: bytes | bytearray) -> bytes:
+    """Undo `_spread`."""
+    one, two, three, four = (bytes(registers[place::4]) for place in range(4))
+    packed = bytearray(REGISTERS * 6 // 8)
+    packed[::3] = _either(one, two.translate(_TO_HIGH_2))
+    packed[1::3] = _either(two.translate(_HIGH_4_OF_6), three.translate(_TO_HIGH_4))
+    packed[2::3] = _either(three.translate(_HIGH_2_OF_6), four.translate(_TO_HIGH_6))
+    return bytes(packed)
+
+
+def _table(change: Iterable[int]) -> bytes:
+    return bytes(value & 255 for value in change)
+
+
+_BYTES: Final = range(256)
+_LOW_6: Final = _table(byte & 63 for byte in _BYTES)
+_HIGH_2: Final = _table(byte >> 6 for byte in _BYTES)
+_LOW_4: Final = _table((byte & 15) << 2 for byte in _BYTES)
+_HIGH_4: Final = _table(byte >> 4 for byte in _BYTES)
+_LOW_2: Final = _table((byte & 3) << 4 for byte in _BYTES)
+_HIGH_6: Final = _table(byte >> 2 for byte in _BYTES)
+_TO_HIGH_2: Final = _table(byte << 6 for byte in _BYTES)
+_HIGH_4_OF_6: Final = _table(byte >> 2 for byte in _BYTES)
+_TO_HIGH_4: Final = _table(byte << 4 for byte in _BYTES)
+_HIGH_2_OF_6: Final = _table(byte >> 4 for byte in _BYTES)
+_TO_HIGH_6: Final = _table(byte << 2 for byte in _BYTES)
+
+
+def _either(one: bytes, other: bytes) -> bytes:
+    """Return the OR of two strings of equal length."""
+    both = int.from_bytes(one, "little") | int.from_bytes(other, "little")
+    return both.to_bytes(len(one), "little")
+
+
+def sketch_of(registers: bytes | bytearray) -> bytes:
+    """Write registers as a sketch, as short as can be."""
+    codes = bytearray()
+    end = 0
+    if REGISTERS - registers.count(0) <= _RUNS_BYTES_MAX and max(registers) <= _RUN_VALUE_MAX:
+        for found in _SET.finditer(registers):
+            if found.start() > end:
+                _add_run(codes, 0, found.start() - end)
+            for value, group in groupby(found[0]):
+                _add_run(codes, value, sum(1 for _ in group))
+            end = found.end()
+        if end < REGISTERS:
+            _add_run(codes, 0, REGISTERS - end)
+    if 0 < len(codes) <= _RUNS_BYTES_MAX:
+        return _MAGIC + bytes([_SPARSE, 0, 0, 0]) + _UNKNOWN + codes
+    return _MAGIC + bytes([_DENSE, 0, 0, 0]) + _UNKNOWN + _packed(registers)
+
+
+def updated(sketch: bytes, elements: Iterable[bytes]) -> bytes | None:
+    """Return a sketch with more elements, or None where they change nothing.
+
+    Raises:
+        CommandError: The string is no sketch.
+    """
+    places = places_of(elements)
+    if len(sketch) != _DENSE_BYTES or sketch[:5] != _MAGIC + bytes([_DENSE]):
+        registers = registers_of(sketch)
+        grown = {place: value for place, value in places.items() if value > registers[place]}
+        for place, value in grown.items():
+            registers[place] = value
+        return sketch_of(registers) if grown else None
+    changed = bytearray(sketch)
+    is_same = True
+    for place, value in places.items():
+        start, shift = _HEADER_BYTES + (place * 6 >> 3), place * 6 & 7
+        word = int.from_bytes(changed[start : start + 2], "little")
+        if value > word >> shift & 63:
+            is_same = False
+            word = word & ~(63 << shift) | value << shift
+            # The last register ends with the last byte.
+            size = len(changed[start : start + 2])
+            changed[start : start + size] = word.to_bytes(size, "little")
+    if is_same:
+        return None
+    changed[8:_HEADER_BYTES] = _UNKNOWN
+    return bytes(changed)
+
+
+def _add_run(codes: bytearray, value: int, count: int) -> None:
+    """Add the codes for a run of equal registers."""
+    while value and count > 0:
+        codes.append(0x80 | value - 1 << 2 | min(count, _RUN_MAX) - 1)
+        count -= _RUN_MAX
+    if not value and count <= _ZEROS_MAX:
+        codes.append(count - 1)
+    elif not value:
+        codes += bytes((0x40 | count - 1 >> 8, count - 1 & 255))
+
+
+def estimate(registers: bytes | bytearray) -> int:
+    """Return how many different elements there probably were.
+
+    Source: O. Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", 2017.
+    """
+    highest = _HASH_BITS + 1
+    counts = [registers.count(value) for value in range(highest + 1)]
+    total = REGISTERS * _tau((REGISTERS - counts[highest]) / REGISTERS)
+    for count in reversed(counts[1:highest]):
+        total = (total + count) * 0.5
+    total += REGISTERS * _sigma(counts[0] / REGISTERS)
+    if not total:
+        return _MOST
+    return min(int(_ALPHA * REGISTERS * REGISTERS / total + 0.5), _MOST)
+
+
+def _tau(share: float) -> float:
+    if share in (0.0, 1.0):
+        return 0.0
+    weight, total, before = 1.0, 1 - share, -1.0
+    while total != before:
+        share = sqrt(share)
+        before = total
+        weight *= 0.5
+        total -= (1 - share) * (1 - share) * weight
+    return total / 3
+
+
+def _sigma(share: float) -> float:
+    if share == 1.0:
+        return inf
+    weight, total, before = 1.0, share, -1.0
+    while total != before:
+        share *= share
+        before = total
+        total += share * weight
+        weight += weight
+    return total

@@ -1,0 +1,1 @@
+"""Batch encoding and execution: transactions, exactly-once writes and the state hash."""

@@ -1,0 +1,81 @@
+"""All types of value and all commands: the one place that knows every family.
+
+To add a type: a module with its `Collection` and its handlers, and its name here.
+A test finds what is missing in the image, the codec, or the pages on formats.
+Used by `store` and `image_loader`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.kv.catalog.arguments import Parser
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.commands import (
+    acl,
+    bitmaps,
+    counters,
+    expire,
+    generic,
+    geo,
+    hash_expire,
+    hash_expire_value,
+    hashes,
+    hyperloglog,
+    leases,
+    lists,
+    mvcc_reads,
+    ranges,
+    scan,
+    sets,
+    sort,
+    sorted_set_algebra,
+    sorted_set_ranges,
+    sorted_sets,
+    stream_groups,
+    stream_value,
+    strings,
+)
+from raftkv.kv.commands import streams as stream_commands
+from raftkv.kv.commands.scan import SlicedHandler
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.rdb import dump_restore
+from raftkv.kv.scripts import eval as scripts
+from raftkv.kv.scripts import functions
+from raftkv.kv.state.collection import Collection
+
+# By type code, as in images.
+COLLECTIONS: Final[dict[int, type[Collection]]] = {
+    family.type_code: family
+    for family in (
+        hashes.Hash,
+        hash_expire_value.MortalHash,
+        lists.List,
+        sets.Set,
+        sorted_sets.SortedSet,
+        stream_value.Stream,
+    )
+}
+
+# Those whose requests are read here, too; the server reads those of the others.
+_DATA: Final = (
+    strings, counters, generic, expire, scan, hashes, hash_expire, sets, lists,
+    sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
+    stream_commands, stream_groups, dump_restore, scripts, functions, acl,
+)  # fmt: skip
+_ALL: Final = (*_DATA, mvcc_reads, leases)
+
+# What makes commands of requests, by the name of these in capitals.
+PARSERS: Final[dict[bytes, Parser]] = {
+    name: parser for family in _DATA for name, parser in family.PARSERS.items()
+}
+
+# What carries commands out.
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    opcode: handler for family in _ALL for opcode, handler in family.HANDLERS.items()
+}
+SLICED_HANDLERS: Final[dict[Opcode, SlicedHandler]] = {
+    **scan.SLICED_HANDLERS,
+    **mvcc_reads.SLICED_HANDLERS,
+    **ranges.SLICED_HANDLERS,
+}

@@ -1,0 +1,109 @@
+"""Feeds the results of an entry into the state hash.
+
+The hash covers the MessagePack encoding of `[results, expired keys]`, in which a long string is
+replaced by its length and its ends. This is part of the log format. The encoding is produced in
+pieces, because a short request can ask for gigabytes of results.
+
+Pure. Used by `store`. Tests: tests/unit/kv/test_store.py, tests/unit/kv/test_old_logs.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.kv.catalog.utf8 import utf8_result
+
+# Limit: bytes of one value that the hash looks at, at either end. The whole value came from a
+# payload, and is in an earlier hash.
+HASHED_VALUE_BYTES: Final = 256
+# Limit: elements that are encoded at once.
+_PIECE_ELEMENTS: Final = 4096
+
+_SMALL_TYPES: Final = frozenset((int, float, str, type(None), ErrorReply))
+_FLAT_TYPES: Final = _SMALL_TYPES | {bytes, bool}
+_ARRAY_OF_TWO: Final = b"\x92"
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+Update = Callable[[bytes], object]
+
+
+class _TooManyError(Exception):
+    """Results have too many elements to be encoded at once."""
+
+
+def hash_results(update: Update, results: list[Any], expired: list[bytes]) -> None:
+    """Pass the encoding of an entry's results and expired keys to `update`.
+
+    Raises:
+        Exception: A result has no encoding, which is a defect of its command.
+    """
+    try:
+        update(_encoded((_outline(results, _PIECE_ELEMENTS), expired)))
+    except _TooManyError:
+        update(_ARRAY_OF_TWO)
+        _hash_list(update, results)
+        update(_encode(expired))
+
+
+def _outline(items: list[Any], room: int) -> list[Any]:
+    """Return a list with the length and the ends of each long string in its place.
+
+    Raises:
+        _TooManyError: With the lists inside it, it may have more than `room` elements.
+    """
+    if len(items) > room:
+        raise _TooManyError
+    if _SMALL_TYPES.issuperset(map(type, items)):
+        return items
+    return [
+        (len(one), one[:HASHED_VALUE_BYTES], one[-HASHED_VALUE_BYTES:])
+        if type(one) is bytes and len(one) > 2 * HASHED_VALUE_BYTES
+        else _outline(one, room // len(items))
+        if isinstance(one, list)
+        else one
+        for one in items
+    ]
+
+
+def _hash_list(update: Update, items: list[Any]) -> None:
+    update(_array_header(len(items)))
+    for first in range(0, len(items), _PIECE_ELEMENTS):
+        piece = items[first : first + _PIECE_ELEMENTS]
+        if _FLAT_TYPES.issuperset(map(type, piece)):
+            _hash_flat(update, piece)
+            continue
+        start = 0
+        for position, item in enumerate(piece):
+            if isinstance(item, list):
+                if start < position:
+                    _hash_flat(update, piece[start:position])
+                _hash_list(update, item)
+                start = position + 1
+        if start < len(piece):
+            _hash_flat(update, piece[start:])
+
+
+def _hash_flat(update: Update, items: list[Any]) -> None:
+    """Hash consecutive elements of a list, none of which is a list."""
+    outline = _outline(items, len(items))
+    update(_encoded(outline)[len(_array_header(len(items))) :])
+
+
+def _encoded(value: list[Any] | tuple[Any, ...]) -> bytes:
+    try:
+        return _encode(value)
+    except UnicodeEncodeError:
+        # 0.2.0 stopped at such an entry without a hash, so this holds at every level.
+        return _encode(utf8_result(list(value)))
+
+
+def _array_header(length: int) -> bytes:
+    if length < 1 << 4:
+        return bytes((0x90 + length,))
+    if length < 1 << 16:
+        return b"\xdc" + length.to_bytes(2)
+    return b"\xdd" + length.to_bytes(4)

@@ -1,0 +1,1 @@
+"""The command table: names, opcodes, syntax, key positions and cluster versions."""

@@ -1,0 +1,159 @@
+"""What follows from the syntax of a command: its arguments, and the shape of requests.
+
+Pure. Used by the server's table, COMMAND DOCS and the random requests of the tests;
+`catalog` explains how a syntax is written.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from typing import Final, NamedTuple
+
+from raftkv.kv.catalog.table import Row
+
+_TOKENS: Final = re.compile(r"[\[\]()]|\.\.\.|\|\||[^\s\[\]()]+")
+_CHOICE: Final = re.compile(r"\(([^|()]*) \|[^()]*\)")
+_BRACKETS: Final = re.compile(r"\[[^\[\]]*\]")
+# Arguments that repeat, with what is between them: `[key value ...]`.
+_REPEATED: Final = re.compile(r"\[([a-z][a-z -]*) \.\.\.\]")
+
+
+class Shape(NamedTuple):
+    """The words of a request, in the terms of Redis' command table.
+
+    Attributes:
+        arity: Exact, or at least when negative; includes the name.
+        first_key: Position of the first key, 0 without keys.
+        last_key: Position of the last key; -1 is the last word.
+        key_step: Distance between keys.
+        key_count_at: Position of the word that says how many keys follow it, or 0.
+    """
+
+    arity: int
+    first_key: int
+    last_key: int
+    key_step: int
+    key_count_at: int
+
+
+def _is_key(word: str) -> bool:
+    return word in ("key", "source", "destination", "shardchannel") or word.endswith("-key")
+
+
+@cache
+def shape_of(row: Row) -> Shape:
+    """Derive what the words of a command are."""
+    start = 2 if "|" in row.name else 1
+    syntax = row.syntax
+    needed = syntax
+    while "[" in needed:
+        needed = _BRACKETS.sub("", needed)
+    # Of several forms the shortest comes first.
+    words = _CHOICE.sub(r"\1", needed).split()
+    is_open = "[" in syntax
+    count = start + len(words)
+    arity = row.words or (-count if is_open else count)
+    repeated = _REPEATED.search(syntax)
+    group = repeated[1].split() if repeated else []
+    count_at = start + words.index("numkeys") if "numkeys" in words else 0
+    keys = [place for place, word in enumerate(words, start) if _is_key(word)]
+    if count_at:
+        keys = [place for place in keys if place < count_at]
+    elif any(map(_is_key, group)) and (keys or not words):
+        # They reach up to the words that follow all of them.
+        behind = words[keys[-1] - start + len(group) :] if keys else []
+        return Shape(arity, keys[0] if keys else start, -1 - len(behind), len(group), 0)
+    if not keys:
+        return Shape(arity, 0, 0, 0, count_at)
+    return Shape(arity, keys[0], keys[-1], 1, count_at)
+
+
+class Argument(NamedTuple):
+    """One argument, as COMMAND DOCS describes it.
+
+    Attributes:
+        name: What it is called; of a word that is typed as it is, that word.
+        kind: `token` (a word that is typed as it is), `block` (all parts, in order), `oneof`
+            (one of the parts), or `key` or `string` for a word of the caller's.
+        parts: Of a block or a choice.
+        token: The word that has to be in front of it.
+        is_optional: It may be left out.
+        is_multiple: It may be repeated.
+    """
+
+    name: str
+    kind: str
+    parts: tuple[Argument, ...] = ()
+    token: str = ""
+    is_optional: bool = False
+    is_multiple: bool = False
+
+
+def arguments_of(syntax: str) -> tuple[Argument, ...]:
+    """Read a syntax."""
+    tokens = _TOKENS.findall(syntax.replace(" | ", " || "))
+    return _sequence(tokens)
+
+
+def _sequence(tokens: list[str]) -> tuple[Argument, ...]:
+    """Read up to a closing bracket, the end of an alternative or of everything."""
+    found: list[Argument] = []
+    while tokens and tokens[0] not in ("]", ")", "||"):
+        token = tokens.pop(0)
+        if token == "[":
+            _take_optional(found, tokens)
+        elif token == "(":
+            found.append(_choice(_alternatives(tokens)))
+        elif token == "...":
+            found[-1] = found[-1]._replace(is_multiple=True)
+        elif "|" in token:
+            parts = tuple(_word(part) for part in token.split("|"))
+            found.append(Argument(parts[0].name.lower(), "oneof", parts))
+        else:
+            found.append(_word(token))
+    return tuple(found)
+
+
+def _word(text: str) -> Argument:
+    if text.isupper():
+        return Argument(text, "token")
+    return Argument(text, "key" if _is_key(text) else "string")
+
+
+def _take_optional(found: list[Argument], tokens: list[str]) -> None:
+    """Read what is in brackets; `key [key ...]` is one argument that repeats."""
+    alternatives = _alternatives(tokens)
+    first = alternatives[0]
+    if len(alternatives) > 1:
+        found.append(_choice(alternatives)._replace(is_optional=True))
+    elif not first[-1].is_multiple or first[0].kind == "token":
+        found.append(_joined(first)._replace(is_optional=True))
+    else:
+        once = (*first[:-1], first[-1]._replace(is_multiple=False))
+        repeats_last = tuple(found[-len(once) :]) == once
+        if repeats_last:
+            del found[-len(once) :]
+        found.append(_joined(once)._replace(is_multiple=True, is_optional=not repeats_last))
+
+
+def _alternatives(tokens: list[str]) -> list[tuple[Argument, ...]]:
+    """Read up to the bracket that closes."""
+    alternatives = [_sequence(tokens)]
+    while tokens.pop(0) == "||":
+        alternatives.append(_sequence(tokens))
+    return alternatives
+
+
+def _choice(alternatives: list[tuple[Argument, ...]]) -> Argument:
+    parts = tuple(_joined(part) for part in alternatives)
+    return Argument(parts[0].name.lower(), "oneof", parts)
+
+
+def _joined(parts: tuple[Argument, ...]) -> Argument:
+    """Make one argument of several; a word in front of others becomes their token."""
+    if len(parts) == 1:
+        return parts[0]
+    if parts[0].kind == "token":
+        return _joined(parts[1:])._replace(token=parts[0].name)
+    return Argument(parts[0].name, "block", parts)

@@ -1,0 +1,50 @@
+"""Quotes arguments in errors, and converts the texts of a result to valid UTF-8.
+
+A text may quote a key or another argument, which can be any bytes. Such a text holds surrogate
+escapes, so that the client gets its bytes back. MessagePack strings must be UTF-8, so the state
+hash, sessions and the logged results of scripts use the converted text instead.
+
+The conversion is part of the log format. It leaves valid text unchanged, so converting twice is
+the same as converting once. Pure. Tests: tests/unit/kv/catalog/test_utf8.py.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import client_name, remove_prefixes
+from raftkv.kv.catalog.opcodes import ErrorReply
+
+QUOTED_BYTES_MAX: Final = 1024
+_TYPES_WITHOUT_TEXT: Final = frozenset((bytes, int, float, bool, type(None)))
+
+
+def quoted(name: bytes, level: int = cluster_version.NEWEST) -> str:
+    """Return an argument as an error quotes it; from level 4 on, only the start of a long one."""
+    if len(name) > QUOTED_BYTES_MAX and level >= cluster_version.VERSION_4:
+        name = name[:QUOTED_BYTES_MAX] + b"..."
+    return name.decode("utf-8", "surrogateescape")
+
+
+def quoted_key(key: bytes, level: int) -> str:
+    """Do the same for a stored key, which from level 4 on is quoted without its prefix."""
+    return quoted(client_name(key) if level >= cluster_version.VERSION_4 else key, level)
+
+
+def utf8_text(text: str) -> str:
+    """Remove database prefixes from a text, and replace other invalid bytes with U+FFFD."""
+    if text.isascii():
+        return text
+    return remove_prefixes(text.encode("utf-8", "surrogateescape")).decode("utf-8", "replace")
+
+
+def utf8_result(result: Any) -> Any:
+    """Return a result with every text in it converted; the argument is not modified."""
+    if type(result) is str:
+        return utf8_text(result)
+    if type(result) is ErrorReply:
+        return ErrorReply(utf8_text(result.message))
+    if isinstance(result, list) and not _TYPES_WITHOUT_TEXT.issuperset(map(type, result)):
+        return type(result)(map(utf8_result, result))
+    return result

@@ -1,0 +1,1 @@
+"""Parsers and handlers of the data commands, one module per command family."""

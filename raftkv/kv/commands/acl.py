@@ -1,0 +1,152 @@
+"""ACL: users are changed by the log, and described as of one moment of it.
+
+The parser takes ACL SETUSER as a `PreparedRequest` only, in which the server has put records in the
+places of passwords (`access.preparation`). So no password can get into the log.
+
+Pure. Layouts in the docstrings are part of the log format. Called by `store` only. Tests:
+tests/unit/kv/test_acl.py.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.acl.checker import Judge
+from raftkv.kv.acl.legacy_checker import Level3Judge
+from raftkv.kv.acl.selectors import Selector
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.arguments import Parser
+from raftkv.kv.catalog.key_specs import name_of
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.catalog.syntax import shape_of
+from raftkv.kv.catalog.table import ROWS
+from raftkv.kv.catalog.utf8 import quoted
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.collection import charge
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.types import Members, Pairs
+
+# How many words each command takes, in Redis' notation.
+_ARITIES: Final = {row.name.encode(): shape_of(row).arity for row in ROWS if not row.is_container}
+
+
+class PreparedRequest(list[bytes]):
+    """The words of an ACL SETUSER whose rules are checked, and have no passwords in them."""
+
+    __slots__ = ()
+
+
+class UnpreparedError(CommandError):
+    """An ACL SETUSER as a client has sent it."""
+
+
+# ------------------------------------------------------------ handlers
+
+
+def set_user(keyspace: Keyspace, command: Command) -> object:
+    """(name, rule, ...)"""
+    keyspace.users = keyspace.users.with_rules(command[1], command[2:])
+    return "OK"
+
+
+def delete_users(keyspace: Keyspace, command: Command) -> object:
+    """(name, ...)
+
+    Returns:
+        How many there were.
+    """
+    before = len(keyspace.users.by_name)
+    keyspace.users = keyspace.users.without(command[1:])
+    return before - len(keyspace.users.by_name)
+
+
+def get_user(keyspace: Keyspace, command: Command) -> object:
+    """(name)"""
+    user = keyspace.users.by_name.get(command[1])
+    if user is None:
+        return None
+    charge(keyspace, len(user.selectors), len(user.rules()))
+    own, *others = user.selectors
+    return Pairs(
+        (
+            *(b"flags", Members(user.flags())),
+            *(b"passwords", [b"$" + record for record in user.passwords]),
+            *_described(own),
+            *(b"selectors", [Pairs(_described(one)) for one in others]),
+        )
+    )
+
+
+def _described(selector: Selector) -> tuple[object, ...]:
+    return (
+        *(b"commands", b" ".join(selector.commands)),
+        *(b"keys", selector.shown_keys()),
+        *(b"channels", selector.shown_channels()),
+    )
+
+
+def list_users(keyspace: Keyspace, _command: Command) -> object:
+    """()"""
+    users = keyspace.users
+    charge(keyspace, len(users.by_name), users.size)
+    return [b"user %b %b" % (name, users.by_name[name].rules()) for name in sorted(users.by_name)]
+
+
+def name_users(keyspace: Keyspace, _command: Command) -> object:
+    """()"""
+    charge(keyspace, len(keyspace.users.by_name))
+    return sorted(keyspace.users.by_name)
+
+
+def try_request(keyspace: Keyspace, command: Command) -> object:
+    """(name, word, ...)
+
+    Returns:
+        Whether a user may send a request, or why not.
+    """
+    _, name, *words = command
+    user = keyspace.users.by_name.get(name)
+    if user is None:
+        raise CommandError(f"ERR User '{quoted(name, keyspace.level)}' not found")
+    arity = _ARITIES.get(name_of(words))
+    if arity is None:
+        raise CommandError(f"ERR Command '{quoted(words[0], keyspace.level)}' not found")
+    if len(words) != arity if arity > 0 else len(words) < -arity:
+        known = name_of(words).lower().decode()
+        raise CommandError(f"ERR wrong number of arguments for '{known}' command")
+    judge = Judge(user) if keyspace.level >= cluster_version.VERSION_4 else Level3Judge(user)
+    refusal = judge.refusal(words)
+    return "OK" if refusal is None else refusal.explanation
+
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.ACL_SETUSER: set_user,
+    Opcode.ACL_DELUSER: delete_users,
+    Opcode.ACL_GETUSER: get_user,
+    Opcode.ACL_LIST: list_users,
+    Opcode.ACL_USERS: name_users,
+    Opcode.ACL_DRYRUN: try_request,
+}
+
+# ------------------------------------------------------------ requests
+
+
+def parse_acl(arguments: list[bytes], _limits: Limits) -> Command:
+    """ACL SETUSER | DELUSER | GETUSER | LIST | USERS | DRYRUN
+
+    Raises:
+        UnpreparedError: The rules have to be prepared first.
+        CommandError: A name cannot be one.
+    """
+    subcommand = arguments[1].upper()
+    if subcommand == b"SETUSER":
+        if any(byte in arguments[2] for byte in b" \t\n\v\f\r\0"):
+            raise CommandError("ERR Usernames can't contain spaces or null characters")
+        if not isinstance(arguments, PreparedRequest):
+            raise UnpreparedError("ERR the rules have to be prepared")
+    return (int(Opcode[f"ACL_{subcommand.decode()}"]), *arguments[2:])
+
+
+PARSERS: Final[dict[bytes, Parser]] = {b"ACL": parse_acl}

@@ -1,0 +1,393 @@
+"""Commands on the bits of strings, with the semantics of Redis 7.
+
+Bit 0 is the highest of the first byte. Same rules as `strings`: the docstring of a
+handler is the layout of its command behind the opcode, and part of the log
+format; validate wholly, then change under one new revision.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.interruptible import in_order
+from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.kv.catalog.arguments import SYNTAX_ERROR, Parser, check_key, integer_argument
+from raftkv.kv.catalog.opcodes import BitfieldKind, BitOperation, Command, Opcode, Overflow
+from raftkv.kv.commands.strings import Handler, put_string, string_of
+from raftkv.kv.state.keyspace import Keyspace
+
+BAD_POSITION: Final = "ERR bit offset is not an integer or out of range"
+BAD_BIT: Final = "ERR bit is not an integer or out of range"
+NEITHER_BIT: Final = "ERR The bit argument must be 1 or 0."
+NOT_OF_ONE: Final = "ERR BITOP NOT must be called with a single source key."
+BAD_TYPE: Final = (
+    "ERR Invalid bitfield type. Use something like i16 u8. "
+    "Note that u64 is not supported but i64 is."
+)
+BAD_OVERFLOW: Final = "ERR Invalid OVERFLOW type specified"
+READS_ONLY: Final = "ERR BITFIELD_RO only supports the GET subcommand"
+
+# Integers that one operation of BITFIELD has in its command.
+_FIELD_WORDS: Final = 6
+_OPERATIONS: Final = {one.name.encode(): one for one in BitOperation}
+_KINDS: Final = {one.name.encode(): one for one in BitfieldKind}
+_OVERFLOWS: Final = {one.name.encode(): one for one in Overflow}
+
+
+def _position(text: bytes, limits: Limits, *, bits: int = 0) -> int:
+    """Read the position of a bit; with `bits`, `#3` is the third field of that width."""
+    counted = bits and text.startswith(b"#")
+    number = parse_integer(text[1:] if counted else text)
+    if number is None:
+        raise CommandError(BAD_POSITION)
+    if counted:
+        number *= bits
+    if number < 0 or (number + max(bits, 1) - 1) >> 3 >= limits.value_bytes_max:
+        raise CommandError(BAD_POSITION)
+    return number
+
+
+def parse_setbit(arguments: list[bytes], limits: Limits) -> Command:
+    """SETBIT key offset value"""
+    _, key, offset, value = arguments
+    check_key(key, limits)
+    position = _position(offset, limits)
+    bit = parse_integer(value)
+    if bit not in (0, 1):
+        raise CommandError(BAD_BIT)
+    return (int(Opcode.SETBIT), key, position, bit)
+
+
+def setbit(keyspace: Keyspace, command: Command) -> object:
+    """(key, position, 0 or 1)"""
+    _, key, position, bit = command
+    entry = keyspace.find_for_write(key)
+    value = bytearray((string_of(entry) or b"").ljust((position >> 3) + 1, b"\0"))
+    mask = 0x80 >> (position & 7)
+    before = int(bool(value[position >> 3] & mask))
+    if bit != before:
+        value[position >> 3] ^= mask
+    put_string(keyspace, key, bytes(value), 0 if entry is None else entry[1])
+    return before
+
+
+def parse_getbit(arguments: list[bytes], limits: Limits) -> Command:
+    """GETBIT key offset"""
+    _, key, offset = arguments
+    check_key(key, limits)
+    return (int(Opcode.GETBIT), key, _position(offset, limits))
+
+
+def _in_bits(word: bytes) -> int:
+    """Read BIT or BYTE."""
+    if word.upper() not in (b"BIT", b"BYTE"):
+        raise CommandError(SYNTAX_ERROR)
+    return int(word.upper() == b"BIT")
+
+
+def getbit(keyspace: Keyspace, command: Command) -> object:
+    """(key, position)"""
+    _, key, position = command
+    value = string_of(keyspace.find(key)) or b""
+    return _get(value, position, 1)
+
+
+def _get(value: bytes | bytearray, position: int, bits: int) -> int:
+    """Read an unsigned integer; what is behind the string is 0."""
+    end = position + bits
+    piece = bytes(value[position >> 3 : (end + 7) >> 3]).ljust(
+        ((end + 7) >> 3) - (position >> 3), b"\0"
+    )
+    return int.from_bytes(piece, "big") >> (-end & 7) & ((1 << bits) - 1)
+
+
+def _bit_range(first: int, last: int, size: int) -> tuple[int, int]:
+    """Turn an inclusive range into bounds, as BITCOUNT and BITPOS do."""
+    if first < 0:
+        first = max(first + size, 0)
+    if last < 0:
+        last = max(last + size, 0)
+    return first, min(last + 1, size)
+
+
+def _masked(value: bytes, first: int, end: int, outside: int) -> tuple[bytes, int]:
+    """Cut out the bytes that have the bits `first` to `end - 1`; other bits become `outside`.
+
+    Returns:
+        The bytes, and the position of their first bit.
+    """
+    piece = bytearray(value[first >> 3 : (end + 7) >> 3])
+    before, behind = 0xFF00 >> (first & 7) & 0xFF, (1 << (-end & 7)) - 1
+    for place, mask in ((0, before), (-1, behind)):
+        piece[place] = piece[place] | mask if outside else piece[place] & ~mask
+    return bytes(piece), first & ~7
+
+
+def parse_bitcount(arguments: list[bytes], limits: Limits) -> Command:
+    """BITCOUNT key [start end [BYTE | BIT]]"""
+    key, *rest = arguments[1:]
+    check_key(key, limits)
+    opcode = int(Opcode.BITCOUNT)
+    if not rest:
+        return (opcode, key, None, None, 0, None)
+    try:
+        if len(rest) not in (2, 3):
+            raise CommandError(SYNTAX_ERROR)
+        first, last = integer_argument(rest[0]), integer_argument(rest[1])
+        is_empty = first < 0 and last < 0 and first > last
+        in_bits = _in_bits(rest[2]) if len(rest) == 3 and not is_empty else 0
+    except CommandError as error:
+        # Redis looks at the arguments only if there is such a key.
+        return (opcode, key, None, None, 0, error.message.encode())
+    return (opcode, key, first, last, in_bits, None)
+
+
+def bitcount(keyspace: Keyspace, command: Command) -> object:
+    """(key, first or nil, last or nil, 1 counted in bits else 0, error text or nil)
+
+    The error is that of bad arguments, which count only if there is such a key.
+    """
+    _, key, first, last, in_bits, error_text = command
+    value = string_of(keyspace.find(key))
+    if value is None:
+        return 0
+    if error_text is not None:
+        raise CommandError(error_text.decode())
+    if first is not None:
+        if first < 0 and last < 0 and first > last:
+            return 0
+        first, end = _bit_range(first, last, len(value) << 3 if in_bits else len(value))
+        if first >= end:
+            return 0
+        value = _masked(value, first, end, 0)[0] if in_bits else value[first:end]
+    return int.from_bytes(value, "big").bit_count()
+
+
+def parse_bitpos(arguments: list[bytes], limits: Limits) -> Command:
+    """BITPOS key bit [start [end [BYTE | BIT]]]"""
+    key, wanted, *rest = arguments[1:]
+    check_key(key, limits)
+    bit = integer_argument(wanted)
+    if bit not in (0, 1):
+        raise CommandError(NEITHER_BIT)
+    opcode = int(Opcode.BITPOS)
+    try:
+        if len(rest) > 3:
+            raise CommandError(SYNTAX_ERROR)
+        first = integer_argument(rest[0]) if rest else None
+        in_bits = _in_bits(rest[2]) if len(rest) == 3 else 0
+        last = integer_argument(rest[1]) if len(rest) > 1 else None
+    except CommandError as error:
+        return (opcode, key, bit, None, None, 0, error.message.encode())
+    return (opcode, key, bit, first, last, in_bits, None)
+
+
+def bitpos(keyspace: Keyspace, command: Command) -> object:
+    """(key, bit, first or nil, last or nil, 1 counted in bits else 0, error text or nil)
+
+    The error is that of bad arguments, which count only if there is such a key.
+    """
+    _, key, bit, first, last, in_bits, error_text = command
+    value = string_of(keyspace.find(key))
+    if value is None:
+        return -1 if bit else 0
+    if error_text is not None:
+        raise CommandError(error_text.decode())
+    size = len(value) << 3 if in_bits else len(value)
+    first, end = _bit_range(first or 0, size - 1 if last is None else last, size)
+    if first >= end:
+        return -1
+    if not in_bits:
+        first, end = first << 3, end << 3
+    piece, start = _masked(value, first, end, 1 - bit)
+    rest = piece.lstrip(b"\0" if bit else b"\xff")
+    if not rest:
+        # Behind a string without a given end there are zeros.
+        return -1 if bit or last is not None else end
+    byte = rest[0] if bit else rest[0] ^ 0xFF
+    return start + ((len(piece) - len(rest)) << 3) + 8 - byte.bit_length()
+
+
+def parse_bitop(arguments: list[bytes], limits: Limits) -> Command:
+    """BITOP AND | OR | XOR | NOT destination key ..."""
+    operation = _OPERATIONS.get(arguments[1].upper())
+    if operation is None:
+        raise CommandError(SYNTAX_ERROR)
+    if operation is BitOperation.NOT and len(arguments) != 4:
+        raise CommandError(NOT_OF_ONE)
+    for key in arguments[2:]:
+        check_key(key, limits)
+    return (int(Opcode.BITOP), int(operation), *arguments[2:])
+
+
+def bitop(keyspace: Keyspace, command: Command) -> object:
+    """(BitOperation, target, key, ...)"""
+    _, operation, target, *keys = command
+    values = {key: string_of(keyspace.find(key)) or b"" for key in keys}
+    size = max(map(len, values.values()))
+    if operation == BitOperation.XOR:
+        values = {key: values[key] for key, count in Counter(keys).items() if count % 2}
+    # One number at a time, each key once, and short ones first: with the first byte lowest,
+    # they need no padding, and a step costs no more than the length of its own value.
+    result = -1 if operation == BitOperation.AND else 0
+    for _, key in in_order((len(value), key) for key, value in values.items()):
+        number = int.from_bytes(values[key], "little")
+        if operation == BitOperation.AND:
+            result &= number
+        elif operation == BitOperation.OR:
+            result |= number
+        else:
+            result ^= number
+    if operation == BitOperation.NOT:
+        result ^= (1 << (size << 3)) - 1
+    if size:
+        keyspace.find_for_write(target)
+        keyspace.release(target)
+        put_string(keyspace, target, result.to_bytes(size, "little"), 0)
+    elif keyspace.find_for_write(target) is not None:
+        keyspace.remove(target)
+        keyspace.revision += 1
+    return size
+
+
+# ---------------------------------------------------------------- BITFIELD
+
+
+def _fields(words: tuple[int, ...]) -> list[tuple[int, ...]]:
+    count = len(words)
+    return [words[place : place + _FIELD_WORDS] for place in range(0, count, _FIELD_WORDS)]
+
+
+def _read(value: bytes | bytearray, signed: int, bits: int, position: int) -> int:
+    number = _get(value, position, bits)
+    return number - (1 << bits) if signed and number >> (bits - 1) else number
+
+
+def _field_type(text: bytes) -> tuple[int, int]:
+    """Read `i16` or `u8`; return whether it is signed, and its bits."""
+    bits = parse_integer(text[1:])
+    signed = text[:1] == b"i"
+    if bits is None or text[:1] not in (b"i", b"u") or not 1 <= bits <= 63 + signed:
+        raise CommandError(BAD_TYPE)
+    return int(signed), bits
+
+
+def _read_fields(words: list[bytes], limits: Limits) -> list[int]:
+    """Read the operations of BITFIELD, six integers each."""
+    fields: list[int] = []
+    overflow = Overflow.WRAP
+    position = 0
+    while position < len(words):
+        name, rest = words[position].upper(), words[position + 1 : position + 4]
+        kind = _KINDS.get(name)
+        if name == b"OVERFLOW" and rest:
+            chosen = _OVERFLOWS.get(rest[0].upper())
+            if chosen is None:
+                raise CommandError(BAD_OVERFLOW)
+            overflow = chosen
+            position += 2
+            continue
+        if kind is None or len(rest) < (2 if kind is BitfieldKind.GET else 3):
+            raise CommandError(SYNTAX_ERROR)
+        signed, bits = _field_type(rest[0])
+        place = _position(rest[1], limits, bits=bits)
+        number = 0 if kind is BitfieldKind.GET else integer_argument(rest[2])
+        fields += (int(kind), signed, bits, place, number, int(overflow))
+        position += 3 if kind is BitfieldKind.GET else 4
+    return fields
+
+
+def parse_bitfield(arguments: list[bytes], limits: Limits) -> Command:
+    """BITFIELD key [GET type offset | [OVERFLOW how] SET | INCRBY type offset number] ..."""
+    check_key(arguments[1], limits)
+    return (int(Opcode.BITFIELD), arguments[1], *_read_fields(arguments[2:], limits))
+
+
+def bitfield(keyspace: Keyspace, command: Command) -> object:
+    """(key, then for each: BitfieldKind, 1 signed else 0, bits, position, number, Overflow)"""
+    key = command[1]
+    fields = _fields(command[2:])
+    ends = [position + bits for kind, _, bits, position, _, _ in fields if kind]
+    entry = keyspace.find_for_write(key)
+    before = string_of(entry) or b""
+    value = bytearray(before)
+    if ends:
+        value = bytearray(before.ljust((max(ends) + 7) >> 3, b"\0"))
+    results = [_carry_out(value, field) for field in fields]
+    if ends:
+        put_string(keyspace, key, bytes(value), 0 if entry is None else entry[1])
+    return results
+
+
+def parse_bitfield_ro(arguments: list[bytes], limits: Limits) -> Command:
+    """BITFIELD_RO key [GET type offset] ..."""
+    check_key(arguments[1], limits)
+    fields = _read_fields(arguments[2:], limits)
+    if any(fields[::6]):
+        raise CommandError(READS_ONLY)
+    fields[5::6] = [0] * (len(fields) // 6)
+    return (int(Opcode.BITFIELD_RO), arguments[1], *fields)
+
+
+def bitfield_ro(keyspace: Keyspace, command: Command) -> object:
+    """(key, then for each: 0, 1 signed else 0, bits, position, 0, 0)"""
+    value = string_of(keyspace.find(command[1])) or b""
+    return [
+        _read(value, signed, bits, position)
+        for _, signed, bits, position, _, _ in _fields(command[2:])
+    ]
+
+
+def _carry_out(value: bytearray, field: tuple[int, ...]) -> int | None:
+    """Do one operation on a string that is long enough, and return its result."""
+    kind, signed, bits, position, number, overflow = field
+    before = _read(value, signed, bits, position)
+    if kind == BitfieldKind.GET:
+        return before
+    if kind == BitfieldKind.SET:
+        # A negative number for an unsigned field is a huge one.
+        wanted = number if signed else number & (1 << 64) - 1
+    else:
+        wanted = before + number
+    lowest = -(1 << (bits - 1)) if signed else 0
+    highest = lowest + (1 << bits) - 1
+    if not lowest <= wanted <= highest:
+        if overflow == Overflow.FAIL:
+            return None
+        if overflow == Overflow.SAT:
+            wanted = highest if wanted > highest else lowest
+    _write(value, position, bits, wanted)
+    return before if kind == BitfieldKind.SET else _read(value, signed, bits, position)
+
+
+def _write(value: bytearray, position: int, bits: int, number: int) -> None:
+    """Write the lowest bits of a number."""
+    first, end = position >> 3, (position + bits + 7) >> 3
+    shift = -(position + bits) & 7
+    mask = ((1 << bits) - 1) << shift
+    present = int.from_bytes(value[first:end], "big")
+    present = present & ~mask | number << shift & mask
+    value[first:end] = present.to_bytes(end - first, "big")
+
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.SETBIT: setbit,
+    Opcode.GETBIT: getbit,
+    Opcode.BITCOUNT: bitcount,
+    Opcode.BITPOS: bitpos,
+    Opcode.BITOP: bitop,
+    Opcode.BITFIELD: bitfield,
+    Opcode.BITFIELD_RO: bitfield_ro,
+}
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"SETBIT": parse_setbit,
+    b"GETBIT": parse_getbit,
+    b"BITCOUNT": parse_bitcount,
+    b"BITPOS": parse_bitpos,
+    b"BITOP": parse_bitop,
+    b"BITFIELD": parse_bitfield,
+    b"BITFIELD_RO": parse_bitfield_ro,
+}

@@ -1,0 +1,197 @@
+"""Commands on deadlines.
+
+Time is log time only: a key is dead for every command on every node exactly
+when its deadline is at or before the log time of the batch. Same rules as
+`strings`: the docstring of a handler is the layout of its command behind the
+opcode.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.numbers import INT64_MAX, INT64_MIN
+from raftkv.kv.catalog.arguments import (
+    Parser,
+    check_key,
+    expire_time_error,
+    integer_argument,
+    parse_key,
+)
+from raftkv.kv.catalog.opcodes import Command, ExpireFlag, Extension, Opcode
+from raftkv.kv.commands.strings import Handler, deadline_after, string_of
+from raftkv.kv.state.entries import own_deadline, with_deadline
+from raftkv.kv.state.keyspace import Entry, Keyspace
+
+EXPIRE_NX_CONFLICT: Final = "ERR NX and XX, GT or LT options at the same time are not compatible"
+EXPIRE_GT_CONFLICT: Final = "ERR GT and LT options at the same time are not compatible"
+
+NO_KEY: Final = -2
+NO_DEADLINE: Final = -1
+
+
+def _parse_expire(name: bytes, *, unit_ms: int, absolute: bool) -> Parser:
+    """Return a parser for one of the four commands that set a deadline.
+
+    Source: expireGenericCommand() of Redis 7.
+    """
+
+    def parse(arguments: list[bytes], limits: Limits) -> Command:
+        check_key(arguments[1], limits)
+        flags = _expire_flags(arguments[3:])
+        time = integer_argument(arguments[2])
+        time_ms = time * unit_ms
+        if not INT64_MIN <= time_ms <= INT64_MAX:
+            raise expire_time_error(name)
+        ttl_ms, deadline_ms = (None, time_ms) if absolute else (time_ms, None)
+        return (int(Opcode.EXPIRE), arguments[1], ttl_ms, deadline_ms, flags, name)
+
+    return parse
+
+
+def _expire_flags(options: list[bytes]) -> int:
+    """Read NX, XX, GT and LT."""
+    if not options:
+        return 0
+    flags = ExpireFlag(0)
+    for option in options:
+        try:
+            flags |= ExpireFlag[option.upper().decode()]
+        except (KeyError, UnicodeDecodeError):
+            text = option.split(b"\0", 1)[0].decode(errors="surrogateescape")
+            raise CommandError(f"ERR Unsupported option {text}") from None
+    others = ExpireFlag.XX | ExpireFlag.GT | ExpireFlag.LT
+    if flags & ExpireFlag.NX and flags & others:
+        raise CommandError(EXPIRE_NX_CONFLICT)
+    if flags & ExpireFlag.GT and flags & ExpireFlag.LT:
+        raise CommandError(EXPIRE_GT_CONFLICT)
+    return int(flags)
+
+
+def expire(keyspace: Keyspace, command: Command) -> object:
+    """(key, ttl in ms or nil, deadline in ms or nil, ExpireFlag bits, command name)"""
+    _, key, ttl_ms, deadline_ms, flags, name = command
+    if ttl_ms is not None:
+        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, name)
+    entry = keyspace.find_for_write(key)
+    if entry is None:
+        return 0
+    present_ms = own_deadline(entry)
+    if flags and not is_allowed(flags, present_ms, deadline_ms):
+        return 0
+    revision = keyspace.revision + 1
+    # First of all: a deadline of 0 is in the past, while an entry's 0 means none.
+    if deadline_ms <= keyspace.log_time_ms:
+        keyspace.remove(key)
+    elif deadline_ms == present_ms:
+        return 1
+    else:
+        keyspace.put(key, *with_deadline(entry[0], deadline_ms), revision, shares=True)
+    keyspace.revision = revision
+    return 1
+
+
+def is_allowed(flags: int, present_ms: int, deadline_ms: int) -> bool:
+    """Whether NX, XX, GT and LT let a deadline replace the present one (0: none)."""
+    if flags & ExpireFlag.NX and present_ms:
+        return False
+    if flags & ExpireFlag.XX and not present_ms:
+        return False
+    # No deadline counts as an infinitely late one.
+    if flags & ExpireFlag.GT and (not present_ms or deadline_ms <= present_ms):
+        return False
+    return not (flags & ExpireFlag.LT and present_ms and deadline_ms >= present_ms)
+
+
+def expire_if(keyspace: Keyspace, command: Command) -> object:
+    """(key, value to compare with, ttl in ms, Extension)"""
+    _, key, compared, ttl_ms, extension = command
+    entry = keyspace.find_for_write(key)
+    if entry is None or string_of(entry) != compared:
+        return 0
+    base_ms = keyspace.log_time_ms
+    if extension != Extension.REPLACE and not entry[1]:
+        return 0
+    if extension == Extension.ADD:
+        base_ms = entry[1]
+    deadline_ms = deadline_after(base_ms, ttl_ms, b"pexpire")
+    revision = keyspace.revision + 1
+    if deadline_ms <= keyspace.log_time_ms:
+        keyspace.remove(key)
+    else:
+        keyspace.put(key, entry[0], deadline_ms, revision)
+    keyspace.revision = revision
+    return 1
+
+
+def persist(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    key = command[1]
+    entry = keyspace.find_for_write(key)
+    if entry is None or not own_deadline(entry):
+        return 0
+    revision = keyspace.revision + 1
+    keyspace.put(key, *with_deadline(entry[0], 0), revision, shares=True)
+    keyspace.revision = revision
+    return 1
+
+
+def _deadline_of(entry: Entry | None) -> int:
+    """Return the deadline of a key, or what stands for a missing key or deadline."""
+    if entry is None:
+        return NO_KEY
+    return (entry[1] and own_deadline(entry)) or NO_DEADLINE
+
+
+def ttl(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    deadline_ms = _deadline_of(keyspace.find(command[1]))
+    if deadline_ms < 0:
+        return deadline_ms
+    # Redis rounds to the nearest second.
+    return (deadline_ms - keyspace.log_time_ms + 500) // 1000
+
+
+def pttl(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    deadline_ms = _deadline_of(keyspace.find(command[1]))
+    if deadline_ms < 0:
+        return deadline_ms
+    return deadline_ms - keyspace.log_time_ms
+
+
+def expiretime(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    deadline_ms = _deadline_of(keyspace.find(command[1]))
+    if deadline_ms < 0:
+        return deadline_ms
+    return (deadline_ms + 500) // 1000
+
+
+def pexpiretime(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    return _deadline_of(keyspace.find(command[1]))
+
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.EXPIRE: expire,
+    Opcode.EXPIRE_IF: expire_if,
+    Opcode.PERSIST: persist,
+    Opcode.TTL: ttl,
+    Opcode.PTTL: pttl,
+    Opcode.EXPIRETIME: expiretime,
+    Opcode.PEXPIRETIME: pexpiretime,
+}
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"EXPIRE": _parse_expire(b"expire", unit_ms=1000, absolute=False),
+    b"PEXPIRE": _parse_expire(b"pexpire", unit_ms=1, absolute=False),
+    b"EXPIREAT": _parse_expire(b"expireat", unit_ms=1000, absolute=True),
+    b"PEXPIREAT": _parse_expire(b"pexpireat", unit_ms=1, absolute=True),
+    b"PERSIST": parse_key(Opcode.PERSIST),
+    b"TTL": parse_key(Opcode.TTL),
+    b"PTTL": parse_key(Opcode.PTTL),
+    b"EXPIRETIME": parse_key(Opcode.EXPIRETIME),
+    b"PEXPIRETIME": parse_key(Opcode.PEXPIRETIME),
+}

@@ -1,0 +1,428 @@
+"""Commands on keys of any type: existence, removal, renaming, copying, inspection.
+
+Same rules as `strings`: the docstring of a handler is the layout of its command
+behind the opcode, and part of the log format; validate wholly, then change under
+one new revision. The store keeps no access times and no reference counts, so
+the OBJECT commands answer what is true of it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.arguments import (
+    SYNTAX_ERROR,
+    Parser,
+    check_key,
+    integer_argument,
+    parse_key,
+    parse_keys,
+)
+from raftkv.kv.catalog.databases import (
+    DATABASES,
+    MARK,
+    OUT_OF_RANGE,
+    RESERVED_NAME,
+    bare,
+    client_name,
+    parse_database,
+    prefix_in,
+    prefix_of,
+)
+from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.database_counts import held_keys
+from raftkv.kv.state.keyspace import Keyspace, Value, bucket_of
+from raftkv.kv.state.memory_accounting import bytes_of
+
+# Limit: SWAPDB gives every key another name, and other clients wait for it.
+SWAPPED_MAX: Final = 10_000
+TOO_MANY_TO_SWAP: Final = (
+    f"ERR SWAPDB moves at most {SWAPPED_MAX} keys; let your clients select the other database"
+)
+NO_SUCH_KEY: Final = "ERR no such key"
+# Source: Redis 7, objectCommand().
+NO_FREQUENCY: Final = (
+    "ERR An LFU maxmemory policy is not selected, access frequency not tracked. "
+    "Please note that when switching between policies at runtime LRU and LFU data "
+    "will take some time to adjust."
+)
+NO_IDLE_TIME: Final = "ERR idle time is not tracked: reads leave no trace in the replicated state"
+SAME_OBJECTS: Final = "ERR source and destination objects are the same"
+INT_RANGE_ERROR: Final = "ERR value is out of range, value must between -2147483648 and 2147483647"
+
+# Limit: strings up to this size are `embstr` in Redis; the text of an int64 has at most 20 bytes.
+_EMBEDDED_BYTES_MAX: Final = 44
+
+_OBJECT_HELP: Final = (
+    "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "ENCODING <key>",
+    "    Return the kind of internal representation used in order to store the value",
+    "    associated with a <key>.",
+    "FREQ <key>",
+    "    Return the access frequency index of the <key>. The returned integer is",
+    "    proportional to the logarithm of the recent access frequency of the key.",
+    "IDLETIME <key>",
+    "    Return the idle time of the <key>, that is the approximated number of",
+    "    seconds elapsed since the last access to the key.",
+    "REFCOUNT <key>",
+    "    Return the number of references of the value associated with the specified",
+    "    <key>.",
+    "HELP",
+    "    Prints this help.",
+)
+
+_MEMORY_HELP: Final = (
+    "MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "USAGE <key> [SAMPLES <count>]",
+    "    Return memory in bytes used by <key> and its value. Nested values are",
+    "    sampled up to <count> times (default: 5, 0 means sample all).",
+    "HELP",
+    "    Prints this help.",
+)
+
+_OBJECT_OPCODES: Final = {
+    b"ENCODING": Opcode.OBJECT_ENCODING,
+    b"FREQ": Opcode.OBJECT_FREQ,
+    b"IDLETIME": Opcode.OBJECT_IDLETIME,
+    b"REFCOUNT": Opcode.OBJECT_REFCOUNT,
+}
+
+
+def type_name(value: Value) -> str:
+    """Return Redis' name of the type of a value."""
+    return "string" if type(value) is bytes else str(value.type_name)
+
+
+def delete(keyspace: Keyspace, command: Command) -> object:
+    """(key, ...)"""
+    removed = 0
+    for key in command[1:]:
+        if keyspace.find_for_write(key) is not None:
+            keyspace.remove(key)
+            removed += 1
+    if removed:
+        keyspace.revision += 1
+    return removed
+
+
+def exists(keyspace: Keyspace, command: Command) -> object:
+    """(key, ...)"""
+    return sum(keyspace.find(key) is not None for key in command[1:])
+
+
+def type_of(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    entry = keyspace.find(command[1])
+    return "none" if entry is None else type_name(entry[0])
+
+
+def _parse_two_keys(opcode: Opcode) -> Parser:
+    number = int(opcode)
+
+    def parse(arguments: list[bytes], limits: Limits) -> Command:
+        _, source, target = arguments
+        check_key(source, limits)
+        check_key(target, limits)
+        return (number, source, target)
+
+    return parse
+
+
+def rename(keyspace: Keyspace, command: Command) -> object:
+    """(source, target)"""
+    _, source, target = command
+    entry = keyspace.find_for_write(source)
+    if entry is None:
+        raise CommandError(NO_SUCH_KEY)
+    if source != target:
+        _move(keyspace, source, target)
+    return OK
+
+
+def renamenx(keyspace: Keyspace, command: Command) -> object:
+    """(source, target)"""
+    _, source, target = command
+    if keyspace.find_for_write(source) is None:
+        raise CommandError(NO_SUCH_KEY)
+    if keyspace.find_for_write(target) is not None:
+        return 0
+    _move(keyspace, source, target)
+    return 1
+
+
+def parse_move(arguments: list[bytes], limits: Limits) -> Command:
+    """MOVE key database"""
+    key = arguments[1]
+    check_key(key, limits)
+    database = parse_database(arguments[2])
+    if prefix_of(database) == prefix_in(key):
+        raise CommandError(SAME_OBJECTS)
+    return (int(Opcode.MOVE), key, _name_in(database, key))
+
+
+def _name_in(database: int, key: bytes) -> bytes:
+    """Return the stored name that a key would have in another database.
+
+    Raises:
+        CommandError: Its name is reserved there.
+    """
+    name = client_name(key)
+    if not database and name.startswith(MARK):
+        raise CommandError(RESERVED_NAME)
+    return prefix_of(database) + name
+
+
+def move(keyspace: Keyspace, command: Command) -> object:
+    """(source, target)"""
+    _, source, target = command
+    if keyspace.find_for_write(source) is None or keyspace.find_for_write(target) is not None:
+        return 0
+    _move(keyspace, source, target)
+    return 1
+
+
+def parse_swap(arguments: list[bytes], _limits: Limits) -> Command:
+    """SWAPDB database database"""
+    for text, place in zip(arguments[1:], ("first", "second"), strict=True):
+        if parse_integer(text) is None:
+            raise CommandError(f"ERR invalid {place} DB index")
+    first, second = map(parse_database, arguments[1:])
+    return (int(Opcode.SWAPDB), first, second)
+
+
+def swap(keyspace: Keyspace, command: Command) -> object:
+    """(database, database)"""
+    _, *databases = command
+    first, second = databases
+    if first == second:
+        return OK
+    names = [held_keys(keyspace, one) for one in databases]
+    living = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
+    if sum(map(len, living)) > SWAPPED_MAX:
+        raise CommandError(TOO_MANY_TO_SWAP)
+    if keyspace.level >= cluster_version.VERSION_4 and 0 in databases:
+        if any(client_name(key).startswith(MARK) for keys in living for key in keys):
+            raise CommandError(RESERVED_NAME)
+    revision = keyspace.revision
+    moved = []
+    for keys, database in zip(living, (second, first), strict=True):
+        for key in sorted(keys):
+            entry = keyspace.find(key)
+            assert entry is not None
+            lease_id = keyspace.leases.lease_of(bucket_of(key), key)
+            moved.append((prefix_of(database) + bare(key), entry, lease_id))
+            keyspace.remove(key, keeps_value=True)
+    for key, entry, lease_id in moved:
+        keyspace.find_for_write(key)
+        keyspace.put(key, entry[0], entry[1], revision + 1)
+        if lease_id:
+            keyspace.bind(key, lease_id)
+    keyspace.revision = revision + bool(moved)
+    return OK
+
+
+def parse_copy(arguments: list[bytes], limits: Limits) -> Command:
+    """COPY source destination [DB database] [REPLACE]"""
+    source, target = arguments[1], arguments[2]
+    check_key(source, limits)
+    check_key(target, limits)
+    flags = 0
+    position = 3
+    while position < len(arguments):
+        option = arguments[position].upper()
+        if option == b"REPLACE":
+            flags |= CopyFlag.REPLACE
+        elif option == b"DB" and position + 1 < len(arguments):
+            target = _name_in(_database(arguments[position + 1]), target)
+            position += 1
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        position += 1
+    if source == target:
+        raise CommandError(SAME_OBJECTS)
+    # One that older members do not know, as they know no other database.
+    opcode = Opcode.COPY if prefix_in(source) == prefix_in(target) else Opcode.COPY_TO
+    return (int(opcode), source, target, int(flags))
+
+
+def _database(text: bytes) -> int:
+    """Read the number of a database, with the errors of COPY."""
+    number = integer_argument(text)
+    if not -(2**31) <= number < 2**31:
+        raise CommandError(INT_RANGE_ERROR)
+    if not 0 <= number < DATABASES:
+        raise CommandError(OUT_OF_RANGE)
+    return number
+
+
+def copy(keyspace: Keyspace, command: Command) -> object:
+    """(source, target, CopyFlag bits)"""
+    _, source, target, flags = command
+    entry = keyspace.find_for_write(source)
+    if entry is None:
+        return 0
+    if keyspace.find_for_write(target) is not None and not flags & CopyFlag.REPLACE:
+        return 0
+    revision = keyspace.revision + 1
+    # The lease stays with the key it was given for.
+    keyspace.release(target)
+    keyspace.put(target, entry[0], entry[1], revision)
+    keyspace.revision = revision
+    return 1
+
+
+def _move(keyspace: Keyspace, source: bytes, target: bytes) -> None:
+    """Give the value, deadline and lease of `source`, a live key, to `target`."""
+    keyspace.find_for_write(target)
+    entry = keyspace.find(source)
+    if entry is None:
+        raise AssertionError("the source of a move is gone")
+    revision = keyspace.revision + 1
+    lease_id = keyspace.leases.lease_of(bucket_of(source), source)
+    keyspace.remove(source, keeps_value=True)
+    keyspace.release(target)
+    keyspace.put(target, entry[0], entry[1], revision)
+    if lease_id:
+        keyspace.bind(target, lease_id)
+    keyspace.revision = revision
+
+
+def parse_object(arguments: list[bytes], limits: Limits) -> Command:
+    """OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key, OBJECT HELP"""
+    subcommand = arguments[1].upper()
+    if subcommand == b"HELP":
+        _check_size(arguments, 2, 2, "object|help")
+        return (int(Opcode.OBJECT_HELP),)
+    opcode = _OBJECT_OPCODES.get(subcommand)
+    if opcode is None:
+        raise _unknown_subcommand(arguments)
+    _check_size(arguments, 3, 3, "object|" + subcommand.decode().lower())
+    check_key(arguments[2], limits)
+    return (int(opcode), arguments[2])
+
+
+def object_encoding(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    entry = keyspace.find(command[1])
+    if entry is None:
+        return None
+    value = entry[0]
+    if type(value) is not bytes:
+        return value.encoding
+    if len(value) <= 20 and parse_integer(value) is not None:
+        return b"int"
+    return b"embstr" if len(value) <= _EMBEDDED_BYTES_MAX else b"raw"
+
+
+def object_freq(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    if keyspace.find(command[1]) is None:
+        return None
+    raise CommandError(NO_FREQUENCY)
+
+
+def object_idletime(keyspace: Keyspace, command: Command) -> object:
+    """(key)
+
+    Nobody keeps when a key was used. With 0, no program takes a key that is in use for one that
+    may go.
+    """
+    if keyspace.find(command[1]) is None:
+        return None
+    if keyspace.level < cluster_version.SAID:
+        # What older members answer is in their state hash.
+        raise CommandError(NO_IDLE_TIME)
+    return 0
+
+
+def object_refcount(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    return None if keyspace.find(command[1]) is None else 1
+
+
+def object_help(_keyspace: Keyspace, _command: Command) -> object:
+    """()"""
+    return list(_OBJECT_HELP)
+
+
+def parse_memory(arguments: list[bytes], limits: Limits) -> Command:
+    """MEMORY USAGE key [SAMPLES count], MEMORY HELP"""
+    subcommand = arguments[1].upper()
+    if subcommand == b"HELP":
+        _check_size(arguments, 2, 2, "memory|help")
+        return (int(Opcode.MEMORY_HELP),)
+    if subcommand != b"USAGE":
+        raise _unknown_subcommand(arguments)
+    _check_size(arguments, 3, len(arguments), "memory|usage")
+    check_key(arguments[2], limits)
+    options = arguments[3:]
+    if len(options) % 2 or any(option.upper() != b"SAMPLES" for option in options[::2]):
+        raise CommandError(SYNTAX_ERROR)
+    # Strings have no samples to take: the number is only checked.
+    if any(integer_argument(value) < 0 for value in options[1::2]):
+        raise CommandError(SYNTAX_ERROR)
+    return (int(Opcode.MEMORY_USAGE), arguments[2])
+
+
+def _check_size(arguments: list[bytes], least: int, most: int, name: str) -> None:
+    """Refuse a wrong number of arguments of a subcommand."""
+    if not least <= len(arguments) <= most:
+        raise CommandError(f"ERR wrong number of arguments for '{name}' command")
+
+
+def _unknown_subcommand(arguments: list[bytes]) -> CommandError:
+    """Return the error for a subcommand that does not exist."""
+    name = arguments[0].upper().decode()
+    shown = arguments[1][:128].decode(errors="replace")
+    return CommandError(f"ERR unknown subcommand '{shown}'. Try {name} HELP.")
+
+
+def memory_usage(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    key = command[1]
+    entry = keyspace.find(key)
+    return None if entry is None else bytes_of(key, entry[0], entry[1])
+
+
+def memory_help(_keyspace: Keyspace, _command: Command) -> object:
+    """()"""
+    return list(_MEMORY_HELP)
+
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.DEL: delete,
+    Opcode.EXISTS: exists,
+    Opcode.TYPE: type_of,
+    Opcode.RENAME: rename,
+    Opcode.RENAMENX: renamenx,
+    Opcode.COPY: copy,
+    Opcode.COPY_TO: copy,
+    Opcode.MOVE: move,
+    Opcode.SWAPDB: swap,
+    Opcode.OBJECT_ENCODING: object_encoding,
+    Opcode.OBJECT_FREQ: object_freq,
+    Opcode.OBJECT_IDLETIME: object_idletime,
+    Opcode.OBJECT_REFCOUNT: object_refcount,
+    Opcode.OBJECT_HELP: object_help,
+    Opcode.MEMORY_USAGE: memory_usage,
+    Opcode.MEMORY_HELP: memory_help,
+}
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"DEL": parse_keys(Opcode.DEL),
+    b"UNLINK": parse_keys(Opcode.DEL),
+    b"EXISTS": parse_keys(Opcode.EXISTS),
+    b"TOUCH": parse_keys(Opcode.EXISTS),
+    b"TYPE": parse_key(Opcode.TYPE),
+    b"MOVE": parse_move,
+    b"SWAPDB": parse_swap,
+    b"RENAME": _parse_two_keys(Opcode.RENAME),
+    b"RENAMENX": _parse_two_keys(Opcode.RENAMENX),
+    b"COPY": parse_copy,
+    b"OBJECT": parse_object,
+    b"MEMORY": parse_memory,
+}

@@ -1,0 +1,451 @@
+"""Commands on places, which are members of sorted sets, with the semantics of Redis 7.
+
+Same rules as `strings`. Nothing in a batch is a float: coordinates and distances are in the log
+as the client wrote them. GEOADD is a ZADD there, with the scores that `geography` gives.
+"""
+
+from __future__ import annotations
+
+from math import isfinite
+from typing import Final, NamedTuple
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.algorithms.geohash import (
+    EARTH_RADIUS,
+    LATITUDE_MAX,
+    LONGITUDE_MAX,
+    PI,
+    Place,
+    distance,
+    place_of,
+    ranges_around,
+    score_of,
+    text_of,
+)
+from raftkv.kv.algorithms.interruptible import in_order
+from raftkv.kv.algorithms.numbers import parse_double
+from raftkv.kv.catalog.arguments import (
+    SYNTAX_ERROR,
+    Parser,
+    check_key,
+    check_value,
+    integer_argument,
+    parse_key_and_elements,
+)
+from raftkv.kv.catalog.opcodes import Command, GeoFlag, Opcode, ZaddFlag
+from raftkv.kv.commands.sorted_sets import SortedSet, sorted_set_of
+from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler
+from raftkv.kv.state.collection import charge, store_result
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.types import Decimals, NoList
+
+BAD_UNIT: Final = "ERR unsupported unit provided. please use M, KM, FT, MI"
+NO_MEMBER: Final = "ERR could not decode requested zset member"
+NOT_A_RADIUS: Final = "ERR need numeric radius"
+NOT_A_WIDTH: Final = "ERR need numeric width"
+NOT_A_HEIGHT: Final = "ERR need numeric height"
+NEGATIVE_RADIUS: Final = "ERR radius cannot be negative"
+NEGATIVE_SIDE: Final = "ERR height or width cannot be negative"
+COUNT_TOO_SMALL: Final = "ERR COUNT must be > 0"
+ANY_WITHOUT_COUNT: Final = "ERR the ANY argument requires COUNT argument"
+ONE_CENTER: Final = "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {}"
+ONE_SHAPE: Final = "ERR exactly one of BYRADIUS and BYBOX can be specified for {}"
+STORES_ONLY_MEMBERS: Final = (
+    "ERR {} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+)
+
+# Metres.
+_UNITS: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
+_SHOWN: Final = {
+    b"WITHDIST": GeoFlag.WITH_DISTANCE,
+    b"WITHHASH": GeoFlag.WITH_SCORE,
+    b"WITHCOORD": GeoFlag.WITH_PLACE,
+    b"ANY": GeoFlag.ANY,
+}
+_ALL_SHOWN: Final = GeoFlag.WITH_DISTANCE | GeoFlag.WITH_SCORE | GeoFlag.WITH_PLACE
+_STORING: Final = ("georadius", "georadiusbymember")
+
+
+def _place(longitude: bytes, latitude: bytes) -> Place:
+    """Read a place.
+
+    Raises:
+        CommandError: It is none that the map has.
+    """
+    degrees = [parse_double(text) for text in (longitude, latitude)]
+    if degrees[0] is None or degrees[1] is None:
+        raise CommandError(NOT_A_FLOAT)
+    place = Place(degrees[0], degrees[1])
+    if abs(place.longitude) > LONGITUDE_MAX or abs(place.latitude) > LATITUDE_MAX:
+        shown = f"{place.longitude:f},{place.latitude:f}"
+        raise CommandError(f"ERR invalid longitude,latitude pair {shown}")
+    return place
+
+
+def _unit(text: bytes) -> float:
+    unit = _UNITS.get(text.upper())
+    if unit is None:
+        raise CommandError(BAD_UNIT)
+    return unit
+
+
+def parse_geoadd(arguments: list[bytes], limits: Limits) -> Command:
+    """GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]"""
+    check_key(arguments[1], limits)
+    flags = ZaddFlag(0)
+    position = 2
+    while position < len(arguments) and arguments[position].upper() in (b"NX", b"XX", b"CH"):
+        flags |= ZaddFlag[arguments[position].upper().decode()]
+        position += 1
+    words = arguments[position:]
+    if not words or len(words) % 3 or {ZaddFlag.NX, ZaddFlag.XX} <= set(flags):
+        raise CommandError(SYNTAX_ERROR)
+    pairs: list[bytes] = []
+    for place in range(0, len(words), 3):
+        longitude, latitude, member = words[place : place + 3]
+        check_value(member, limits)
+        pairs += (b"%d" % score_of(_place(longitude, latitude)), member)
+    return (int(Opcode.ZADD), arguments[1], int(flags), *pairs)
+
+
+def geopos(keyspace: Keyspace, command: Command) -> object:
+    """(key, member, ...)"""
+    value = sorted_set_of(keyspace.find(command[1]))
+    scores = map(value.get, command[2:])
+    return [NoList() if score is None else _shown(place_of(score)) for score in scores]
+
+
+def _shown(place: Place) -> Decimals:
+    """Return longitude and latitude as Redis writes them."""
+    texts = ((b"%.17f" % degrees).rstrip(b"0").rstrip(b".") for degrees in place)
+    return Decimals(b"0" if text == b"-0" else text for text in texts)
+
+
+def geohash(keyspace: Keyspace, command: Command) -> object:
+    """(key, member, ...)"""
+    value = sorted_set_of(keyspace.find(command[1]))
+    scores = map(value.get, command[2:])
+    return [None if score is None else text_of(score) for score in scores]
+
+
+def parse_geodist(arguments: list[bytes], limits: Limits) -> Command:
+    """GEODIST key member member [M | KM | FT | MI]"""
+    _, key, *members = arguments
+    check_key(key, limits)
+    if len(members) > 3:
+        raise CommandError(SYNTAX_ERROR)
+    unit = members[2].upper() if len(members) == 3 else b"M"
+    _unit(unit)
+    return (int(Opcode.GEODIST), key, *members[:2], unit)
+
+
+def geodist(keyspace: Keyspace, command: Command) -> object:
+    """(key, member, member, unit)"""
+    _, key, one, other, unit = command
+    value = sorted_set_of(keyspace.find(key))
+    scores = value.get(one), value.get(other)
+    if scores[0] is None or scores[1] is None:
+        return None
+    return b"%.4f" % (distance(place_of(scores[0]), place_of(scores[1])) / _UNITS[unit])
+
+
+# ---------------------------------------------------------------- searches
+
+
+class _Search(NamedTuple):
+    """What a search has in the log, after its keys.
+
+    Attributes:
+        member: In the middle; or nil.
+        longitude, latitude: Of the middle, as text; or nil.
+        width: Of the box, or the radius, as text.
+        height: Of the box, as text; nil for a circle.
+        unit: Of these and of distances in the result.
+        order: 1 for the nearest first, -1 for the farthest, 0 for any.
+        most: How many members; 0 for all.
+        flags: `GeoFlag` bits.
+        error_text: Of wrong options, which count only if the key holds a sorted set; or nil.
+    """
+
+    member: bytes | None = None
+    longitude: bytes | None = None
+    latitude: bytes | None = None
+    width: bytes = b"0"
+    height: bytes | None = None
+    unit: bytes = b"M"
+    order: int = 0
+    most: int = 0
+    flags: int = 0
+    error_text: bytes | None = None
+
+
+class _Options(NamedTuple):
+    """What the words of a request say.
+
+    Attributes:
+        search: As it goes into the log.
+        target: What an old form of the command stores to; or nil.
+        has_center, has_shape: Each was given.
+    """
+
+    search: _Search
+    target: bytes | None = None
+    has_center: bool = False
+    has_shape: bool = False
+
+
+def _check_length(text: bytes, refusal: str, negative: str) -> None:
+    number = parse_double(text)
+    if number is None:
+        raise CommandError(refusal)
+    if number < 0:
+        raise CommandError(negative)
+
+
+def _with_radius(search: _Search, radius: bytes, unit: bytes) -> _Search:
+    _check_length(radius, NOT_A_RADIUS, NEGATIVE_RADIUS)
+    _unit(unit)
+    return search._replace(width=radius, height=None, unit=unit.upper())
+
+
+def _with_box(search: _Search, width: bytes, height: bytes, unit: bytes) -> _Search:
+    _check_length(width, NOT_A_WIDTH, NEGATIVE_SIDE)
+    _check_length(height, NOT_A_HEIGHT, NEGATIVE_SIDE)
+    _unit(unit)
+    return search._replace(width=width, height=height, unit=unit.upper())
+
+
+def _where(found: _Options, option: bytes, rest: list[bytes]) -> tuple[_Options, int] | None:
+    """Read an option that says where GEOSEARCH looks.
+
+    Returns:
+        The options with it, and the words it has besides its own; None if it is another one.
+    """
+    search = found.search
+    if option == b"FROMMEMBER" and rest and not found.has_center:
+        search = search._replace(member=rest[0])
+        return found._replace(search=search, has_center=True), 1
+    if option == b"FROMLONLAT" and len(rest) > 1 and not found.has_center:
+        _place(rest[0], rest[1])
+        search = search._replace(longitude=rest[0], latitude=rest[1])
+        return found._replace(search=search, has_center=True), 2
+    if option == b"BYRADIUS" and len(rest) > 1 and not found.has_shape:
+        search = _with_radius(search, rest[0], rest[1])
+        return found._replace(search=search, has_shape=True), 2
+    if option == b"BYBOX" and len(rest) > 2 and not found.has_shape:
+        search = _with_box(search, rest[0], rest[1], rest[2])
+        return found._replace(search=search, has_shape=True), 3
+    return None
+
+
+def _what(found: _Options, name: str, option: bytes, rest: list[bytes]) -> tuple[_Options, int]:
+    """Read any other option; see `_where`.
+
+    Raises:
+        CommandError: The command has no such option.
+    """
+    search, target, used = found.search, found.target, 0
+    if option in _SHOWN:
+        search = search._replace(flags=search.flags | _SHOWN[option])
+    elif option in (b"ASC", b"DESC"):
+        search = search._replace(order=1 if option == b"ASC" else -1)
+    elif option == b"COUNT" and rest:
+        search, used = search._replace(most=integer_argument(rest[0])), 1
+        if search.most <= 0:
+            raise CommandError(COUNT_TOO_SMALL)
+    elif option in (b"STORE", b"STOREDIST") and rest and name in _STORING:
+        flags = search.flags & ~GeoFlag.DISTANCES
+        flags |= GeoFlag.DISTANCES if option == b"STOREDIST" else 0
+        search, target, used = search._replace(flags=flags), rest[0], 1
+    elif option == b"STOREDIST" and name == "geosearchstore":
+        search = search._replace(flags=search.flags | GeoFlag.DISTANCES)
+    else:
+        raise CommandError(SYNTAX_ERROR)
+    return found._replace(search=search, target=target), used
+
+
+def _options(words: list[bytes], typed: str, search: _Search) -> _Options:
+    """Read the options of GEOSEARCH, or those of the old GEORADIUS and its sisters.
+
+    What is wrong with them is noted, not raised: Redis looks for the key and the member first.
+    Source: georadiusGeneric() of Redis 7.
+    """
+    name = typed.lower()
+    is_old = name.startswith("georadius")
+    found = _Options(search)
+    position = 0
+    try:
+        while position < len(words):
+            option, rest = words[position].upper(), words[position + 1 : position + 4]
+            read = None if is_old else _where(found, option, rest)
+            found, used = read or _what(found, name, option, rest)
+            position += 1 + used
+        _check_options(found, typed, is_old=is_old)
+    except CommandError as error:
+        return found._replace(search=found.search._replace(error_text=error.message.encode()))
+    return found
+
+
+def _check_options(found: _Options, typed: str, *, is_old: bool) -> None:
+    """Refuse options that do not go together."""
+    flags = found.search.flags
+    if (found.target is not None or typed.lower() == "geosearchstore") and flags & _ALL_SHOWN:
+        storing = "STORE option in GEORADIUS" if is_old else "GEOSEARCHSTORE"
+        raise CommandError(STORES_ONLY_MEMBERS.format(storing))
+    if not is_old and not found.has_center:
+        raise CommandError(ONE_CENTER.format(typed))
+    if not is_old and not found.has_shape:
+        raise CommandError(ONE_SHAPE.format(typed))
+    if flags & GeoFlag.ANY and not found.search.most:
+        raise CommandError(ANY_WITHOUT_COUNT)
+
+
+def _parse_search(name: str) -> Parser:
+    """Return a parser for GEOSEARCH, GEORADIUS and their sisters."""
+
+    def parse(arguments: list[bytes], limits: Limits) -> Command:
+        keys = arguments[1:3] if name == "geosearchstore" else arguments[1:2]
+        for key in keys:
+            check_key(key, limits)
+        rest = arguments[len(keys) + 1 :]
+        search = _Search()
+        try:
+            if name.startswith("georadiusbymember"):
+                search = _Search(member=rest[0])
+                search = _with_radius(search, rest[1], rest[2])
+                rest = rest[3:]
+            elif name.startswith("georadius"):
+                _place(rest[0], rest[1])
+                search = _Search(longitude=rest[0], latitude=rest[1])
+                search = _with_radius(search, rest[2], rest[3])
+                rest = rest[4:]
+            search, target, _, _ = _options(rest, arguments[0].decode(), search)
+        except CommandError as error:
+            search, target = search._replace(error_text=error.message.encode()), None
+        if target is not None:
+            check_key(target, limits)
+            keys = [target, *keys]
+        if len(keys) == 1:
+            return (int(Opcode.GEOSEARCH), *keys, *search)
+        return (int(Opcode.GEOSEARCHSTORE), *keys, *search)
+
+    return parse
+
+
+class _Found(NamedTuple):
+    distance: float
+    score: float
+    member: bytes
+
+
+def _found(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Found]:
+    """Return what a search finds, in its order."""
+    value = sorted_set_of(keyspace.find(key))
+    score = None if search.member is None else value.get(search.member)
+    if value.size and search.member is not None and score is None:
+        raise CommandError(NO_MEMBER)
+    if search.error_text is not None:
+        raise CommandError(search.error_text.decode())
+    if not value.size:
+        return []
+    if score is not None:
+        center = place_of(score)
+    else:
+        center = _place(search.longitude or b"", search.latitude or b"")
+    unit = _UNITS[search.unit]
+    width = (parse_double(search.width) or 0.0) * unit
+    height = None if search.height is None else (parse_double(search.height) or 0.0) * unit
+    most = search.most if search.flags & GeoFlag.ANY else value.size
+    found: list[_Found] = []
+    reach = width if height is None else width / 2
+    up = width if height is None else height / 2
+    everywhere = PI * EARTH_RADIUS
+    for low, high in ranges_around(center, min(up, everywhere), min(reach, everywhere)):
+        first = persistent_list.rank_of(value.order, (low,))
+        for score, member in value.part(first, persistent_list.rank_of(value.order, (high,))):
+            place = place_of(score)
+            metres = _distance_inside(center, place, reach, None if height is None else up)
+            if metres is not None:
+                found.append(_Found(metres, score, member))
+                if len(found) == most:
+                    break
+        if len(found) == most:
+            break
+    order = search.order or (1 if search.most and not search.flags & GeoFlag.ANY else 0)
+    if order:
+        found = in_order(found)[::order]
+    return found[: search.most] if search.most else found
+
+
+def _distance_inside(
+    center: Place, place: Place, width: float, height: float | None
+) -> float | None:
+    """Return how far a place is from the middle; None where it lies outside."""
+    if height is None:
+        metres = distance(center, place)
+        return metres if metres <= width else None
+    if distance(center, Place(center.longitude, place.latitude)) > height:
+        return None
+    if distance(Place(center.longitude, place.latitude), place) > width:
+        return None
+    return distance(center, place)
+
+
+def geosearch(keyspace: Keyspace, command: Command) -> object:
+    """(key, then the fields of `_Search`)"""
+    search = _Search(*command[2:])
+    found = _found(keyspace, command[1], search)
+    charge(keyspace, len(found))
+    flags = search.flags
+    if not flags & _ALL_SHOWN:
+        return [one.member for one in found]
+    unit = _UNITS[search.unit]
+    with_distance, with_score, with_place = (
+        bool(flags & one) for one in (GeoFlag.WITH_DISTANCE, GeoFlag.WITH_SCORE, GeoFlag.WITH_PLACE)
+    )
+    result: list[object] = []
+    for one in found:
+        row: list[object] = [one.member]
+        if with_distance:
+            row.append(b"%.4f" % (one.distance / unit))
+        if with_score:
+            row.append(int(one.score) if isfinite(one.score) else 0)
+        if with_place:
+            row.append(_shown(place_of(one.score)))
+        result.append(row)
+    return result
+
+
+def geosearchstore(keyspace: Keyspace, command: Command) -> object:
+    """(target, key, then the fields of `_Search`)"""
+    _, target, key, *fields = command
+    search = _Search(*fields)
+    unit = _UNITS[search.unit]
+    by_distance = search.flags & GeoFlag.DISTANCES
+    found = _found(keyspace, key, search)
+    scores = {one.member: one.distance / unit if by_distance else one.score for one in found}
+    return store_result(keyspace, target, SortedSet.of(scores))
+
+
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"GEOADD": parse_geoadd,
+    b"GEOPOS": parse_key_and_elements(Opcode.GEOPOS),
+    b"GEOHASH": parse_key_and_elements(Opcode.GEOHASH),
+    b"GEODIST": parse_geodist,
+    b"GEOSEARCH": _parse_search("geosearch"),
+    b"GEOSEARCHSTORE": _parse_search("geosearchstore"),
+    b"GEORADIUS": _parse_search("georadius"),
+    b"GEORADIUS_RO": _parse_search("georadius_ro"),
+    b"GEORADIUSBYMEMBER": _parse_search("georadiusbymember"),
+    b"GEORADIUSBYMEMBER_RO": _parse_search("georadiusbymember_ro"),
+}
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.GEOPOS: geopos,
+    Opcode.GEOHASH: geohash,
+    Opcode.GEODIST: geodist,
+    Opcode.GEOSEARCH: geosearch,
+    Opcode.GEOSEARCHSTORE: geosearchstore,
+}

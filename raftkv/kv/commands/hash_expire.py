@@ -1,0 +1,375 @@
+"""Commands on the deadlines of single fields of a hash, with the semantics of Redis 7.4 and 8.0.
+
+Same rules as `strings`: the docstring of a handler is the layout of its command behind the opcode,
+and part of the log format; validate wholly, then change under one new revision. What a field that
+is over means to all other commands is in `mortal_hashes`.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.interruptible import dict_from_keys, dict_from_pairs
+from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.kv.catalog.arguments import (
+    NO_EXPIRY,
+    Expiry,
+    Parser,
+    check_key,
+    check_value,
+    expire_time_error,
+    integer_argument,
+)
+from raftkv.kv.catalog.opcodes import Command, ExpireFlag, FieldFlag, Opcode
+from raftkv.kv.commands.expire import is_allowed
+from raftkv.kv.commands.hash_expire_value import change_mortal, with_times
+from raftkv.kv.commands.hashes import Hash, hash_of
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.keyspace import Entry, Keyspace
+
+# Source: t_hash.c of Redis 7.4 and 8.0.
+NO_FIELDS: Final = "ERR Mandatory argument FIELDS is missing or not at the right position"
+BAD_COUNT: Final = "ERR Number of fields must be a positive integer"
+BAD_COUNT_OF_HEXPIRE: Final = "ERR Parameter `numFields` should be greater than 0"
+BAD_COUNT_OF_HSETEX: Final = "ERR invalid number of fields"
+OTHER_COUNT: Final = "ERR The `numfields` parameter must match the number of arguments"
+NEGATIVE_TIME: Final = "ERR invalid expire time, must be >= 0"
+NO_TIME: Final = "ERR missing expire time"
+TWO_CONDITIONS: Final = "ERR Only one of FXX or FNX arguments can be specified"
+TWO_TIMES: Final = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
+# Limit: that of Redis.
+DEADLINE_MAX_MS: Final = (1 << 46) - 1
+
+NO_FIELD: Final = -2
+NO_DEADLINE: Final = -1
+REFUSED: Final = 0
+DONE: Final = 1
+DELETED: Final = 2
+
+# Among new deadlines: the field goes at once.
+_GONE: Final = -1
+_UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
+
+
+# ---------------------------------------------------------------- requests
+
+
+def _expiry(text: bytes, unit_ms: int, *, absolute: bool, name: bytes) -> Expiry:
+    """Read a time; whether a relative one is too far away shows only in the log."""
+    time = integer_argument(text)
+    if time < 0:
+        raise CommandError(NEGATIVE_TIME)
+    time_ms = time * unit_ms
+    if time_ms > DEADLINE_MAX_MS:
+        raise expire_time_error(name)
+    return Expiry(None, time_ms) if absolute else Expiry(time_ms, None)
+
+
+def _fields(words: list[bytes], limits: Limits, bad_count: str = BAD_COUNT) -> list[bytes]:
+    """Read `FIELDS numfields field ...`, to the end of the request."""
+    if words[0].upper() != b"FIELDS":
+        raise CommandError(NO_FIELDS)
+    count = parse_integer(words[1]) if len(words) > 1 else None
+    if count is None or count <= 0:
+        raise CommandError(bad_count)
+    fields = words[2:]
+    if count != len(fields):
+        raise CommandError(OTHER_COUNT)
+    for field in fields:
+        check_value(field, limits)
+    return fields
+
+
+def _parse_fields(opcode: Opcode) -> Parser:
+    """Return a parser for `key FIELDS numfields field ...`."""
+
+    def parse(arguments: list[bytes], limits: Limits) -> Command:
+        check_key(arguments[1], limits)
+        return (int(opcode), arguments[1], *_fields(arguments[2:], limits))
+
+    return parse
+
+
+def _parse_hexpire(name: bytes, *, unit_ms: int, absolute: bool) -> Parser:
+    def parse(arguments: list[bytes], limits: Limits) -> Command:
+        _, key, time, *words = arguments
+        check_key(key, limits)
+        expiry = _expiry(time, unit_ms, absolute=absolute, name=name)
+        flags = ExpireFlag(0)
+        condition = words[0].upper()
+        if condition in (b"NX", b"XX", b"GT", b"LT"):
+            flags = ExpireFlag[condition.decode()]
+            del words[0]
+        fields = _fields(words, limits, BAD_COUNT_OF_HEXPIRE)
+        return (int(Opcode.HEXPIRE), key, *expiry, int(flags), name, *fields)
+
+    return parse
+
+
+def parse_hgetex(arguments: list[bytes], limits: Limits) -> Command:
+    """HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS n field ...
+
+    Without options it is an HMGET.
+    """
+    _, key, *words = arguments
+    check_key(key, limits)
+    option = words[0].upper()
+    expiry, flags = NO_EXPIRY, 0
+    if option in _UNITS_MS:
+        absolute = option.endswith(b"AT")
+        expiry = _expiry(words[1], _UNITS_MS[option], absolute=absolute, name=b"hgetex")
+        del words[:2]
+    elif option == b"PERSIST":
+        flags = int(FieldFlag.PERSIST)
+        del words[0]
+    else:
+        return (int(Opcode.HMGET), key, *_fields(words, limits))
+    return (int(Opcode.HGETEX), key, flags, *expiry, *_fields(words, limits))
+
+
+class _Options(NamedTuple):
+    """What is in front of FIELDS in HSETEX."""
+
+    flags: FieldFlag
+    expiry: Expiry
+    end: int
+
+
+def _hsetex_options(words: list[bytes]) -> _Options:
+    flags, expiry = FieldFlag(0), NO_EXPIRY
+    position = 0
+    while position < len(words):
+        option = words[position].upper()
+        if option == b"FIELDS":
+            return _Options(flags, expiry, position)
+        if option in (b"FNX", b"FXX"):
+            if flags & (FieldFlag.FNX | FieldFlag.FXX):
+                raise CommandError(TWO_CONDITIONS)
+            flags |= FieldFlag[option.decode()]
+        elif option in _UNITS_MS or option == b"KEEPTTL":
+            if flags & FieldFlag.KEEPTTL or expiry != NO_EXPIRY:
+                raise CommandError(TWO_TIMES)
+            if option == b"KEEPTTL":
+                flags |= FieldFlag.KEEPTTL
+            else:
+                position += 1
+                if position == len(words):
+                    raise CommandError(NO_TIME)
+                absolute, unit_ms = option.endswith(b"AT"), _UNITS_MS[option]
+                expiry = _expiry(words[position], unit_ms, absolute=absolute, name=b"hsetex")
+        else:
+            text = words[position].split(b"\0", 1)[0].decode(errors="surrogateescape")
+            raise CommandError(f"ERR unknown argument: {text}")
+        position += 1
+    raise CommandError(NO_FIELDS)
+
+
+def parse_hsetex(arguments: list[bytes], limits: Limits) -> Command:
+    """HSETEX key [FNX|FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS n field value ..."""
+    _, key, *words = arguments
+    check_key(key, limits)
+    flags, expiry, end = _hsetex_options(words)
+    pairs = words[end + 2 :]
+    count = parse_integer(words[end + 1]) if pairs[1:] else 1
+    if count is None or count <= 0:
+        raise CommandError(BAD_COUNT_OF_HSETEX)
+    if len(pairs) != 2 * count:
+        raise CommandError("ERR wrong number of arguments for 'hsetex' command")
+    for word in pairs:
+        check_value(word, limits)
+    return (int(Opcode.HSETEX), key, int(flags), *expiry, *pairs)
+
+
+# ---------------------------------------------------------------- writing
+
+
+def _deadline(keyspace: Keyspace, ttl_ms: int | None, deadline_ms: int | None, name: bytes) -> int:
+    """Return the log time that a request names, `_GONE` if that is not in the future.
+
+    Raises:
+        CommandError: It is too far away.
+    """
+    now_ms = keyspace.log_time_ms
+    if ttl_ms is not None:
+        if ttl_ms > DEADLINE_MAX_MS - now_ms:
+            raise expire_time_error(name)
+        deadline_ms = now_ms + ttl_ms
+    return deadline_ms if deadline_ms is not None and deadline_ms > now_ms else _GONE
+
+
+def _store(
+    keyspace: Keyspace,
+    key: bytes,
+    entry: Entry | None,
+    value: Hash,
+    deadlines: dict[bytes, int],
+) -> None:
+    """Put a hash, after fields that it has got another deadline, or are `_GONE`."""
+    gone = [field for field, deadline_ms in deadlines.items() if deadline_ms == _GONE]
+    if gone:
+        value = value.without({field: value.get(field) or b"" for field in gone})
+        deadlines = {field: one for field, one in deadlines.items() if one != _GONE}
+    change_mortal(keyspace, key, entry, with_times(value, deadlines))
+
+
+def hexpire(keyspace: Keyspace, command: Command) -> object:
+    """(key, ttl in ms or nil, deadline in ms or nil, ExpireFlag bits, command name, field, ...)"""
+    _, key, ttl_ms, deadline_ms, flags, name, *fields = command
+    wanted_ms = _deadline(keyspace, ttl_ms, deadline_ms, name)
+    entry = keyspace.find_for_write(key)
+    value = hash_of(keyspace, entry)
+    new: dict[bytes, int] = {}
+    results = []
+    for field in fields:
+        present_ms = new.get(field, value.deadline_of(field))
+        if present_ms == _GONE or value.get(field) is None:
+            results.append(NO_FIELD)
+        elif flags and not is_allowed(flags, present_ms, wanted_ms):
+            results.append(REFUSED)
+        else:
+            if wanted_ms != present_ms:
+                new[field] = wanted_ms
+            results.append(DELETED if wanted_ms == _GONE else DONE)
+    if new:
+        _store(keyspace, key, entry, value, new)
+    return results
+
+
+def hpersist(keyspace: Keyspace, command: Command) -> object:
+    """(key, field, ...)"""
+    _, key, *fields = command
+    entry = keyspace.find_for_write(key)
+    value = hash_of(keyspace, entry)
+    new: dict[bytes, int] = {}
+    results = []
+    for field in fields:
+        if value.get(field) is None:
+            results.append(NO_FIELD)
+        elif field in new or not value.deadline_of(field):
+            results.append(NO_DEADLINE)
+        else:
+            new[field] = 0
+            results.append(DONE)
+    if new:
+        _store(keyspace, key, entry, value, new)
+    return results
+
+
+def hgetex(keyspace: Keyspace, command: Command) -> object:
+    """(key, FieldFlag bits, ttl in ms or nil, deadline in ms or nil, field, ...)"""
+    _, key, flags, ttl_ms, deadline_ms, *fields = command
+    is_kept = flags & FieldFlag.PERSIST
+    wanted_ms = 0 if is_kept else _deadline(keyspace, ttl_ms, deadline_ms, b"hgetex")
+    entry = keyspace.find_for_write(key)
+    value = hash_of(keyspace, entry)
+    found = [value.get(field) for field in fields]
+    new = {
+        field: wanted_ms
+        for field, text in zip(fields, found, strict=True)
+        if text is not None and value.deadline_of(field) != wanted_ms
+    }
+    if new:
+        _store(keyspace, key, entry, value, new)
+    return found
+
+
+def hsetex(keyspace: Keyspace, command: Command) -> object:
+    """(key, FieldFlag bits, ttl in ms or nil, deadline in ms or nil, field, value, ...)"""
+    _, key, flags, ttl_ms, deadline_ms, *words = command
+    has_time = ttl_ms is not None or deadline_ms is not None
+    wanted_ms = _deadline(keyspace, ttl_ms, deadline_ms, b"hsetex") if has_time else 0
+    entry = keyspace.find_for_write(key)
+    before = hash_of(keyspace, entry)
+    fields = dict_from_pairs(words[::2], words[1::2])
+    if flags & FieldFlag.FNX and any(before.get(field) is not None for field in fields):
+        return 0
+    if flags & FieldFlag.FXX and any(before.get(field) is None for field in fields):
+        return 0
+    value = before.revalued(fields) if flags & FieldFlag.KEEPTTL else before.updated(fields)
+    _store(keyspace, key, entry, value, dict_from_keys(fields, wanted_ms) if has_time else {})
+    return 1
+
+
+def hgetdel(keyspace: Keyspace, command: Command) -> object:
+    """(key, field, ...)"""
+    _, key, *fields = command
+    entry = keyspace.find_for_write(key)
+    value = hash_of(keyspace, entry)
+    gone: dict[bytes, bytes] = {}
+    results: list[bytes | None] = []
+    for field in fields:
+        text = None if field in gone else value.get(field)
+        if text is not None:
+            gone[field] = text
+        results.append(text)
+    if gone:
+        value.change(keyspace, key, entry, value.without(gone))
+    return results
+
+
+# ---------------------------------------------------------------- reading
+
+
+def _times(keyspace: Keyspace, command: Command, since_ms: int, unit_ms: int) -> list[int]:
+    """Return for each field how long after a time it is over, rounded up."""
+    _, key, *fields = command
+    value = hash_of(keyspace, keyspace.find(key))
+    results = []
+    for field in fields:
+        deadline_ms = value.deadline_of(field)
+        if value.get(field) is None:
+            results.append(NO_FIELD)
+        elif not deadline_ms:
+            results.append(NO_DEADLINE)
+        else:
+            results.append(-((since_ms - deadline_ms) // unit_ms))
+    return results
+
+
+def httl(keyspace: Keyspace, command: Command) -> object:
+    """(key, field, ...)"""
+    return _times(keyspace, command, keyspace.log_time_ms, 1000)
+
+
+def hpttl(keyspace: Keyspace, command: Command) -> object:
+    """(key, field, ...)"""
+    return _times(keyspace, command, keyspace.log_time_ms, 1)
+
+
+def hexpiretime(keyspace: Keyspace, command: Command) -> object:
+    """(key, field, ...)"""
+    return _times(keyspace, command, 0, 1000)
+
+
+def hpexpiretime(keyspace: Keyspace, command: Command) -> object:
+    """(key, field, ...)"""
+    return _times(keyspace, command, 0, 1)
+
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.HEXPIRE: hexpire,
+    Opcode.HPERSIST: hpersist,
+    Opcode.HTTL: httl,
+    Opcode.HPTTL: hpttl,
+    Opcode.HEXPIRETIME: hexpiretime,
+    Opcode.HPEXPIRETIME: hpexpiretime,
+    Opcode.HGETEX: hgetex,
+    Opcode.HSETEX: hsetex,
+    Opcode.HGETDEL: hgetdel,
+}
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"HEXPIRE": _parse_hexpire(b"hexpire", unit_ms=1000, absolute=False),
+    b"HPEXPIRE": _parse_hexpire(b"hpexpire", unit_ms=1, absolute=False),
+    b"HEXPIREAT": _parse_hexpire(b"hexpireat", unit_ms=1000, absolute=True),
+    b"HPEXPIREAT": _parse_hexpire(b"hpexpireat", unit_ms=1, absolute=True),
+    b"HPERSIST": _parse_fields(Opcode.HPERSIST),
+    b"HTTL": _parse_fields(Opcode.HTTL),
+    b"HPTTL": _parse_fields(Opcode.HPTTL),
+    b"HEXPIRETIME": _parse_fields(Opcode.HEXPIRETIME),
+    b"HPEXPIRETIME": _parse_fields(Opcode.HPEXPIRETIME),
+    b"HGETEX": parse_hgetex,
+    b"HSETEX": parse_hsetex,
+    b"HGETDEL": _parse_fields(Opcode.HGETDEL),
+}

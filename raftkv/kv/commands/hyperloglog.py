@@ -1,0 +1,59 @@
+"""Commands that count different elements without keeping them, with the semantics of Redis 7.
+
+Same rules as `strings`. What is at the keys is explained in `sketches`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.kv.algorithms.hyperloglog import REGISTERS, estimate, merged, sketch_of, updated
+from raftkv.kv.catalog.arguments import Parser, parse_key_and_elements, parse_keys
+from raftkv.kv.catalog.opcodes import OK, Command, Opcode
+from raftkv.kv.commands.strings import Handler, put_string, string_of
+from raftkv.kv.state.keyspace import Keyspace
+
+_EMPTY: Final = sketch_of(bytes(REGISTERS))
+
+
+def pfadd(keyspace: Keyspace, command: Command) -> object:
+    """(key, element, ...)"""
+    _, key, *elements = command
+    entry = keyspace.find_for_write(key)
+    sketch = string_of(entry)
+    changed = updated(_EMPTY if sketch is None else sketch, elements)
+    if changed is None:
+        if sketch is not None:
+            return 0
+        changed = _EMPTY
+    put_string(keyspace, key, changed, 0 if entry is None else entry[1])
+    return 1
+
+
+def pfcount(keyspace: Keyspace, command: Command) -> object:
+    """(key, ...)"""
+    found = [string_of(keyspace.find(key)) for key in command[1:]]
+    return estimate(merged([sketch for sketch in found if sketch is not None]))
+
+
+def pfmerge(keyspace: Keyspace, command: Command) -> object:
+    """(target, key, ...)"""
+    keys = command[1:]
+    found = [string_of(keyspace.find_for_write(key)) for key in keys]
+    registers = merged([sketch for sketch in found if sketch is not None])
+    entry = keyspace.find_for_write(keys[0])
+    put_string(keyspace, keys[0], sketch_of(registers), 0 if entry is None else entry[1])
+    return OK
+
+
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"PFADD": parse_key_and_elements(Opcode.PFADD),
+    b"PFCOUNT": parse_keys(Opcode.PFCOUNT),
+    b"PFMERGE": parse_keys(Opcode.PFMERGE),
+}
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.PFADD: pfadd,
+    Opcode.PFCOUNT: pfcount,
+    Opcode.PFMERGE: pfmerge,
+}

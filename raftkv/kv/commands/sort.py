@@ -1,0 +1,213 @@
+"""SORT: the elements of a list, set or sorted set in an order, or what they lead to.
+
+The order is total, so that all nodes agree: elements of equal weight are in the order of
+their bytes. With BY and GET other keys are read, whose names come of a pattern and an
+element; each is looked up alone, and one that is not there counts for nothing.
+
+Same rules as `strings`: the docstring of a handler is the layout of its command behind
+the opcode, and part of the log format.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms import persistent_list, persistent_map
+from raftkv.kv.algorithms.interruptible import in_order
+from raftkv.kv.algorithms.numbers import parse_double
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.arguments import (
+    SYNTAX_ERROR,
+    Parser,
+    check_key,
+    check_value,
+    integer_argument,
+)
+from raftkv.kv.catalog.databases import prefix_in
+from raftkv.kv.catalog.opcodes import Command, Opcode, SortFlag
+from raftkv.kv.commands.hashes import Hash
+from raftkv.kv.commands.lists import List
+from raftkv.kv.commands.sets import Set
+from raftkv.kv.commands.sorted_sets import SortedSet
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.collection import WRONG_TYPE, charge, store_result
+from raftkv.kv.state.keyspace import Entry, Keyspace
+
+NOT_A_SCORE: Final = "ERR One or more scores can't be converted into double"
+# The pattern that stands for the element itself.
+_ITSELF: Final = b"#"
+# What strtod() skips.
+_BLANKS: Final = b" \t\n\v\f\r"
+# Words of each option.
+_OPTION_WORDS: Final = {
+    b"ASC": 1, b"DESC": 1, b"ALPHA": 1, b"LIMIT": 3, b"BY": 2, b"GET": 2, b"STORE": 2,
+}  # fmt: skip
+
+
+def _parse_sort(*, may_store: bool) -> Parser:
+    """Return a parser for SORT, or for SORT_RO, which cannot store.
+
+    `SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]
+    [STORE destination]`. Source: sortCommandGeneric() of Redis 7.
+    """
+
+    def parse(arguments: list[bytes], limits: Limits) -> Command:
+        flags = SortFlag(0)
+        by: bytes | None = None
+        target: bytes | None = None
+        first, count = 0, -1
+        patterns: list[bytes] = []
+        check_key(arguments[1], limits)
+        position = 2
+        while position < len(arguments):
+            option = arguments[position].upper()
+            end = position + _OPTION_WORDS.get(option, len(arguments))
+            if end > len(arguments) or (option == b"STORE" and not may_store):
+                raise CommandError(SYNTAX_ERROR)
+            words = arguments[position + 1 : end]
+            if option == b"ASC":
+                flags &= ~SortFlag.DESCENDING
+            elif option == b"DESC":
+                flags |= SortFlag.DESCENDING
+            elif option == b"ALPHA":
+                flags |= SortFlag.ALPHA
+            elif option == b"LIMIT":
+                first, count = map(integer_argument, words)
+            elif option == b"STORE":
+                check_key(words[0], limits)
+                target = words[0]
+            else:
+                check_value(words[0], limits)
+                if option == b"BY":
+                    by = words[0]
+                else:
+                    patterns.append(words[0])
+            position = end
+        rest = (arguments[1], int(flags), by, first, count, *patterns)
+        if target is None:
+            return (int(Opcode.SORT), *rest)
+        return (int(Opcode.SORT_STORE), target, *rest)
+
+    return parse
+
+
+def sort(keyspace: Keyspace, command: Command) -> object:
+    """(key, SortFlag bits, BY pattern or nil, first, count or -1, GET pattern, ...)"""
+    return _rows(keyspace, command[1:], stores=False)
+
+
+def sort_store(keyspace: Keyspace, command: Command) -> object:
+    """(target, then as SORT)"""
+    rows = _rows(keyspace, command[2:], stores=True)
+    found = [b"" if row is None else row for row in rows]
+    return store_result(keyspace, command[1], List.empty().replaced(0, 0, found))
+
+
+def _rows(keyspace: Keyspace, words: Command, *, stores: bool) -> list[bytes | None]:
+    """Return the elements in their order, or for each what the GET patterns lead to.
+
+    Source: sortCommandGeneric() of Redis 7.
+    """
+    key, flags, by, first, count, *patterns = words
+    entry = keyspace.find(key)
+    elements = _elements_of(entry)
+    size = len(elements)
+    charge(keyspace, size)
+    is_set = entry is not None and type(entry[0]) is Set
+    if by is None or b"*" in by:
+        elements = _sorted(keyspace, elements, by, flags)
+    elif is_set and stores:
+        # Nothing may be stored in an order that says nothing.
+        elements = _sorted(keyspace, elements, None, flags | SortFlag.ALPHA)
+    elif flags & SortFlag.DESCENDING and not is_set:
+        elements.reverse()
+    start = max(first, 0)
+    chosen = elements[start:] if count < 0 else elements[start : start + count]
+    if not patterns:
+        return list(chosen)
+    charge(keyspace, len(chosen) * len(patterns))
+    return [look_up(keyspace, pattern, element) for element in chosen for pattern in patterns]
+
+
+def _elements_of(entry: Entry | None) -> list[bytes]:
+    if entry is None:
+        return []
+    value = entry[0]
+    if type(value) is List:
+        return value.part(0, value.size)
+    if type(value) is Set:
+        return persistent_map.keys(value.root)
+    if type(value) is SortedSet:
+        return [member for leaf in persistent_list.leaves(value.order) for _, member in leaf]
+    raise CommandError(WRONG_TYPE)
+
+
+def _sorted(keyspace: Keyspace, elements: list[bytes], by: bytes | None, flags: int) -> list[bytes]:
+    """Sort elements by themselves, or by the values that a pattern leads to."""
+    weights: list[bytes | None] = list(elements)
+    if by is not None:
+        weights = [look_up(keyspace, by, element) for element in elements]
+    if not flags & SortFlag.ALPHA:
+        scores = [0.0 if weight is None else _score(weight) for weight in weights]
+        ordered = [element for _, element in in_order(zip(scores, elements, strict=True))]
+    elif by is None:
+        ordered = in_order(elements)
+    else:
+        # What leads nowhere comes first.
+        rows = (
+            (weight is not None, weight or b"", element)
+            for weight, element in zip(weights, elements, strict=True)
+        )
+        ordered = [row[2] for row in in_order(rows)]
+    if flags & SortFlag.DESCENDING:
+        ordered.reverse()
+    return ordered
+
+
+def _score(weight: bytes) -> float:
+    """Read a number as strtod() does, up to a NUL; nothing at all counts as 0."""
+    text = weight.split(b"\0", 1)[0]
+    if not text:
+        return 0.0
+    score = parse_double(text.lstrip(_BLANKS))
+    if score is None:
+        raise CommandError(NOT_A_SCORE)
+    return score
+
+
+def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
+    """Return the string, or the field of a hash, that a pattern and an element name.
+
+    Args:
+        keyspace: Where to look.
+        pattern: With `*` for the element, and perhaps `->field` behind it.
+        element: Any bytes.
+    """
+    if pattern == _ITSELF:
+        return element
+    prefix, star, rest = pattern.partition(b"*")
+    if not star:
+        return None
+    postfix, _, field = rest.partition(b"->")
+    key = prefix + element + (postfix if field else rest)
+    if prefix_in(key) != prefix_in(prefix) and keyspace.level >= cluster_version.VERSION_4:
+        return None  # In database 0, the element has spelled the prefix of another one.
+    entry = keyspace.find(key)
+    if entry is None:
+        return None
+    value = entry[0]
+    if not field:
+        return value if type(value) is bytes else None
+    return value.at(keyspace.log_time_ms).get(field) if isinstance(value, Hash) else None
+
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.SORT: sort,
+    Opcode.SORT_STORE: sort_store,
+}
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"SORT": _parse_sort(may_store=True),
+    b"SORT_RO": _parse_sort(may_store=False),
+}

@@ -1,0 +1,563 @@
+"""Commands on strings, with the semantics of Redis 7.
+
+Two functions for each: the parser makes a command of a request, on the node that was asked
+(its rules are in `arguments`), and the handler carries the command out, on every node. A
+handler gets the keyspace and one command, validates it wholly, then changes the keyspace under
+one new revision, and returns the result. A declared error is raised as `CommandError`; nothing
+has changed then. Relative times become deadlines here, from the log time of the batch.
+
+The docstring of a handler is the layout of its command after the opcode, and part of the log
+format. The server's table knows the parsers, `store` the handlers. Numbers in strings are in
+`counters`, plain SETs and GETs in a row in `runs`.
+"""
+
+from __future__ import annotations
+
+from binascii import crc_hqx
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.lcs import common_length, common_pieces
+from raftkv.kv.algorithms.numbers import INT64_MAX
+from raftkv.kv.catalog.arguments import (
+    NO_EXPIRY,
+    STRING_TOO_LONG,
+    SYNTAX_ERROR,
+    Parser,
+    check_key,
+    check_keys,
+    check_value,
+    integer_argument,
+    parse_key,
+    parse_keys,
+    positive_expiry,
+    takes_expiry,
+)
+from raftkv.kv.catalog.opcodes import OK, Command, GetexFlag, Opcode, SetFlag, ValueCondition
+from raftkv.kv.state.entries import own_deadline
+from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.types import Pairs
+
+Handler: TypeAlias = Callable[[Keyspace, Command], object]
+
+WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
+NOT_A_FLOAT: Final = "ERR value is not a valid float"
+OFFSET_ERROR: Final = "ERR offset is out of range"
+LENGTH_OR_RANGES: Final = "ERR If you want both the length and indexes, please just use IDX."
+NOT_TWO_STRINGS: Final = "ERR The specified keys must contain string values"
+TOO_MUCH_COPIED: Final = "ERR pieces of values asked for in one pipeline exceed 64 MiB"
+
+# Limit: bytes copied into the results of one batch or run of reads, besides one
+# piece of any size. Whole values are in the results without a copy.
+COPIED_BYTES_MAX: Final = 64 * 1024 * 1024
+
+# Plain ints: an enum member costs more to encode.
+_SET: Final = int(Opcode.SET)
+_SET_WITH: Final = int(Opcode.SET_WITH)
+_SET_IF: Final = int(Opcode.SET_IF)
+_GET: Final = int(Opcode.GET)
+_GETEX: Final = int(Opcode.GETEX)
+_NX: Final = int(SetFlag.NX)
+_XX: Final = int(SetFlag.XX)
+_GET_OLD: Final = int(SetFlag.GET)
+_KEEPTTL: Final = int(SetFlag.KEEPTTL)
+_INTEGER: Final = int(SetFlag.INTEGER)
+_CONDITIONS: Final = {b"IFEQ": ValueCondition.EQUAL, b"IFNE": ValueCondition.NOT_EQUAL}
+
+
+def string_of(entry: Entry | None) -> bytes | None:
+    """Return the value of a string's entry, None where there is no key.
+
+    Raises:
+        CommandError: The key holds another type.
+    """
+    if entry is None:
+        return None
+    value = entry[0]
+    if type(value) is not bytes:
+        raise CommandError(WRONG_TYPE)
+    return value
+
+
+def deadline_after(log_time_ms: int, ttl_ms: int, command_name: bytes) -> int:
+    """Turn a relative time into a deadline.
+
+    Raises:
+        CommandError: It does not fit 64 bits.
+    """
+    if ttl_ms > INT64_MAX - log_time_ms:
+        raise CommandError(f"ERR invalid expire time in '{command_name.decode()}' command")
+    return log_time_ms + ttl_ms
+
+
+def parse_set(arguments: list[bytes], limits: Limits) -> Command:
+    """SET key value [NX|XX|IFEQ v|IFNE v] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]"""
+    key, value = arguments[1], arguments[2]
+    if len(key) > limits.key_bytes_max:
+        check_key(key, limits)
+    if len(value) > limits.value_bytes_max:
+        check_value(value, limits)
+    if len(arguments) == 3:
+        return (_SET, key, value)
+    flags = 0
+    expiry_option = expiry_text = b""
+    condition: tuple[int, bytes] | None = None
+    position = 3
+    while position < len(arguments):
+        option = arguments[position].upper()
+        if option == b"NX" and not flags & _XX and condition is None:
+            flags |= _NX
+        elif option == b"XX" and not flags & _NX and condition is None:
+            flags |= _XX
+        elif option in _CONDITIONS and condition is None and not flags & (_NX | _XX):
+            condition = _condition(option, arguments[position + 1 : position + 2], limits)
+            position += 1
+        elif option == b"GET":
+            flags |= _GET_OLD
+        elif option == b"KEEPTTL" and not expiry_option:
+            flags |= _KEEPTTL
+        elif takes_expiry(option, expiry_option, arguments, position) and not (flags & _KEEPTTL):
+            expiry_option, expiry_text = option, arguments[position + 1]
+            position += 1
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        position += 1
+    expiry = positive_expiry(expiry_option, expiry_text, b"set") if expiry_option else NO_EXPIRY
+    if condition is not None:
+        return (_SET_IF, *condition, key, value, flags, *expiry, b"set")
+    return (_SET_WITH, key, value, flags, *expiry, b"set")
+
+
+def _condition(option: bytes, operand: list[bytes], limits: Limits) -> tuple[int, bytes]:
+    """Read the value behind IFEQ or IFNE."""
+    if not operand:
+        raise CommandError(SYNTAX_ERROR)
+    check_value(operand[0], limits)
+    return int(_CONDITIONS[option]), operand[0]
+
+
+def set_plain(keyspace: Keyspace, command: Command) -> object:
+    """(key, value)"""
+    _, key, value = command
+    if value.__class__ is not bytes:
+        raise TypeError("the value of a SET is not bytes")
+    keyspace.find_for_write(key)
+    if keyspace.leases.bound:
+        keyspace.release(key)
+    put_string(keyspace, key, value, 0)
+    return OK
+
+
+def parse_setnx(arguments: list[bytes], limits: Limits) -> Command:
+    """SETNX key value"""
+    _, key, value = arguments
+    check_key(key, limits)
+    check_value(value, limits)
+    return (_SET_WITH, key, value, int(SetFlag.NX | SetFlag.INTEGER), None, None, b"setnx")
+
+
+def _parse_set_with_ttl(option: bytes, name: bytes) -> Parser:
+    def parse(arguments: list[bytes], limits: Limits) -> Command:
+        _, key, ttl, value = arguments
+        check_key(key, limits)
+        check_value(value, limits)
+        return (_SET_WITH, key, value, 0, *positive_expiry(option, ttl, name), name)
+
+    return parse
+
+
+def set_with(keyspace: Keyspace, command: Command) -> object:
+    """(key, value, SetFlag bits, ttl in ms or nil, deadline in ms or nil, command name)"""
+    _, key, value, flags, ttl_ms, deadline_ms, name = command
+    entry = keyspace.find_for_write(key)
+    if ttl_ms is not None:
+        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, name)
+    elif deadline_ms is None:
+        deadline_ms = own_deadline(entry) if flags & _KEEPTTL and entry is not None else 0
+    before = string_of(entry) if flags & _GET_OLD else None
+    if (flags & _NX and entry is not None) or (flags & _XX and entry is None):
+        if flags & _INTEGER:
+            return 0
+        return before
+    if 0 < deadline_ms <= keyspace.log_time_ms:
+        # Written and dead at once.
+        if entry is not None:
+            _remove(keyspace, key)
+    else:
+        if not flags & _KEEPTTL:
+            keyspace.release(key)
+        put_string(keyspace, key, value, deadline_ms)
+    if flags & _GET_OLD:
+        return before
+    return 1 if flags & _INTEGER else OK
+
+
+def get(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    key = command[1]
+    entry = keyspace.buckets[crc_hqx(key, 0) >> 4 & 1023].get(key)
+    if entry is None or 0 < entry[1] <= keyspace.log_time_ms:
+        keyspace.misses += 1
+        return None
+    if not keyspace.leases.bound:
+        keyspace.hits += 1
+    elif keyspace.find(key) is None:
+        return None
+    value = entry[0]
+    if type(value) is not bytes:
+        raise CommandError(WRONG_TYPE)
+    return value
+
+
+def mget(keyspace: Keyspace, command: Command) -> object:
+    """(key, ...)"""
+    buckets, log_time_ms = keyspace.buckets, keyspace.log_time_ms
+    has_lost = keyspace.leases.has_dead(keyspace.lease_time_ms)
+    values: list[bytes | None] = []
+    for key in command[1:]:
+        entry = buckets[crc_hqx(key, 0) >> 4 & 1023].get(key)
+        if entry is None or 0 < entry[1] <= log_time_ms or (has_lost and not keyspace.find(key)):
+            values.append(None)
+        else:
+            # A key of another type counts as missing here, as in Redis.
+            values.append(entry[0] if entry[0].__class__ is bytes else None)
+    keyspace.note_found(values)
+    return values
+
+
+def _parse_pairs(opcode: Opcode, name: str) -> Parser:
+    number = int(opcode)
+
+    def parse(arguments: list[bytes], limits: Limits) -> Command:
+        if len(arguments) % 2 == 0:
+            raise CommandError(f"ERR wrong number of arguments for '{name}' command")
+        check_keys(arguments[1::2], limits)
+        check_value(max(arguments[2::2], key=len), limits)
+        return (number, *arguments[1:])
+
+    return parse
+
+
+def mset(keyspace: Keyspace, command: Command) -> object:
+    """(key, value, key, value, ...)"""
+    keys = command[1::2]
+    if keyspace.has_due():
+        for key in keys:
+            keyspace.find_for_write(key)
+    revision = keyspace.revision + 1
+    for key, value in zip(keys, command[2::2], strict=True):
+        if keyspace.leases.bound:
+            keyspace.release(key)
+        keyspace.put(key, value, 0, revision)
+    keyspace.revision = revision
+    return OK
+
+
+def msetnx(keyspace: Keyspace, command: Command) -> object:
+    """(key, value, key, value, ...)"""
+    for key in command[1::2]:
+        if keyspace.find_for_write(key) is not None:
+            return 0
+    mset(keyspace, command)
+    return 1
+
+
+def parse_getset(arguments: list[bytes], limits: Limits) -> Command:
+    """GETSET key value"""
+    _, key, value = arguments
+    check_key(key, limits)
+    check_value(value, limits)
+    return (int(Opcode.GETSET), key, value)
+
+
+def getset(keyspace: Keyspace, command: Command) -> object:
+    """(key, value)"""
+    _, key, value = command
+    before = string_of(keyspace.find_for_write(key))
+    keyspace.release(key)
+    put_string(keyspace, key, value, 0)
+    return before
+
+
+def getdel(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    key = command[1]
+    before = string_of(keyspace.find_for_write(key))
+    if before is not None:
+        _remove(keyspace, key)
+    return before
+
+
+def parse_getex(arguments: list[bytes], limits: Limits) -> Command:
+    """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]; without options it is a GET."""
+    key = arguments[1]
+    check_key(key, limits)
+    if len(arguments) == 2:
+        return (_GET, key)
+    flags = 0
+    expiry_option = expiry_text = b""
+    position = 2
+    while position < len(arguments):
+        option = arguments[position].upper()
+        if option == b"PERSIST" and not expiry_option:
+            flags |= GetexFlag.PERSIST
+        elif not flags and takes_expiry(option, expiry_option, arguments, position):
+            expiry_option, expiry_text = option, arguments[position + 1]
+            position += 1
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        position += 1
+    if not expiry_option:
+        return (_GETEX, key, int(flags), *NO_EXPIRY, None)
+    try:
+        expiry = positive_expiry(expiry_option, expiry_text, b"getex")
+    except CommandError as error:
+        # Redis looks at the time only if there is such a key.
+        return (_GETEX, key, 0, *NO_EXPIRY, error.message.encode())
+    return (_GETEX, key, 0, *expiry, None)
+
+
+def getex(keyspace: Keyspace, command: Command) -> object:
+    """(key, GetexFlag bits, ttl in ms or nil, deadline in ms or nil, error text or nil)
+
+    The error is that of a bad time, which counts only if there is such a key.
+    """
+    _, key, flags, ttl_ms, deadline_ms, error_text = command
+    entry = keyspace.find_for_write(key)
+    value = string_of(entry)
+    if entry is None or value is None:
+        return None
+    if error_text is not None:
+        raise CommandError(error_text.decode())
+    if ttl_ms is not None:
+        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, b"getex")
+    elif flags & GetexFlag.PERSIST:
+        deadline_ms = 0
+    if deadline_ms is None or deadline_ms == entry[1]:
+        return value
+    if 0 < deadline_ms <= keyspace.log_time_ms:
+        _remove(keyspace, key)
+    else:
+        put_string(keyspace, key, value, deadline_ms)
+    return value
+
+
+def set_if(keyspace: Keyspace, command: Command) -> object:
+    """(ValueCondition, value to compare with, then as SET_WITH)"""
+    _, condition, compared, *rest = command
+    before = string_of(keyspace.find_for_write(rest[0]))
+    if not meets(before, condition, compared):
+        return before if rest[2] & _GET_OLD else None
+    return set_with(keyspace, (command[0], *rest))
+
+
+def meets(value: bytes | None, condition: int, compared: bytes | None) -> bool:
+    """Whether a string, or None where there is no key, meets the condition on its value."""
+    if condition == ValueCondition.ALWAYS:
+        return True
+    return (value == compared) == (condition == ValueCondition.EQUAL)
+
+
+def parse_delex(arguments: list[bytes], limits: Limits) -> Command:
+    """DELEX key [IFEQ value | IFNE value]"""
+    key = arguments[1]
+    check_key(key, limits)
+    if len(arguments) == 2:
+        return (int(Opcode.DELEX), key, int(ValueCondition.ALWAYS), None)
+    option = arguments[2].upper()
+    if len(arguments) != 4 or option not in _CONDITIONS:
+        raise CommandError(SYNTAX_ERROR)
+    return (int(Opcode.DELEX), key, *_condition(option, arguments[3:], limits))
+
+
+def delex(keyspace: Keyspace, command: Command) -> object:
+    """(key, ValueCondition, value to compare with or nil)"""
+    _, key, condition, compared = command
+    entry = keyspace.find_for_write(key)
+    if entry is None:
+        return 0
+    if condition != ValueCondition.ALWAYS and not meets(string_of(entry), condition, compared):
+        return 0
+    _remove(keyspace, key)
+    return 1
+
+
+def strlen(keyspace: Keyspace, command: Command) -> object:
+    """(key)"""
+    return len(string_of(keyspace.find(command[1])) or b"")
+
+
+def parse_append(arguments: list[bytes], limits: Limits) -> Command:
+    """APPEND key value"""
+    _, key, tail = arguments
+    check_key(key, limits)
+    check_value(tail, limits)
+    return (int(Opcode.APPEND), key, tail, limits.value_bytes_max)
+
+
+def parse_lcs(arguments: list[bytes], limits: Limits) -> Command:
+    """LCS key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]"""
+    keys = arguments[1:3]
+    check_keys(keys, limits)
+    given: set[bytes] = set()
+    least = 0
+    try:
+        words = iter(arguments[3:])
+        for option in map(bytes.upper, words):
+            size = next(words, None) if option == b"MINMATCHLEN" else None
+            if size is not None:
+                least = integer_argument(size)
+            elif option not in (b"LEN", b"IDX", b"WITHMATCHLEN"):
+                raise CommandError(SYNTAX_ERROR)
+            given.add(option)
+        if {b"LEN", b"IDX"} <= given:
+            raise CommandError(LENGTH_OR_RANGES)
+    except CommandError as error:
+        # Redis looks at the options only if the keys hold strings.
+        return (int(Opcode.LCS), *keys, 0, 0, 0, 0, error.message.encode())
+    flags = (int(option in given) for option in (b"LEN", b"IDX", b"WITHMATCHLEN"))
+    return (int(Opcode.LCS), *keys, *flags, max(least, 0), None)
+
+
+def lcs(keyspace: Keyspace, command: Command) -> object:
+    """(key, key, 1 for the length, 1 for ranges, 1 for their sizes, least size, error or nil)"""
+    _, first_key, second_key, wants_length, wants_ranges, with_lengths, least, error_text = command
+    try:
+        first, second = (string_of(keyspace.find(key)) or b"" for key in (first_key, second_key))
+    except CommandError:
+        raise CommandError(NOT_TWO_STRINGS) from None
+    if error_text is not None:
+        raise CommandError(error_text.decode())
+    if wants_length:
+        return common_length(first, second)
+    pieces = common_pieces(first, second)
+    if not wants_ranges:
+        return b"".join(first[start : start + size] for start, _, size in reversed(pieces))
+    matches = [
+        [[start, start + size - 1], [other, other + size - 1], *([size] if with_lengths else [])]
+        for start, other, size in pieces
+        if size >= least
+    ]
+    return Pairs((b"matches", matches, b"len", sum(size for _, _, size in pieces)))
+
+
+def append(keyspace: Keyspace, command: Command) -> object:
+    """(key, tail, most bytes allowed)"""
+    _, key, tail, bytes_max = command
+    entry = keyspace.find_for_write(key)
+    before = string_of(entry)
+    if before is None or entry is None:
+        put_string(keyspace, key, tail, 0)
+        return len(tail)
+    if not tail:
+        return len(before)
+    if len(before) + len(tail) > bytes_max:
+        raise CommandError(STRING_TOO_LONG)
+    value = before + tail
+    put_string(keyspace, key, value, entry[1])
+    return len(value)
+
+
+def parse_getrange(arguments: list[bytes], limits: Limits) -> Command:
+    """GETRANGE key start end"""
+    _, key, first, last = arguments
+    check_key(key, limits)
+    return (int(Opcode.GETRANGE), key, integer_argument(first), integer_argument(last))
+
+
+def getrange(keyspace: Keyspace, command: Command) -> object:
+    """(key, first, last), both counted from the end when negative"""
+    _, key, first, last = command
+    value = string_of(keyspace.find(key)) or b""
+    size = len(value)
+    if first < 0 and last < 0 and first > last:
+        return b""
+    first = max(first + size, 0) if first < 0 else first
+    last = max(last + size, 0) if last < 0 else last
+    length = min(last + 1, size) - first
+    if 0 < length < size:
+        copied = keyspace.copied_bytes
+        if copied and copied + length > COPIED_BYTES_MAX:
+            raise CommandError(TOO_MUCH_COPIED)
+        keyspace.copied_bytes = copied + length
+    return value[first : last + 1]
+
+
+def parse_setrange(arguments: list[bytes], limits: Limits) -> Command:
+    """SETRANGE key offset value"""
+    _, key, offset, piece = arguments
+    check_key(key, limits)
+    position = integer_argument(offset)
+    if position < 0:
+        raise CommandError(OFFSET_ERROR)
+    return (int(Opcode.SETRANGE), key, position, piece, limits.value_bytes_max)
+
+
+def setrange(keyspace: Keyspace, command: Command) -> object:
+    """(key, position, piece, most bytes allowed)"""
+    _, key, position, piece, bytes_max = command
+    entry = keyspace.find_for_write(key)
+    before = string_of(entry) or b""
+    if not piece:
+        return len(before)
+    end = position + len(piece)
+    if end > bytes_max:
+        raise CommandError(STRING_TOO_LONG)
+    value = before[:position].ljust(position, b"\0") + piece + before[end:]
+    put_string(keyspace, key, value, 0 if entry is None else entry[1])
+    return len(value)
+
+
+def put_string(keyspace: Keyspace, key: bytes, value: bytes, deadline_ms: int) -> None:
+    """Make the only change of a command."""
+    revision = keyspace.revision + 1
+    keyspace.put(key, value, deadline_ms, revision)
+    keyspace.revision = revision
+
+
+def _remove(keyspace: Keyspace, key: bytes) -> None:
+    """Make the command's only change, a removal."""
+    keyspace.remove(key)
+    keyspace.revision += 1
+
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.SET: set_plain,
+    Opcode.SET_WITH: set_with,
+    Opcode.GET: get,
+    Opcode.MGET: mget,
+    Opcode.MSET: mset,
+    Opcode.MSETNX: msetnx,
+    Opcode.GETSET: getset,
+    Opcode.GETDEL: getdel,
+    Opcode.GETEX: getex,
+    Opcode.STRLEN: strlen,
+    Opcode.LCS: lcs,
+    Opcode.APPEND: append,
+    Opcode.GETRANGE: getrange,
+    Opcode.SETRANGE: setrange,
+    Opcode.SET_IF: set_if,
+    Opcode.DELEX: delex,
+}
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"SET": parse_set,
+    b"SETNX": parse_setnx,
+    b"SETEX": _parse_set_with_ttl(b"EX", b"setex"),
+    b"PSETEX": _parse_set_with_ttl(b"PX", b"psetex"),
+    b"GET": parse_key(Opcode.GET),
+    b"MGET": parse_keys(Opcode.MGET),
+    b"MSET": _parse_pairs(Opcode.MSET, "mset"),
+    b"MSETNX": _parse_pairs(Opcode.MSETNX, "msetnx"),
+    b"GETSET": parse_getset,
+    b"GETDEL": parse_key(Opcode.GETDEL),
+    b"DELEX": parse_delex,
+    b"GETEX": parse_getex,
+    b"STRLEN": parse_key(Opcode.STRLEN),
+    b"LCS": parse_lcs,
+    b"APPEND": parse_append,
+    b"GETRANGE": parse_getrange,
+    b"SUBSTR": parse_getrange,
+    b"SETRANGE": parse_setrange,
+}

@@ -1,0 +1,1 @@
+"""Redis' RDB serialization format, for DUMP, RESTORE and imports."""

@@ -1,0 +1,269 @@
+"""DUMP and RESTORE: values that move between Redis and this store, with the semantics of Redis 7.
+
+Same rules as `strings`. The node that is asked reads the payload. The log has the value itself,
+so that what all nodes must compute alike for ever does not depend on the many encodings of Redis,
+and a payload that is not readable never gets there.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv.algorithms.crc64 import crc64
+from raftkv.kv.algorithms.interruptible import dict_from_keys, in_order
+from raftkv.kv.algorithms.numbers import INT64_MAX
+from raftkv.kv.catalog.arguments import (
+    SYNTAX_ERROR,
+    Parser,
+    check_key,
+    check_value,
+    integer_argument,
+    parse_key,
+)
+from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
+from raftkv.kv.commands.hash_expire_value import MortalHash
+from raftkv.kv.commands.hashes import Hash
+from raftkv.kv.commands.lists import List
+from raftkv.kv.commands.sets import Set
+from raftkv.kv.commands.sorted_sets import SortedSet
+from raftkv.kv.commands.stream_value import Stream
+from raftkv.kv.commands.strings import Handler, deadline_after
+from raftkv.kv.rdb.hash_expire import MORTAL_HASHES, read_mortal_hash
+from raftkv.kv.rdb.reader import KINDS, TOO_LARGE, Reader, groups_of
+from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
+from raftkv.kv.rdb.writer import write_value
+from raftkv.kv.state.collection import Collection, charge
+from raftkv.kv.state.entries import value_bytes, with_deadline
+from raftkv.kv.state.keyspace import Keyspace, Value
+
+WRONG_CHECKSUM: Final = "ERR DUMP payload version or checksum are wrong"
+BAD_DATA: Final = "ERR Bad data format"
+BUSY_KEY: Final = "BUSYKEY Target key name already exists."
+BAD_TTL: Final = "ERR Invalid TTL value, must be >= 0"
+BAD_IDLE_TIME: Final = "ERR Invalid IDLETIME value, must be >= 0"
+BAD_FREQUENCY: Final = "ERR Invalid FREQ value, must be >= 0 and <= 255"
+
+# Versions of the format: the newest that is read, which is that of Redis 7.2; and those that are
+# written, the oldest that know the encoding.
+VERSION_MAX: Final = 11
+_VERSION: Final = 9
+_VERSION_OF_STREAMS: Final = 10
+# The one that began with deadlines of fields, and has nothing else that is new.
+_VERSION_OF_MORTAL_HASHES: Final = 12
+_CHECKSUM_BYTES: Final = 8
+_FOOTER_BYTES: Final = 2 + _CHECKSUM_BYTES
+
+_VERSIONS: Final[dict[type, int]] = {
+    Stream: _VERSION_OF_STREAMS,
+    MortalHash: _VERSION_OF_MORTAL_HASHES,
+}
+
+# Type code of a string, as in images; and the other values, by the name of their type.
+TYPE_STRING: Final = 1
+_FAMILIES: Final[dict[str, type[Collection]]] = {
+    family.type_name: family for family in (List, Set, Hash, SortedSet, Stream)
+}
+# Options that say how a key was used: the greatest number, and the error of any other.
+_USES: Final = {b"IDLETIME": (INT64_MAX, BAD_IDLE_TIME), b"FREQ": (255, BAD_FREQUENCY)}
+
+_ENCODER: Final = msgspec.msgpack.Encoder()
+_ITEMS: Final = msgspec.msgpack.Decoder(list[bytes | float])
+_MORTAL_ITEMS: Final = msgspec.msgpack.Decoder(list[bytes | int])
+_STREAM: Final = msgspec.msgpack.Decoder(StoredStream)
+
+
+# ---------------------------------------------------------------- payloads
+
+
+def seal(body: bytes, version: int) -> bytes:
+    """Return a payload: a value behind the code of its encoding, with version and checksum."""
+    body += version.to_bytes(2, "little")
+    return body + crc64(body).to_bytes(_CHECKSUM_BYTES, "little")
+
+
+def unseal(payload: bytes, version_max: int = VERSION_MAX) -> bytes:
+    """Return what `seal` was given.
+
+    Raises:
+        CommandError: The payload is damaged, or newer than what is known.
+    """
+    body, checksum = payload[:-_CHECKSUM_BYTES], payload[-_CHECKSUM_BYTES:]
+    if (
+        len(payload) < _FOOTER_BYTES
+        or int.from_bytes(body[-2:], "little") > version_max
+        or crc64(body) != int.from_bytes(checksum, "little")
+    ):
+        raise CommandError(WRONG_CHECKSUM)
+    return body[:-2]
+
+
+def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
+    """Read a payload.
+
+    Returns:
+        The type code of the value, as in images, and the value as the log has it.
+
+    Raises:
+        CommandError: It is not readable, or holds more than a request may.
+    """
+    body = unseal(payload, _VERSION_OF_MORTAL_HASHES)
+    reader = Reader(
+        body, bytes_max=limits.request_bytes_max, items_max=limits.request_arguments_max
+    )
+    try:
+        code = reader.take(1)[0]
+        kind = "hash" if code in MORTAL_HASHES else KINDS.get(code)
+        if kind is None:
+            raise ProtocolError("a value of no known kind")
+        if kind == "stream":
+            stored = read_stream(code, reader)
+            texts = [word for entry in stored.entries for word in entry[2]]
+            value: Any = stored
+        elif code in MORTAL_HASHES:
+            texts, value = _checked_fields(read_mortal_hash(code, reader))
+        else:
+            value = [item for group in groups_of(code, reader) for item in group]
+            texts = value[::2] if kind == "zset" else value
+            value = _checked(kind, value)
+        if reader.position != len(body):
+            raise ProtocolError("something is behind the value")
+    except ProtocolError:
+        raise CommandError(BAD_DATA) from None
+    if texts:
+        check_value(max(texts, key=len), limits)
+    if kind == "string":
+        return TYPE_STRING, value[0]
+    packed = _ENCODER.encode(value)
+    if len(packed) > limits.request_bytes_max:
+        raise CommandError(TOO_LARGE)
+    is_mortal = len(value) > len(texts) and kind == "hash"
+    return (MortalHash if is_mortal else _FAMILIES[kind]).type_code, packed
+
+
+def _checked_fields(items: list[Any]) -> tuple[list[bytes], list[Any]]:
+    """Return fields and values; and the same with the deadlines, unless there are none."""
+    texts = [item for item in items if type(item) is bytes]
+    _checked("hash", texts)
+    return texts, items if any(items[2::3]) else texts
+
+
+def _checked(kind: str, items: list[Any]) -> list[Any]:
+    """Return the items of a value that is no stream, in the order in which they are kept."""
+    if not items:
+        raise ProtocolError("a collection has no elements")
+    if kind in ("string", "list"):
+        return items
+    names = items if kind == "set" else items[::2]
+    if len(dict_from_keys(names)) < len(names):
+        raise ProtocolError("an element is there twice")
+    if kind != "zset":
+        return items
+    ranked = in_order(zip(items[1::2], names, strict=True))
+    return [item for score, member in ranked for item in (member, score)]
+
+
+def _build(type_code: int, packed: bytes) -> Value:
+    """Return the value that the log has."""
+    if type_code == TYPE_STRING:
+        return packed
+    if type_code == Stream.type_code:
+        return build_stream(_STREAM.decode(packed))
+    if type_code == MortalHash.type_code:
+        return MortalHash.empty().extended(_MORTAL_ITEMS.decode(packed))
+    family = next(one for one in _FAMILIES.values() if one.type_code == type_code)
+    return family.empty().extended(_ITEMS.decode(packed))
+
+
+# ---------------------------------------------------------------- commands
+
+
+def parse_restore(arguments: list[bytes], limits: Limits) -> Command:
+    """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"""
+    _, key, ttl, payload, *options = arguments
+    check_key(key, limits)
+    flags, is_absolute = _restore_options(options)
+    ttl_ms = integer_argument(ttl)
+    if ttl_ms < 0:
+        raise CommandError(BAD_TTL)
+    times = (None, ttl_ms) if is_absolute or not ttl_ms else (ttl_ms, None)
+    return (int(Opcode.RESTORE), key, flags, *times, *_read(payload, limits))
+
+
+def _restore_options(options: list[bytes]) -> tuple[int, bool]:
+    """Return the flags, and whether the time to live is a deadline.
+
+    How often and when a key was used is not kept: it is only checked.
+    """
+    flags, is_absolute, used = 0, False, b""
+    position = 0
+    while position < len(options):
+        option = options[position].upper()
+        if option == b"REPLACE":
+            flags |= CopyFlag.REPLACE
+        elif option == b"ABSTTL":
+            is_absolute = True
+        elif option in _USES and used in (b"", option) and position + 1 < len(options):
+            used, position = option, position + 1
+            most, message = _USES[option]
+            if not 0 <= integer_argument(options[position]) <= most:
+                raise CommandError(message)
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        position += 1
+    return int(flags), is_absolute
+
+
+def restore(keyspace: Keyspace, command: Command) -> object:
+    """(key, CopyFlag bits, ttl in ms or nil, deadline in ms or nil, type code, value)
+
+    The type code is that of images. A string is there as it is, other values in MessagePack: the
+    elements of a list or set, fields and values, members and scores in ascending order, fields,
+    values and deadlines of a mortal hash, or a `StoredStream`.
+    """
+    _, key, flags, ttl_ms, deadline_ms, type_code, packed = command
+    entry = keyspace.find_for_write(key)
+    if entry is not None and not flags & CopyFlag.REPLACE:
+        raise CommandError(BUSY_KEY)
+    if ttl_ms is not None:
+        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, b"restore")
+    value, deadline_ms = with_deadline(_build(type_code, packed), deadline_ms)
+    revision = keyspace.revision + 1
+    if 0 < deadline_ms <= keyspace.log_time_ms:
+        # Written and dead at once.
+        if entry is None:
+            return OK
+        keyspace.remove(key)
+    else:
+        keyspace.release(key)
+        keyspace.put(key, value, deadline_ms, revision)
+    keyspace.revision = revision
+    return OK
+
+
+parse_dump: Final = parse_key(Opcode.DUMP)
+
+
+def dump(keyspace: Keyspace, command: Command) -> object:
+    """(key)
+
+    In the log, too, and the state hash covers results: equal values give equal bytes for ever.
+    """
+    entry = keyspace.find(command[1])
+    if entry is None:
+        return None
+    value = entry[0]
+    if isinstance(value, Hash):
+        value = value.at(keyspace.log_time_ms).living()
+    charge(keyspace, 0, value_bytes(value))
+    return seal(write_value(value), _VERSIONS.get(type(value), _VERSION))
+
+
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"RESTORE": parse_restore,
+    b"DUMP": parse_dump,
+}
+HANDLERS: Final[dict[Opcode, Handler]] = {Opcode.RESTORE: restore, Opcode.DUMP: dump}

@@ -1,0 +1,219 @@
+"""Streams as Redis writes them: entries in listpacks, groups with what is pending there.
+
+Each listpack begins with the fields of its first entry, which others may share, and ids count
+from the id in front of it. `redis_format` has what is below that.
+
+`StoredStream` is also what RESTORE has in the log: its fields and their order are frozen. Pure.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from itertools import chain, pairwise
+from typing import Final, NamedTuple
+
+from raftkv.errors import ProtocolError
+from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.algorithms.interruptible import in_order
+from raftkv.kv.algorithms.numbers import INT64_MAX
+from raftkv.kv.commands.stream_value import (
+    LOWEST,
+    Consumer,
+    Delivery,
+    Group,
+    Id,
+    Stream,
+    StreamEntry,
+)
+from raftkv.kv.rdb.listpack import listpack
+from raftkv.kv.rdb.reader import STREAM_1, STREAM_3, Reader, read_length, read_string
+
+_ID: Final = struct.Struct(">QQ")
+_TIME: Final = struct.Struct("<q")
+_WRAP: Final = 1 << 64
+# What a group and a consumer count for, as strings: a node that loads an image takes time for each
+# that grows with their number.
+_GROUP_ITEMS: Final = 32
+_CONSUMER_ITEMS: Final = 8
+# Flags of an entry.
+_IS_DELETED: Final = 1
+_HAS_SHARED_FIELDS: Final = 2
+
+
+class StoredGroup(NamedTuple):
+    """A group of consumers.
+
+    Attributes:
+        name: Any bytes.
+        last: Id of the last entry that it got.
+        read: How many it got, None where that is unknown.
+        consumers: When each was last heard of.
+        pending: Ascending.
+    """
+
+    name: bytes
+    last: Id
+    read: int | None
+    consumers: dict[bytes, int]
+    pending: list[Delivery]
+
+
+class StoredStream(NamedTuple):
+    """A stream; see `streams.Stream`."""
+
+    last: Id
+    added: int
+    removed: Id
+    entries: list[StreamEntry]
+    groups: list[StoredGroup]
+
+
+def build_stream(stored: StoredStream) -> Stream:
+    """Return the value that a stored stream stands for."""
+    stream = Stream([], 0, stored.last, stored.added, stored.removed).extended(stored.entries)
+    groups = {group.name: _built(group) for group in stored.groups}
+    content = sum(len(name) + group.weight for name, group in groups.items())
+    return stream.changed(
+        groups=groups,
+        content_bytes=stream.content_bytes + content,
+        group_items=sum(group.size for group in groups.values()),
+    )
+
+
+def _built(stored: StoredGroup) -> Group:
+    held: dict[bytes, list[Id]] = {name: [] for name in stored.consumers}
+    for one in stored.pending:
+        held[one.consumer].append((one.ms, one.number))
+    consumers = {
+        name: Consumer(seen_ms, persistent_list.replaced([], 0, 0, held[name]))
+        for name, seen_ms in stored.consumers.items()
+    }
+    pending = persistent_list.replaced([], 0, 0, list(stored.pending))
+    return Group(stored.last, stored.read, pending, consumers, sum(map(len, consumers)))
+
+
+# ---------------------------------------------------------------- reading
+
+
+def read_stream(code: int, reader: Reader) -> StoredStream:
+    """Read a stream.
+
+    Args:
+        code: Of its encoding, the version of which decides what is there.
+        reader: Stands behind the code.
+
+    Raises:
+        ProtocolError: It is not readable.
+    """
+    entries: list[StreamEntry] = []
+    for _ in range(read_length(reader)):
+        first = read_string(reader)
+        if len(first) != _ID.size:
+            raise ProtocolError("an id of a stream has a wrong length")
+        entries += _entries(reader, _ID.unpack(first))
+    if any(one[:2] >= other[:2] for one, other in pairwise(entries)):
+        raise ProtocolError("the entries of a stream are out of order")
+    count = read_length(reader)
+    last = _read_id(reader)
+    if count != len(entries) or (entries and entries[-1][:2] > last):
+        raise ProtocolError("a stream has other entries than it says")
+    removed, added = LOWEST, count
+    if code != STREAM_1:
+        _read_id(reader)  # of the first entry
+        removed, added = _read_id(reader), _read_count(reader)
+        if added < count:
+            raise ProtocolError("a stream has more entries than were ever added")
+    stored = StoredStream(last, added, removed, entries, [])
+    names: set[bytes] = set()
+    for _ in range(read_length(reader)):
+        group = _read_group(code, reader, stored)
+        if group.name in names:
+            raise ProtocolError("a group of a stream is there twice")
+        names.add(group.name)
+        stored.groups.append(group)
+    return stored
+
+
+def _entries(reader: Reader, first: Id) -> Iterator[StreamEntry]:
+    """Yield the entries of one listpack that are not deleted."""
+    items = chain.from_iterable(listpack(read_string(reader)))
+    try:
+        count, deleted, width = (int(next(items)) for _ in range(3))
+        shared = [next(items) for _ in range(width)]
+        next(items)
+        shared_bytes = sum(map(len, shared))
+        for _ in range(count + deleted):
+            flags, ms, number = (int(next(items)) for _ in range(3))
+            if flags & _HAS_SHARED_FIELDS:
+                reader.claim(0, shared_bytes)
+                words = tuple(word for field in shared for word in (field, next(items)))
+            else:
+                words = tuple(next(items) for _ in range(2 * int(next(items))))
+            next(items)
+            reader.claim(1 + len(words), 0)
+            if not flags & _IS_DELETED:
+                yield (first[0] + ms) % _WRAP, (first[1] + number) % _WRAP, words
+    except (StopIteration, RuntimeError, ValueError):
+        raise ProtocolError("an entry of a stream is not readable") from None
+    if next(items, None) is not None:
+        raise ProtocolError("a stream has more entries than it says")
+
+
+def _read_id(reader: Reader) -> Id:
+    return read_length(reader), read_length(reader)
+
+
+def _read_count(reader: Reader) -> int:
+    count = read_length(reader)
+    if count > INT64_MAX:
+        raise ProtocolError("a number of a stream is too large")
+    return count
+
+
+def _read_time(reader: Reader) -> int:
+    ms: int = _TIME.unpack(reader.take(_TIME.size))[0]
+    return max(ms, 0)
+
+
+def _read_group(code: int, reader: Reader, stream: StoredStream) -> StoredGroup:
+    name, last = read_string(reader), _read_id(reader)
+    reader.claim(_GROUP_ITEMS, 0)
+    read = _read_until(stream, last) if code == STREAM_1 else read_length(reader)
+    if read is not None and read > INT64_MAX:
+        read = None  # It says -1.
+    held: dict[bytes, tuple[int, int]] = {}
+    for _ in range(read_length(reader)):
+        reader.claim(1, 0)
+        id_ = reader.take(_ID.size)
+        held[id_] = _read_time(reader), _read_count(reader)
+    consumers: dict[bytes, int] = {}
+    pending: list[Delivery] = []
+    for _ in range(read_length(reader)):
+        reader.claim(_CONSUMER_ITEMS, 0)
+        consumer, seen_ms = read_string(reader), _read_time(reader)
+        if code == STREAM_3:
+            _read_time(reader)  # of its last success
+        if consumer in consumers:
+            raise ProtocolError("a consumer of a stream is there twice")
+        consumers[consumer] = seen_ms
+        for _ in range(read_length(reader)):
+            id_ = reader.take(_ID.size)
+            if id_ not in held:
+                raise ProtocolError("a consumer holds an entry that is not pending")
+            ms, number = _ID.unpack(id_)
+            pending.append(Delivery(ms, number, consumer, *held.pop(id_)))
+    if held:
+        raise ProtocolError("a pending entry has no consumer")
+    return StoredGroup(name, last, read, consumers, in_order(pending))
+
+
+def _read_until(stream: StoredStream, last: Id) -> int | None:
+    """Return how many entries a group has got where the stream does not say it.
+
+    Source: streamEstimateDistanceFromFirstEverEntry() of Redis 7.
+    """
+    if not stream.added or last == stream.last:
+        return stream.added
+    first = stream.entries[0][:2]
+    return int(last == first) if last <= first else None

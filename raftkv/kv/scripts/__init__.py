@@ -1,0 +1,1 @@
+"""Parsers and handlers of EVAL, SCRIPT and FUNCTION; `kv.lua` runs the scripts."""

@@ -1,0 +1,1 @@
+"""The replicated state: keys, history, leases, sessions and memory accounting."""

@@ -1,0 +1,1 @@
+"""Log time and lease time, the two replicated clocks."""

@@ -1,0 +1,1 @@
+"""Membership, leadership transfer and cluster version upgrades."""

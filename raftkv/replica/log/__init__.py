@@ -1,0 +1,1 @@
+"""Durability of the Raft log, and the order of messages around it."""

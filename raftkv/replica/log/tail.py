@@ -1,0 +1,50 @@
+"""The newest entries of a node's log, for people: positions, never contents.
+
+Pure. Who calls: replica.views. Tests: tests/unit/replica/log/test_tail.py.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from raftkv.engine.log import RaftLog
+
+
+class TailEntry(NamedTuple):
+    """One entry, without what is in it.
+
+    Attributes:
+        term: In which it was proposed.
+        kind: One of `engine.ready.KINDS`.
+        size: Bytes of its payload.
+    """
+
+    term: int
+    kind: int
+    size: int
+
+
+class LogTail(NamedTuple):
+    """The newest entries that are in memory, in order.
+
+    Attributes:
+        first_index: Of the first of them; behind the log where there are none.
+        durable_index: Last index up to which the own disk holds everything.
+    """
+
+    first_index: int
+    durable_index: int
+    entries: tuple[TailEntry, ...]
+
+
+def log_tail(log: RaftLog, count_max: int) -> LogTail:
+    """Return at most so many of the newest entries of a log."""
+    last = log.last_index
+    first = max(log.evicted_index, last - count_max) + 1
+    entries = []
+    for index in range(first, last + 1):
+        entry = log.entry_at(index)
+        assert entry is not None
+        command, _, term = entry
+        entries.append(TailEntry(term, command[0], len(command) - 1))
+    return LogTail(first, log.durable_index(), tuple(entries))

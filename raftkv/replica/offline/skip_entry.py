@@ -1,0 +1,96 @@
+"""Finds out what skipping a log entry would lose, and records the skip in a data directory.
+
+The skip is a part of the directory's identity, and nodes link only if they skip the same entries
+(`transport.handshake`). The WAL is not changed. Blocks. Who calls: cli.wal.
+Tests: tests/integration/test_defects.py. Design: docs/adr/0055-a-defect-costs-one-command.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from raftkv.engine.ready import KIND_COMMANDS
+from raftkv.errors import ProtocolError, RaftKvError
+from raftkv.kv.apply.batch_codec import decode_batch
+from raftkv.kv.apply.exactly_once import ONCE_HEAD
+from raftkv.kv.apply.transactions import commands_inside
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.replica.offline.data_dir_reader import read_log
+from raftkv.storage.disk import RealDisk
+from raftkv.storage.encryption_keys import DataKeys
+from raftkv.storage.identity import read_identity, save_identity
+from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
+
+_NEVER_SKIPPED = {
+    Opcode.SET_LEVEL: "it raises the cluster version",
+    Opcode.PART: "it is a part of a large command, which would be executed without it",
+}
+
+
+def lost_commands(directory: str, keys: DataKeys, entry: EntryId) -> list[Command] | None:
+    """Return the commands of an entry, with those of transactions in their places.
+
+    Returns:
+        None if this node has not received the entry.
+
+    Raises:
+        RaftKvError: It must not be skipped, or the directory cannot be read.
+    """
+    index, term = entry
+    snapshot_index, log = read_log(directory, keys)
+    if index <= snapshot_index:
+        raise RaftKvError(
+            f"this node has applied entry {index}: its snapshot reaches {snapshot_index}. Give the "
+            "other nodes what it has, such as more memory, or start it with an empty directory"
+        )
+    record = next((one[0] for one in log.entries if (one[1], one[2]) == (index, term)), None)
+    return None if record is None else commands_of(index, record)
+
+
+def commands_of(index: int, record: bytes) -> list[Command]:
+    """Return the commands of an entry as the WAL holds it; raises as `lost_commands` does."""
+    if record[0] != KIND_COMMANDS:
+        raise RaftKvError(f"entry {index} cannot be skipped: it is a configuration or a no-op")
+    try:
+        commands = list(_flattened(decode_batch(memoryview(record)[1:]).commands))
+    except ProtocolError as error:
+        raise RaftKvError(f"entry {index} cannot be skipped: {error}") from None
+    for command in commands:
+        if command[0] in _NEVER_SKIPPED:
+            raise RaftKvError(f"entry {index} cannot be skipped: {_NEVER_SKIPPED[command[0]]}")
+    return commands
+
+
+def _flattened(commands: Iterable[Command]) -> Iterator[Command]:
+    for command in filter(None, commands):
+        inside: list[Command] = []
+        try:
+            if command[0] == Opcode.ONCE:
+                inside = [command[ONCE_HEAD:]]
+            elif command[0] in (Opcode.EXEC, Opcode.TXN, Opcode.SCRIPTED):
+                inside = commands_inside(command)
+        except (TypeError, IndexError):
+            # A malformed command may be the very reason for the skip.
+            inside = []
+        yield from _flattened(inside) if inside else (command,)
+
+
+def record_skip(directory: str, entry: EntryId) -> None:
+    """Make a stopped node skip an entry from now on; durable on return.
+
+    Raises:
+        RaftKvError: The node runs, or its directory cannot be changed.
+    """
+    disk = RealDisk(directory)
+    disk.lock()
+    try:
+        identity = read_identity(disk)
+        if identity is None:
+            raise RaftKvError(f"{directory} is no data directory of a node")
+        skipped = tuple(sorted({*identity.skipped, entry}))
+        if len(skipped) > SKIPPED_ENTRIES_MAX:
+            raise RaftKvError(f"a cluster can skip at most {SKIPPED_ENTRIES_MAX} entries")
+        save_identity(disk, replace(identity, skipped=skipped))
+    finally:
+        disk.unlock()

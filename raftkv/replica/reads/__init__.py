@@ -1,0 +1,1 @@
+"""Linearizable reads on the leader and on followers."""

@@ -1,0 +1,1 @@
+"""Process housekeeping: garbage collection, worker threads and long commands."""

@@ -1,0 +1,240 @@
+"""Tells the peers that this node is busy but alive, while it executes a long command.
+
+A timer calls `tick` in the middle of the command. A stall lasts from the first tick to the next
+step of the engine or the end of the event loop's pass, so idle time never counts. During a stall
+the node sends busy frames, which make peers wait longer for it and confirm nothing. Past a bound
+it falls silent, and is replaced like a dead node.
+
+Invariant: `tick` changes only this object, sends only what is true between any two steps, and
+raises nothing, because an exception would come out of the interrupted command on one node alone.
+
+Design: docs/adr/0051-a-busy-node-says-so.md. Frame: docs/reference/peer-protocol.md.
+Owner: replica.replica. Tests: tests/unit/replica/runtime/test_stalls.py, tests/sim.
+"""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import dataclass
+from typing import Final
+
+from raftkv.engine.core import RaftCore
+from raftkv.engine.ready import PeerBusy
+from raftkv.errors import ProtocolError
+from raftkv.seams import PEER_BUSY, PEER_RAFT, Clock, Network, Observer
+from raftkv.types import NodeId
+
+FIRST_FRAME_MS: Final = 20
+FRAME_INTERVAL_MS: Final = 50
+# A frame asks peers to wait this many times the stall so far: no tick comes during a call into
+# C, and longer commands make longer calls.
+HOLD_FACTOR: Final = 8
+# Below the silence after which a link counts as lost.
+HOLD_MS_MAX: Final = 1500
+# Limit: how long one stall is announced. Applying gets more, since a new leader would have to
+# apply the same entry.
+APPLY_MS_MAX: Final = 60_000
+OTHER_MS_MAX: Final = 10_000
+# What that bound leaves for other work beside the scripts of a transaction.
+_BESIDE_SCRIPTS_MS: Final = 1000
+# A stall of this length is logged.
+LOGGED_MS: Final = 1000
+
+# Term, hold in milliseconds, flags.
+_FRAME: Final = struct.Struct("<QIB")
+_FLAG_LEADS: Final = 1
+
+
+def encode_busy(term: int, hold_ms: int, *, leads: bool) -> bytes:
+    """Return the body of a busy frame."""
+    return _FRAME.pack(term, hold_ms, _FLAG_LEADS * leads)
+
+
+def decode_busy(node: NodeId, body: bytes) -> PeerBusy:
+    """Return what a busy frame says; a later version may add fields at its end.
+
+    Raises:
+        ProtocolError: It is too short.
+    """
+    if len(body) < _FRAME.size:
+        raise ProtocolError(f"busy frame of {len(body)} bytes")
+    term, hold_ms, flags = _FRAME.unpack_from(body)
+    return PeerBusy(node, term, min(hold_ms, HOLD_MS_MAX), leads=bool(flags & _FLAG_LEADS))
+
+
+@dataclass(slots=True)
+class _Stall:
+    """The stall that is under way.
+
+    Attributes:
+        ticked_ms: Time of the latest tick.
+        announced_ms: Time of the latest frame; that of the first tick before there is one.
+        patience_ms: How long after that the peers wait at least.
+        other_ms_max: The bound for work other than applying.
+        applying_ms: How much of the stall went into applying entries.
+        has_notified: The followers were told what is being applied.
+        failure: Why a frame could not be sent.
+    """
+
+    begun_ms: int
+    ticked_ms: int
+    announced_ms: int
+    patience_ms: int
+    other_ms_max: int
+    applying_ms: int = 0
+    is_announced: bool = False
+    has_notified: bool = False
+    failure: Exception | None = None
+
+    @property
+    def is_past_bound(self) -> bool:
+        """Whether it has lasted too long to be announced."""
+        other_ms = self.ticked_ms - self.begun_ms - self.applying_ms
+        return self.applying_ms > APPLY_MS_MAX or other_ms > self.other_ms_max
+
+
+class Stalls:
+    """Announces the stalls of one node, and measures how long its peers waited for them.
+
+    Attributes:
+        is_applying: Committed entries are being applied; set by the owner.
+    """
+
+    def __init__(
+        self,
+        core: RaftCore,
+        clock: Clock,
+        network: Network,
+        observer: Observer,
+        timeout_ms: int,
+        scripts_ms: int = 0,
+    ) -> None:
+        """Start without a stall.
+
+        Args:
+            core: Of this node; only read.
+            clock: Of this node.
+            network: Carries the frames.
+            observer: Hears of long stalls when they end.
+            timeout_ms: The shortest election timeout.
+            scripts_ms: How long scripts may run at once, if that needs more than the usual bound.
+        """
+        self.is_applying = False
+        self._core = core
+        self._clock = clock
+        self._network = network
+        self._observer = observer
+        self._timeout_ms = timeout_ms
+        self._other_ms_max = max(OTHER_MS_MAX, scripts_ms + _BESIDE_SCRIPTS_MS)
+        self._stall: _Stall | None = None
+        self._covered_ms = 0
+        self._is_closed = False
+        self._waited_ms = self._waited_until_ms = 0
+        self._leader_said_ms: int | None = None
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a stall is under way."""
+        return self._stall is not None
+
+    @property
+    def length_ms(self) -> int:
+        """How long the stall that is under way has lasted; 0 without one."""
+        return 0 if self._stall is None else self._clock.now_ms() - self._stall.begun_ms
+
+    @property
+    def waited_ms(self) -> int:
+        """Total time so far in which this node or its leader was executing a long command."""
+        stall = self._stall
+        if stall is not None and self.length_ms > self._timeout_ms:
+            self._count_wait(stall.begun_ms, self._clock.now_ms())
+        return self._waited_ms
+
+    def _count_wait(self, begun_ms: int, now_ms: int) -> None:
+        """Add a span to `waited_ms`; leader and followers apply a command at the same time."""
+        self._waited_ms += max(0, now_ms - max(begun_ms, self._waited_until_ms))
+        self._waited_until_ms = now_ms
+
+    def note_peer(self, busy: PeerBusy) -> None:
+        """Count the time between the frames of a leader whose stall has become long."""
+        if busy.node != self._core.leader_id or busy.term != self._core.term:
+            return
+        now_ms = self._clock.now_ms()
+        if self._leader_said_ms is not None and now_ms - self._leader_said_ms <= HOLD_MS_MAX:
+            self._count_wait(self._leader_said_ms, now_ms)
+        self._leader_said_ms = now_ms if busy.hold_ms == HOLD_MS_MAX else None
+
+    def tick(self) -> None:
+        """Note that the node is executing something, and send a frame if one is due.
+
+        May interrupt anything except the engine, the network and this object.
+        """
+        if self._is_closed:
+            return
+        stall = self._stall
+        try:
+            now_ms = self._clock.now_ms()
+            if stall is None:
+                self._stall = _Stall(now_ms, now_ms, now_ms, self._timeout_ms, self._other_ms_max)
+            else:
+                self._continue(stall, now_ms)
+        except Exception as error:
+            if stall is not None:
+                stall.failure = error
+
+    def _continue(self, stall: _Stall, now_ms: int) -> None:
+        if self.is_applying:
+            stall.applying_ms += now_ms - stall.ticked_ms
+        stall.ticked_ms = now_ms
+        pause_ms = FRAME_INTERVAL_MS if stall.is_announced else FIRST_FRAME_MS
+        if now_ms - stall.announced_ms < pause_ms or stall.is_past_bound:
+            return
+        hold_ms = min(HOLD_MS_MAX, HOLD_FACTOR * (now_ms - stall.begun_ms))
+        self._announce(hold_ms)
+        self._cover(stall, now_ms)
+        stall.announced_ms, stall.patience_ms = now_ms, hold_ms + self._timeout_ms
+        stall.is_announced = True
+        if self.is_applying and not stall.has_notified:
+            # Otherwise the followers would begin to apply when this node has finished.
+            stall.has_notified = True
+            for node, body in self._core.commit_notices():
+                self._network.send(node, PEER_RAFT, body)
+            self._network.flush()
+
+    def _announce(self, hold_ms: int) -> None:
+        body = encode_busy(self._core.term, hold_ms, leads=self._core.is_leader)
+        self._network.announce(PEER_BUSY, body)
+
+    def _cover(self, stall: _Stall, now_ms: int) -> None:
+        """Count the time since the latest frame, as far as the peers have waited."""
+        self._covered_ms += min(now_ms - stall.announced_ms, stall.patience_ms)
+
+    def end(self) -> None:
+        """End the stall that is under way, if any, and release the peers from waiting."""
+        stall, self._stall = self._stall, None
+        if stall is None:
+            return
+        now_ms = self._clock.now_ms()
+        if stall.is_announced:
+            self._cover(stall, now_ms)
+            if not stall.is_past_bound:
+                self._announce(0)
+        if now_ms - stall.begun_ms > self._timeout_ms:
+            self._count_wait(stall.begun_ms, now_ms)
+        if stall.failure is not None:
+            message = "a busy frame could not be sent"
+            self._observer.event("unexpected_error", message=message, error=repr(stall.failure))
+        if now_ms - stall.begun_ms >= LOGGED_MS:
+            self._observer.event("busy", duration_ms=now_ms - stall.begun_ms)
+
+    def take_ms(self) -> int:
+        """End the stall; return how long the peers were made to wait since the last call."""
+        if self._stall is not None:
+            self.end()
+        covered_ms, self._covered_ms = self._covered_ms, 0
+        return covered_ms
+
+    def close(self) -> None:
+        """Send nothing any more: the node has stopped."""
+        self._is_closed = True
+        self._stall = None

@@ -1,0 +1,1 @@
+"""Taking and transferring snapshots, and checking that replicas agree."""

@@ -1,0 +1,1 @@
+"""Proposing, applying and answering writes."""

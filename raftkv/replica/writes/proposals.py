@@ -1,0 +1,536 @@
+"""What clients asked to have replicated: runs, batches, and their answers.
+
+A run is a list of consecutive commands of one connection with one slot for all
+its answers. All runs of a turn become one batch, which is one log entry, unless
+it would exceed the limits of an entry. Bookkeeping is per run and per batch,
+never per command.
+
+Every slot is answered exactly once: with results, or with a failure that says
+whether the commands may have been executed. An answer is final; a batch that
+timed out and is committed later is applied, and answered to nobody.
+
+Owner: replica.replica. Tests: tests/unit/replica/writes/test_proposals.py.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import deque
+from collections.abc import Callable, Sequence
+from itertools import chain
+from operator import itemgetter
+from typing import Any, Final
+
+from raftkv.config.schema import Limits
+from raftkv.engine.ready import Proposal
+from raftkv.kv.apply.batch_codec import decodes_alike
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, Rehearsal, has_script
+from raftkv.replica.ports import Stopwatch
+from raftkv.replica.writes.chunked_proposals import LargeRuns, asker_of, bytes_of
+from raftkv.replica.writes.delivery import deliver
+from raftkv.seams import TIMEOUT, Failure, Slot
+
+Command = tuple[Any, ...]
+Encode = Callable[[Sequence[Command]], bytes]
+
+# Longest time for which scripts of several clients run one after the other before the
+# followers hear from the leader again.
+SCRIPTS_MS: Final = 20
+
+_HEADER_BYTES_MAX: Final = 9
+_MARK: Final = int(Opcode.MARK)
+_commands_of = itemgetter(1)
+Run = tuple[Slot, list[Command]]
+
+
+class _PartedRun:
+    """Answers of a run that was spread over several entries.
+
+    Attributes:
+        reply_bytes: What the replies of its scripts count for so far.
+    """
+
+    __slots__ = ("_failure", "_results", "_slot", "_waiting", "asker", "reply_bytes")
+
+    def __init__(self, slot: Slot, parts: int) -> None:
+        self.asker = asker_of(slot)
+        self._slot: Slot | None = slot
+        self._waiting = parts
+        self._results: list[object] = []
+        self._failure: Failure | None = None
+        self.reply_bytes = 0
+
+    def split_last(self) -> None:
+        """Expect one more part: the last one, which is not proposed yet, becomes two."""
+        self._waiting += 1
+
+    def resolve(self, results: Sequence[object]) -> None:
+        """Take the results of the next part; entries are applied in order."""
+        self._results.extend(results)
+        self._part_ended()
+
+    def fail(self, failure: Failure) -> None:
+        """Fail the whole run, definitely only if no part of it was applied."""
+        self._failure = self._failure or failure
+        if failure.definite:
+            # Another part may be committed and not handed out yet.
+            self._part_ended()
+        elif self._slot is not None:
+            slot, self._slot = self._slot, None
+            slot.fail(failure)
+
+    def _part_ended(self) -> None:
+        self._waiting -= 1
+        if self._waiting > 0 or self._slot is None:
+            return
+        slot, self._slot = self._slot, None
+        failure = self._failure
+        if failure is None:
+            slot.resolve(self._results)
+        else:
+            slot.fail(Failure(failure.reason, definite=False) if self._results else failure)
+
+
+class Batch:
+    """The runs of one proposed entry; travels through the engine as its token.
+
+    Attributes:
+        runs: Slots, and the number of commands of each.
+        commands: Of all runs, if they are what decoding the entry gives; else None.
+        size: Bytes of the payload.
+        deadline_ms: Boot time at which the runs are answered whatever happens.
+        answered: The runs have their answers.
+        ended: The fate of the entry is known.
+        begun_s: When it was proposed, on the stopwatch.
+        answers: Results of scripts, by their places among the commands.
+        messages: What scripts have published, for when the entry is applied.
+    """
+
+    __slots__ = (
+        "answered",
+        "answers",
+        "begun_s",
+        "commands",
+        "deadline_ms",
+        "ended",
+        "messages",
+        "runs",
+        "size",
+    )
+
+    def __init__(
+        self,
+        runs: list[tuple[Slot, int]],
+        commands: list[Command] | None,
+        size: int,
+        deadline_ms: int,
+    ) -> None:
+        self.runs = runs
+        self.commands = commands
+        self.size = size
+        self.deadline_ms = deadline_ms
+        self.answered = False
+        self.ended = False
+        self.begun_s = 0.0
+        self.answers: dict[int, object] = {}
+        self.messages: list[list[bytes]] = []
+
+
+class Batches:
+    """Runs waiting for the next turn, and batches waiting for their fate.
+
+    Attributes:
+        cuts_up: Commands that are too large for an entry go in parts.
+        has_scripts: A script is in one of the runs that wait.
+        uncommitted_bytes: What was proposed and is not known to be committed or lost.
+    """
+
+    def __init__(
+        self,
+        limits: Limits,
+        request_timeout_ms: int,
+        stopwatch: Stopwatch | None = None,
+        *,
+        make_number: Callable[[], int] | None = None,
+        wake: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Start with nothing.
+
+        Args:
+            limits: Of entries.
+            request_timeout_ms: After which a run is answered whatever happens.
+            stopwatch: Told how long runs take.
+            make_number: Names commands that are cut up, never two alike; counts where none.
+            wake: Asks for another turn.
+        """
+        self._limits = limits
+        make_number = make_number or itertools.count(1).__next__
+        self._large = LargeRuns(limits.append_bytes_max, request_timeout_ms, make_number, wake)
+        self._wake = wake
+        self._looks_until_ms = 0
+        self.cuts_up = False
+        self._stopwatch = stopwatch
+        self._timeout_ms = request_timeout_ms
+        self._runs: list[Run] = []
+        self._held_up_ms: int | None = None
+        self._pending: deque[Batch] = deque()
+        self._errors: list[str] = []
+        self.has_scripts = False
+        self.uncommitted_bytes = 0
+
+    @property
+    def has_new(self) -> bool:
+        """Whether a run waits for the next turn, or has parts on their way.
+
+        Also those have to be failed as soon as this node leads no longer: what a later term
+        made of them, nobody would expect.
+        """
+        return bool(self._runs or self._large.waiting)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether so much is under way that more input would only pile up."""
+        limit = self._limits.uncommitted_bytes_max
+        return self.uncommitted_bytes >= limit // 2 or self._large.queue_bytes >= limit
+
+    @property
+    def new_count(self) -> int:
+        """How many runs wait for the next turn."""
+        return len(self._runs)
+
+    @property
+    def pending(self) -> bool:
+        """Whether a batch waits for its fate."""
+        return bool(self._pending)
+
+    def add(self, commands: list[Command], slot: Slot) -> None:
+        """Take one run into the next turn's batch."""
+        if self._large.waiting and self._large.keep_behind((slot, commands)):
+            return
+        self._runs.append((slot, commands))
+        for command in commands:
+            if command[0] in SCRIPTING_OPCODES and not self.has_scripts:
+                self.has_scripts = has_script(command)
+
+    def expect_large(self, now_ms: int) -> None:
+        """Look for commands that have to be cut up before they are encoded, for some time."""
+        self._looks_until_ms = now_ms + self._timeout_ms
+
+    def hold_up(self, now_ms: int) -> None:
+        """Let the time of what waits begin, because it cannot be proposed in this turn."""
+        if self._runs and self._held_up_ms is None:
+            self._held_up_ms = now_ms
+
+    def take(self, now_ms: int, encode: Encode) -> list[Proposal]:
+        """Turn everything that waits into proposals."""
+        proposals: list[Proposal] = []
+        runs, self._runs = self._runs, []
+        large = self._large
+        if self.cuts_up and now_ms < self._looks_until_ms:
+            runs = self._set_aside(runs, now_ms)
+        if large.waiting:
+            self._take_large(now_ms, encode, proposals)
+        now_ms = self._waiting_since(now_ms)
+        if (
+            large.waiting
+            or sum(map(len, map(_commands_of, runs))) > self._limits.batch_commands_max
+        ):
+            self._encode_groups(runs, now_ms, encode, proposals)
+        elif runs:
+            self._encode_group(runs, now_ms, encode, proposals)
+        if large.is_due:
+            self._wake()
+        return proposals
+
+    def _encode_groups(
+        self, runs: list[Run], now_ms: int, encode: Encode, proposals: list[Proposal]
+    ) -> None:
+        """Propose runs that may fill several batches, or have to wait for a large one."""
+        large = self._large
+        group: list[Run] = []
+        count = 0
+        for slot, commands in runs:
+            if group and count + len(commands) > self._limits.batch_commands_max:
+                self._encode_group(group, now_ms, encode, proposals)
+                group, count = [], 0
+            if large.waiting and large.keep_behind((slot, commands)):
+                continue
+            group.append((slot, commands))
+            count += len(commands)
+        if group:
+            self._encode_group(group, now_ms, encode, proposals)
+
+    def _encode_group(
+        self,
+        group: list[Run],
+        now_ms: int,
+        encode: Encode,
+        proposals: list[Proposal],
+    ) -> None:
+        if len(group) == 1:
+            commands = group[0][1]
+        else:
+            commands = list(chain.from_iterable(map(_commands_of, group)))
+        payload = encode(commands)
+        limits = self._limits
+        if len(payload) > limits.batch_bytes_max and self.cuts_up:
+            rest = self._set_aside(group, now_ms)
+            if len(rest) < len(group):
+                del payload
+                if rest:
+                    self._encode_group(rest, now_ms, encode, proposals)
+                return
+        if len(commands) > 1 and (
+            len(payload) > limits.batch_bytes_max or len(commands) > limits.batch_commands_max
+        ):
+            count = -(-len(payload) // limits.batch_bytes_max)
+            # It may be much, and is made again in parts.
+            del payload
+            for part in _parts(group, count):
+                self._encode_group(part, now_ms, encode, proposals)
+            return
+        proposals.append(Proposal(payload, self._begin(group, commands, len(payload), now_ms)))
+
+    def _set_aside(self, group: list[Run], now_ms: int) -> list[Run]:
+        """Let the runs go in parts that are too large, and return the others."""
+        rest: list[Run] = []
+        for run in group:
+            if self._large.waiting and self._large.keep_behind(run):
+                continue
+            if any(map(self._is_large, run[1])):
+                self._large.add(run, now_ms, self._is_large)
+            else:
+                rest.append(run)
+        return rest
+
+    def _is_large(self, command: Command) -> bool:
+        """Whether a command has to be cut up; what scripts are given is not in the log."""
+        return not has_script(command) and bytes_of(command) > self._limits.batch_bytes_max
+
+    def _take_large(self, now_ms: int, encode: Encode, proposals: list[Proposal]) -> None:
+        """Propose the parts that may leave, and what they make whole."""
+        parts, whole = self._large.take(now_ms)
+        for run, part in parts:
+            payload = encode([part])
+            batch = self._begin([(run, [part])], [part], len(payload), now_ms)
+            proposals.append(Proposal(payload, batch))
+        if whole is not None:
+            if any(map(has_script, whole.commands)):
+                # Scripts never go into the log; they wait for a rehearsal.
+                self.add(whole.commands, whole.slot)
+            else:
+                group = [(whole.slot, whole.commands)]
+                self._encode_group(group, whole.since_ms, encode, proposals)
+            for slot, commands in whole.behind:
+                # In the next turn: a script may be among them.
+                self.add(commands, slot)
+            self._wake()
+
+    def _begin(
+        self,
+        group: list[Run],
+        commands: list[Command],
+        size: int,
+        now_ms: int,
+    ) -> Batch:
+        """Note a batch that is about to be proposed."""
+        runs = [(slot, len(run)) for slot, run in group]
+        kept = commands if decodes_alike(commands) else None
+        batch = Batch(runs, kept, size, now_ms + self._timeout_ms)
+        if self._stopwatch is not None:
+            batch.begun_s = self._stopwatch.begin()
+        self._pending.append(batch)
+        self.uncommitted_bytes += batch.size
+        return batch
+
+    def _waiting_since(self, now_ms: int) -> int:
+        """Return when the time of what waits began."""
+        if self._held_up_ms is not None:
+            now_ms, self._held_up_ms = self._held_up_ms, None
+        return now_ms
+
+    def take_rehearsed(
+        self, now_ms: int, rehearsal: Rehearsal, encode: Encode, clock_ms: Callable[[], int]
+    ) -> tuple[bytes, Batch]:
+        """Make one entry of what waits, as far as it has room.
+
+        Args:
+            now_ms: Monotonic time.
+            rehearsal: Runs the scripts, and all that is in front of them.
+            encode: Makes the payload, with the times and the seed of the rehearsal.
+            clock_ms: A clock, for how long that may take.
+
+        Returns:
+            The payload, and its batch. What is left waits on.
+        """
+        now_ms = self._waiting_since(now_ms)
+        ends_ms = clock_ms() + SCRIPTS_MS
+        limits = self._limits
+        if self.cuts_up:
+            self._runs = self._set_aside(self._runs, now_ms)
+        left = _count_to_last_script(self._runs)
+        waiting, self._runs = deque(self._runs), []
+        group: list[Run] = []
+        entry: list[Command] = []
+        answers: dict[int, object] = {}
+        size = 0
+        while left:
+            slot, commands = waiting.popleft()
+            left -= 1
+            first = len(entry)
+            # The node of the client looks for the answers in the log if this one dies.
+            is_marked = commands[0][0] == _MARK
+            rehearsal.answer_to(asker_of(slot), slot.reply_bytes if type(slot) is _PartedRun else 0)
+            for position, command in enumerate(commands):
+                if entry and (
+                    size > limits.batch_bytes_max
+                    or len(entry) >= limits.batch_commands_max
+                    or clock_ms() > ends_ms
+                ):
+                    if position:
+                        slot = _split(slot, rehearsal.reply_bytes)
+                    waiting.appendleft((slot, commands[position:]))
+                    left = 0
+                    break
+                rehearsed = rehearsal.perform(command, keeps_answer=is_marked)
+                if rehearsed.answers:
+                    answers[len(entry)] = rehearsed.result
+                entry.append(rehearsed.command)
+                size += rehearsed.size or _encoded_bytes_max(command)
+            if len(entry) > first:
+                group.append((slot, entry[first:]))
+        self.has_scripts = _count_to_last_script(waiting) > 0
+        # No script sees what is behind the last one, so that needs no rehearsal.
+        while waiting and not self.has_scripts:
+            commands = waiting[0][1]
+            size += sum(map(_encoded_bytes_max, commands))
+            count = len(entry) + len(commands)
+            if size > limits.batch_bytes_max or count > limits.batch_commands_max:
+                break
+            group.append(waiting.popleft())
+            entry += commands
+        self._runs = [*waiting]
+        payload = encode(entry)
+        batch = self._begin(group, entry, len(payload), now_ms)
+        batch.answers = answers
+        return payload, batch
+
+    def resolve(self, batch: Batch, results: Sequence[object]) -> None:
+        """Answer the runs of an applied batch."""
+        self._end(batch)
+        if not self._close(batch):
+            return
+        if batch.answers:
+            results = list(results)
+            for place, answer in batch.answers.items():
+                results[place] = answer
+        position = 0
+        for slot, count in batch.runs:
+            # Why contain: an answer that cannot be delivered says nothing about
+            # the entry, which is applied on every node alike.
+            try:
+                deliver(slot, results[position : position + count])
+            except Exception as error:
+                self._errors.append(f"{type(error).__name__}: {error}")
+            position += count
+        if self._stopwatch is not None:
+            self._stopwatch.end(batch.begun_s, len(batch.runs))
+
+    def take_errors(self) -> list[str]:
+        """Return what went wrong in delivering answers since the last call."""
+        errors = self._errors
+        if errors:
+            self._errors = []
+        return errors
+
+    def fail(self, batch: Batch, failure: Failure) -> None:
+        """Answer the runs of a batch that will have no result here."""
+        self._end(batch)
+        self._answer(batch, failure)
+
+    def fail_new(self, failure: Failure) -> None:
+        """Answer the runs that were not proposed."""
+        self._held_up_ms = None
+        self.has_scripts = False
+        runs, self._runs = self._runs, []
+        for slot, _ in runs:
+            slot.fail(failure)
+        self._large.fail_all(failure)
+
+    def expire(self, now_ms: int) -> None:
+        """Answer batches whose time is over; they may still be applied."""
+        while self._pending and self._pending[0].deadline_ms <= now_ms:
+            self._answer(self._pending[0], TIMEOUT)
+        self._large.expire(now_ms)
+
+    def postpone(self, stalled_ms: int) -> None:
+        """Extend all deadlines by a time in which this node could not have answered."""
+        for batch in self._pending:
+            batch.deadline_ms += stalled_ms
+        for large in self._large.waiting:
+            large.since_ms += stalled_ms
+        if self._held_up_ms is not None:
+            self._held_up_ms += stalled_ms
+
+    def next_deadline_ms(self) -> int | None:
+        """Return when `expire` has something to do."""
+        first = self._pending[0].deadline_ms if self._pending else None
+        if not self._large.waiting:
+            return first
+        large = self._large.next_deadline_ms()
+        return large if first is None or (large is not None and large < first) else first
+
+    def _answer(self, batch: Batch, failure: Failure) -> None:
+        if self._close(batch):
+            for slot, _ in batch.runs:
+                slot.fail(failure)
+
+    def _end(self, batch: Batch) -> None:
+        # Why not when it is answered: what timed out is in the log all the same,
+        # and the limit is on the log.
+        if not batch.ended:
+            batch.ended = True
+            self.uncommitted_bytes -= batch.size
+
+    def _close(self, batch: Batch) -> bool:
+        if batch.answered:
+            return False
+        batch.answered = True
+        while self._pending and self._pending[0].answered:
+            self._pending.popleft()
+        return True
+
+
+def _split(slot: Slot, reply_bytes: int) -> _PartedRun:
+    """Return the slot for both parts of a run with scripts; a pipeline may have a thousand."""
+    if type(slot) is _PartedRun:
+        slot.split_last()
+    else:
+        slot = _PartedRun(slot, 2)
+    slot.reply_bytes = reply_bytes
+    return slot
+
+
+def _encoded_bytes_max(command: Command) -> int:
+    """Return the most that a command takes of an entry: each word has a header."""
+    return bytes_of(command) + _HEADER_BYTES_MAX * len(command)
+
+
+def _count_to_last_script(runs: Sequence[Run]) -> int:
+    """Return how many runs there are up to the last one that holds a script."""
+    for behind, (_, commands) in enumerate(reversed(runs)):
+        if any(map(has_script, commands)):
+            return len(runs) - behind
+    return 0
+
+
+def _parts(group: list[Run], count: int) -> list[list[Run]]:
+    """Split between runs, into about so many parts, or a single run between its commands."""
+    if len(group) > 1:
+        size = -(-len(group) // max(2, count))
+        return [group[first : first + size] for first in range(0, len(group), size)]
+    slot, commands = group[0]
+    parted = _PartedRun(slot, 2)
+    middle = len(commands) // 2
+    return [[(parted, commands[:middle])], [(parted, commands[middle:])]]

@@ -1,0 +1,1 @@
+"""Authentication, the ACL log, quotas and rate limits."""

@@ -1,0 +1,1 @@
+"""Blocking commands such as BLPOP and XREAD BLOCK."""

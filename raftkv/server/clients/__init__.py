@@ -1,0 +1,1 @@
+"""Per-client state, reply buffers and client limits."""

@@ -1,0 +1,37 @@
+"""Which requests of other clients a user may see in MONITOR and SLOWLOG.
+
+A request shows keys and values, so its viewer must be allowed both to send it and to read
+every key in it. A script may write its arguments to any key.
+
+Pure. Callers: `monitors`, `slow_log`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv.kv.acl.checker import Judge
+from raftkv.kv.acl.requests import requests_in
+from raftkv.kv.catalog.key_specs import key_places, name_of
+
+_SCRIPTS: Final = frozenset(b"EVAL EVALSHA FCALL EVAL_RO EVALSHA_RO FCALL_RO".split())
+
+
+def may_see(judge: Judge | None, words: Sequence[bytes], *, is_whole: bool = True) -> bool:
+    """Whether a user may see a request.
+
+    Args:
+        judge: The user's rights; None for all rights.
+        words: A request of a known command.
+        is_whole: False if the request was cut, so that not all of its keys are known.
+    """
+    if judge is None:
+        return True
+    if judge.refusal(words) is not None:
+        return False
+    if judge.may_read_all_keys:
+        return True
+    if not is_whole or any(name in _SCRIPTS for name, _ in requests_in(name_of(words), words)):
+        return False
+    return all(judge.may_read(words[place]) for place in key_places(words) if place < len(words))

@@ -1,0 +1,1 @@
+"""What the server knows about the cluster: leader, topology and addresses."""

@@ -1,0 +1,1 @@
+"""Commands that a node answers itself, without the log."""

@@ -1,0 +1,132 @@
+"""ACL, as far as a node answers by itself; users are changed and described by the store."""
+
+from __future__ import annotations
+
+import secrets
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.acl.command_sets import CATEGORIES, CATEGORIES_OF
+from raftkv.kv.catalog.arguments import integer_argument
+from raftkv.server.net.connection import ClientConnection
+from raftkv.types import Pairs
+
+_BITS: Final = 256
+_BITS_MAX: Final = 4096
+_WRONG_BITS: Final = (
+    "ERR ACL GENPASS argument must be the number of bits for the output password, a positive "
+    f"number up to {_BITS_MAX}"
+)
+_SHOWN: Final = 10
+
+HELP: Final = """ACL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+CAT [<category>]
+    List the categories of commands, or the commands that belong to <category>.
+DELUSER <username> [<username> ...]
+    Remove users, and end their connections.
+DRYRUN <username> <command> [<arg> ...]
+    Tell whether a user may send a request, without carrying it out.
+GETUSER <username>
+    Describe a user.
+GENPASS [<bits>]
+    Make a password of 256 bits, or of another number.
+LIST
+    List the users with their rules.
+LOAD
+    Refused: there is no file of users.
+LOG [<count> | RESET]
+    Return what this node has refused lately, and to whom.
+SAVE
+    Accepted for compatibility: users are in the log.
+SETUSER <username> [<rule> ...]
+    Make or change a user, on all nodes.
+USERS
+    List the names of the users.
+WHOAMI
+    Return the user of this connection.
+HELP
+    Print this help."""
+
+
+def handle_whoami(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """ACL WHOAMI"""
+    return connection.session.user
+
+
+def handle_cat(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """ACL CAT [category]"""
+    if len(arguments) == 2:
+        return [name.encode() for name in CATEGORIES]
+    if len(arguments) > 3:
+        raise CommandError(_wrong_number("CAT"))
+    wanted = arguments[2].decode("utf-8", "surrogateescape")
+    if wanted.lower() not in CATEGORIES:
+        raise CommandError(f"ERR Unknown category '{wanted}'")
+    return [name.encode() for name, found in CATEGORIES_OF.items() if wanted.lower() in found]
+
+
+def _wrong_number(subcommand: str) -> str:
+    return f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try ACL HELP."
+
+
+def handle_genpass(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """ACL GENPASS [bits]"""
+    if len(arguments) > 3:
+        raise CommandError(_wrong_number("GENPASS"))
+    bits = integer_argument(arguments[2]) if len(arguments) == 3 else _BITS
+    if not 0 < bits <= _BITS_MAX:
+        raise CommandError(_WRONG_BITS)
+    digits = -(-bits // 4)
+    return secrets.token_hex(digits)[:digits].encode()
+
+
+def handle_log(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """ACL LOG [count | RESET]"""
+    denials = connection.service.denials
+    if len(arguments) > 3:
+        raise CommandError(_wrong_number("LOG"))
+    if len(arguments) == 3 and arguments[2].upper() == b"RESET":
+        denials.clear()
+        return "OK"
+    count = integer_argument(arguments[2]) if len(arguments) == 3 else _SHOWN
+    now_ms = connection.service.clock.now_ms()
+    return [
+        Pairs(
+            (
+                *(b"count", entry.count),
+                *(b"reason", entry.reason.encode()),
+                *(b"context", entry.context.encode()),
+                *(b"object", entry.subject),
+                *(b"username", entry.user),
+                *(b"age-seconds", (now_ms - entry.updated_ms) / 1000),
+                *(b"client-info", entry.client),
+            )
+        )
+        for entry in denials.entries[: max(count, 0)]
+    ]
+
+
+def handle_save(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """ACL SAVE"""
+    return "OK"
+
+
+def handle_load(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """ACL LOAD"""
+    raise CommandError("ERR users are in the log of the cluster: there is no file to load")
+
+
+def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """ACL HELP"""
+    return HELP.split("\n")
+
+
+HANDLERS = {
+    "acl|whoami": handle_whoami,
+    "acl|cat": handle_cat,
+    "acl|genpass": handle_genpass,
+    "acl|log": handle_log,
+    "acl|save": handle_save,
+    "acl|load": handle_load,
+    "acl|help": handle_help,
+}

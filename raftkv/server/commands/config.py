@@ -1,0 +1,75 @@
+"""CONFIG: settings under the names that Redis' clients and tools ask for.
+
+What each name means is in `redis_settings`. All new values of a request are put in force, or none.
+"""
+
+from __future__ import annotations
+
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.glob_match import compile_pattern
+from raftkv.server.commands.config_parameters import SETTINGS, Change
+from raftkv.server.net.connection import ClientConnection
+
+HELP = """CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+GET <pattern> [<pattern> ...]
+    Return parameters matching the glob-like <pattern> and their values.
+SET <directive> <value> [<directive> <value> ...]
+    Set the configuration <directive> to <value> until the node stops.
+RESETSTAT
+    Reset statistics reported by the INFO command.
+HELP
+    Print this help."""
+
+
+def handle_get(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """CONFIG GET pattern [pattern ...]"""
+    matchers = [compile_pattern(pattern.lower()) for pattern in arguments[2:]]
+    return {
+        name.encode(): setting.value(connection.service).encode()
+        for name, setting in SETTINGS.items()
+        if any(matches(name.encode()) for matches in matchers)
+    }
+
+
+def handle_set(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """CONFIG SET name value [name value ...]"""
+    if len(arguments) % 2:
+        raise CommandError("ERR wrong number of arguments for 'config|set' command")
+    changes: dict[str, Change] = {}
+    for position in range(2, len(arguments), 2):
+        shown = arguments[position].decode("utf-8", "surrogateescape")
+        name, value = shown.lower(), arguments[position + 1].decode("utf-8", "surrogateescape")
+        if name not in SETTINGS:
+            raise CommandError(
+                f"ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
+            )
+        try:
+            if name in changes:
+                raise ValueError("duplicate parameter")
+            changes[name] = SETTINGS[name].prepare(connection.service, value)
+        except ValueError as error:
+            raise CommandError(
+                f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}"
+            ) from None
+    for change in changes.values():
+        change()
+    return "OK"
+
+
+def handle_resetstat(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """CONFIG RESETSTAT"""
+    connection.service.reset_counters()
+    return "OK"
+
+
+def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """CONFIG HELP"""
+    return HELP.split("\n")
+
+
+HANDLERS = {
+    "config|get": handle_get,
+    "config|set": handle_set,
+    "config|resetstat": handle_resetstat,
+    "config|help": handle_help,
+}

@@ -1,0 +1,302 @@
+"""INFO, ROLE and TIME: facts and counters of this node in the form of Redis.
+
+A section is a function that returns its fields in order. Fields of Redis appear
+only where something here corresponds to them; what monitoring tools insist on
+(`loading`, `maxmemory`, ...) is answered truthfully. `INFO raft` holds our own.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import resource
+import sys
+from collections.abc import Callable
+
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.resp.encoder import Verbatim
+from raftkv.server.cluster.topology import cluster_node_id, shard_nodes, split_host_port
+from raftkv.server.commands.connection import REDIS_VERSION
+from raftkv.server.commands.raft import status_of
+from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, peak_bytes, resident_bytes
+from raftkv.server.net.connection import ClientConnection
+from raftkv.types import Member
+
+Fields = dict[str, object]
+
+
+def _human(size: int) -> str:
+    """Show a size as Redis does: 942.91K, 11.73M."""
+    if size < 1024:
+        return f"{size}B"
+    power = min((size.bit_length() - 1) // 10, 4)
+    return f"{size / 1024**power:.2f}{'BKMGT'[power]}"
+
+
+def _server(connection: ClientConnection) -> Fields:
+    service = connection.service
+    from raftkv import __version__
+
+    now_ms = service.clock.now_ms()
+    uptime = (now_ms - service.started_ms) // 1000
+    return {
+        "redis_version": REDIS_VERSION,
+        "raftkv_version": __version__,
+        "redis_mode": "cluster",
+        "os": f"{platform.system()} {platform.release()} {platform.machine()}",
+        "arch_bits": 64 if sys.maxsize > 2**32 else 32,
+        "process_id": os.getpid(),
+        "run_id": service.run_id,
+        "tcp_port": service.port,
+        "server_time_usec": service.clock.wall_ms() * 1000,
+        "uptime_in_seconds": uptime,
+        "uptime_in_days": uptime // 86_400,
+    }
+
+
+def _clients(connection: ClientConnection) -> Fields:
+    service = connection.service
+    return {
+        "connected_clients": len(service.clients),
+        "maxclients": service.clients.places,
+        "blocked_clients": len(service.blocked),
+        "pubsub_clients": sum(one.session.is_subscribed for one in service.clients.all()),
+        "tracking_clients": len(service.tracking),
+        "held_clients": len(service.holding.streams),
+        "transaction_queue_bytes": service.allowance.used_bytes,
+    }
+
+
+def _memory(connection: ClientConnection) -> Fields:
+    service = connection.service
+    resident, peak = resident_bytes(), peak_bytes()
+    status = service.replica.status()
+    return {
+        "used_memory": resident,
+        "used_memory_human": _human(resident),
+        "used_memory_rss": resident,
+        "used_memory_rss_human": _human(resident),
+        "used_memory_peak": peak,
+        "used_memory_peak_human": _human(peak),
+        "used_memory_dataset": status.dataset_bytes,
+        "used_memory_dataset_human": _human(status.dataset_bytes),
+        "maxmemory": status.dataset_bytes_max,
+        "maxmemory_human": _human(status.dataset_bytes_max),
+        "maxmemory_policy": "noeviction",
+        "total_system_memory": SYSTEM_BYTES,
+        "total_system_memory_human": _human(SYSTEM_BYTES),
+        # Both are what the system says; Python does not tell what it has asked for.
+        "mem_fragmentation_ratio": "1.00",
+        "mem_clients_normal": service.clients.memory.held_bytes,
+    }
+
+
+def _persistence(connection: ClientConnection) -> Fields:
+    service = connection.service
+    status = service.replica.status()
+    saving = status.saving
+    return {
+        "loading": 0,
+        "aof_enabled": 1,
+        "aof_last_write_status": "err" if status.disk_full else "ok",
+        # The snapshots of this node.
+        "rdb_changes_since_last_save": saving.changes,
+        "rdb_bgsave_in_progress": int(saving.in_progress),
+        "rdb_last_save_time": service.saves.last_ms // 1000,
+        "rdb_last_bgsave_status": "err" if saving.failed else "ok",
+        "rdb_last_bgsave_time_sec": saving.duration_ms // 1000,
+        "raft_sync": service.config.durability.sync,
+        "raft_snapshot_index": status.snapshot_index,
+    }
+
+
+def _stats(connection: ClientConnection) -> Fields:
+    service = connection.service
+    statistics = service.statistics
+    status = service.replica.status()
+    hits, misses, expired = service.key_counts(status)
+    return {
+        "total_connections_received": statistics.connections_accepted,
+        "total_commands_processed": sum(spec.total_calls for spec in service.table.all()),
+        "instantaneous_ops_per_sec": service.rates.commands,
+        "total_net_input_bytes": statistics.bytes_received,
+        "total_net_output_bytes": statistics.bytes_sent,
+        "instantaneous_input_kbps": f"{service.rates.bytes_received / 1024:.2f}",
+        "instantaneous_output_kbps": f"{service.rates.bytes_sent / 1024:.2f}",
+        "rejected_connections": statistics.connections_refused + statistics.connections_limited,
+        "total_error_replies": statistics.error_replies,
+        "expired_keys": expired,
+        "evicted_keys": 0,
+        "evicted_clients": statistics.connections_evicted,
+        "keyspace_hits": hits,
+        "keyspace_misses": misses,
+        "pubsub_channels": len(service.subscriptions.channels),
+        "pubsub_patterns": len(service.subscriptions.patterns),
+        "pubsubshard_channels": len(service.subscriptions.shard_channels),
+        "kv_watches": service.watches.count,
+        "messages_published": statistics.messages_published,
+        "messages_received": statistics.messages_received,
+        "messages_dropped": statistics.messages_dropped,
+        "messages_pushed": statistics.messages_pushed,
+        "connections_closed_slow": statistics.connections_closed_slow,
+        "connections_closed_idle": statistics.connections_closed_idle,
+        "connections_limited": statistics.connections_limited,
+        "requests_limited": statistics.requests_limited,
+        "reads_delayed": statistics.reads_delayed,
+        "protocol_errors": statistics.protocol_errors,
+        "forwards_sent": statistics.forwards_sent,
+        "forwards_received": statistics.forwards_received,
+    }
+
+
+def _replication(connection: ClientConnection) -> Fields:
+    service = connection.service
+    replica = service.replica
+    status = replica.status()
+    nodes = shard_nodes(service.situation)
+    cluster_id = status.configuration.cluster_id
+    fields: Fields = {"role": "master" if replica.is_leader else "slave"}
+    if replica.is_leader:
+        matches = {peer.id: peer for peer in status.peers}
+        others = [node for node in nodes if not node.is_self]
+        fields["connected_slaves"] = len([peer for peer in status.peers if peer.connected])
+        for position, node in enumerate(others):
+            peer = matches.get(node.member.id)
+            state = "online" if peer is not None and peer.connected else "offline"
+            offset = peer.match_index if peer is not None else 0
+            # Seconds, as in Redis: monitoring takes it for that. Entries are in `raftkv status`.
+            lag = peer.silent_ms // 1000 if peer is not None else 0
+            host, port = _host_and_port(connection, node.member)
+            fields[f"slave{position}"] = (
+                f"ip={host},port={port},state={state},offset={offset},lag={lag}"
+            )
+    else:
+        master = nodes[0] if nodes and not nodes[0].is_self else None
+        host, port = ("", 0) if master is None else _host_and_port(connection, master.member)
+        fields["master_host"], fields["master_port"] = host, port
+        fields["master_link_status"] = "up" if replica.has_leader else "down"
+        fields["slave_repl_offset"] = status.last_index
+        fields["slave_read_only"] = 1
+        fields["connected_slaves"] = 0
+    fields["master_replid"] = cluster_node_id(cluster_id)
+    fields["master_repl_offset"] = status.commit_index
+    return fields
+
+
+def _cpu(_: ClientConnection) -> Fields:
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    return {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"}
+
+
+def _commandstats(connection: ClientConnection) -> Fields:
+    # Why no durations: a command has none of its own, it is carried out in batches.
+    return {
+        f"cmdstat_{spec.name}": f"calls={spec.total_calls},usec=0,usec_per_call=0.00,"
+        f"rejected_calls={spec.rejected},failed_calls=0"
+        for spec in connection.service.table.all()
+        if spec.total_calls or spec.rejected
+    }
+
+
+def _cluster(_: ClientConnection) -> Fields:
+    return {"cluster_enabled": 1}
+
+
+def _keyspace(connection: ClientConnection) -> Fields:
+    service = connection.service
+    status = service.replica.status()
+    fields: Fields = {}
+    counts = service.replica.read_stale((int(Opcode.DBSIZE), None))
+    for database, keys, expiring in counts if isinstance(counts, list) else ():
+        average = status.ttl_ms_average if expiring else 0
+        fields[f"db{database}"] = f"keys={keys},expires={expiring},avg_ttl={average}"
+    return fields
+
+
+def _raft(connection: ClientConnection) -> Fields:
+    return dict(status_of(connection))
+
+
+_SECTIONS: dict[str, Callable[[ClientConnection], Fields]] = {
+    "server": _server,
+    "clients": _clients,
+    "memory": _memory,
+    "persistence": _persistence,
+    "stats": _stats,
+    "replication": _replication,
+    "cpu": _cpu,
+    "commandstats": _commandstats,
+    "cluster": _cluster,
+    "keyspace": _keyspace,
+    "raft": _raft,
+}
+_DEFAULT = tuple(name for name in _SECTIONS if name != "commandstats")
+
+
+def _chosen(words: list[bytes]) -> list[str]:
+    """Return the sections asked for, each once, in the order of the table."""
+    wanted: set[str] = set()
+    for word in words:
+        name = word.decode("utf-8", "surrogateescape").lower()
+        if name in ("all", "everything"):
+            wanted |= set(_SECTIONS)
+        elif name == "default":
+            wanted |= set(_DEFAULT)
+        else:
+            wanted.add(name)
+    return [name for name in _SECTIONS if name in wanted]
+
+
+def handle_info(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """INFO [section ...]"""
+    sections = []
+    for name in _chosen(arguments[1:] or [b"default"]):
+        fields = _SECTIONS[name](connection)
+        lines = "".join(f"{field}:{value}\r\n" for field, value in fields.items())
+        title = "CPU" if name == "cpu" else name.capitalize()
+        sections.append(f"# {title}\r\n{lines}")
+    return Verbatim("\r\n".join(sections).encode("utf-8", "surrogateescape"))
+
+
+def handle_role(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """ROLE"""
+    service = connection.service
+    replica = service.replica
+    status = replica.status()
+    if replica.is_leader:
+        addresses = {
+            member.id: _host_and_port(connection, member) for member in status.configuration.members
+        }
+        return [
+            b"master",
+            status.commit_index,
+            [
+                [
+                    addresses[peer.id][0].encode(),
+                    b"%d" % addresses[peer.id][1],
+                    b"%d" % peer.match_index,
+                ]
+                for peer in status.peers
+                if peer.connected and peer.id in addresses
+            ],
+        ]
+    leader = replica.leader
+    host, port = _host_and_port(connection, leader) if leader is not None else ("", 0)
+    state = b"connected" if replica.has_leader else b"connect"
+    return [b"slave", host.encode(), port, state, status.last_index]
+
+
+def _host_and_port(connection: ClientConnection, member: Member) -> tuple[str, int]:
+    """Return where this client reaches a member, or what the log says if it cannot."""
+    addresses = connection.service.situation.addresses
+    address = addresses.of(member, tls=connection.session.is_tls)
+    return split_host_port(address or member.client)
+
+
+def handle_time(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """TIME"""
+    now_ms = connection.service.clock.wall_ms()
+    return [b"%d" % (now_ms // 1000), b"%d" % (now_ms % 1000 * 1000)]
+
+
+HANDLERS = {"info": handle_info, "role": handle_role, "time": handle_time}

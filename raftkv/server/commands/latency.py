@@ -1,0 +1,169 @@
+"""SLOWLOG and LATENCY: what took long on this node, as its clients saw it.
+
+`slow_runs` says what is measured. The histogram is that of all writes together, which the node
+keeps for its metrics: they are carried out in batches, so no command has times of its own.
+"""
+
+from __future__ import annotations
+
+from itertools import accumulate
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.resp.encoder import Verbatim
+from raftkv.server.net.connection import ClientConnection
+from raftkv.server.ports import WriteTimes
+
+SLOWLOG_HELP = """SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+GET [<count>]
+    Return the newest <count> entries (default: 10, -1 for all). Each has a number, the Unix time,
+    the microseconds from arrival to answer, the words, the address and the name of the client.
+LEN
+    Return the number of entries.
+RESET
+    Forget all entries.
+HELP
+    Print this help."""
+
+LATENCY_HELP = """LATENCY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+DOCTOR
+    Say in words how long requests take.
+HISTORY <event>
+    Return the seconds in which <event> was slow, and its longest time in each.
+LATEST
+    Return the newest slow second of each event, and the longest time of all.
+RESET [<event> ...]
+    Forget the times of events, or of all.
+HISTOGRAM [<name> ...]
+    Return how long writes took, as a cumulative histogram with the name `write`.
+HELP
+    Print this help."""
+
+_COUNT_DEFAULT: Final = 10
+_COUNT_WRONG: Final = "ERR count should be greater than or equal to -1"
+_HISTOGRAM: Final = b"write"
+
+
+def handle_slowlog_get(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """SLOWLOG GET [count]"""
+    if len(arguments) > 3:
+        raise CommandError("ERR wrong number of arguments for 'slowlog|get' command")
+    count: int | None = _COUNT_DEFAULT
+    if len(arguments) == 3:
+        count = parse_integer(arguments[2])
+        if count is None or count < -1:
+            raise CommandError(_COUNT_WRONG)
+    log = connection.service.slow_runs.log
+    entries = log.newest(None if count == -1 else count, connection.session.judge)
+    return [list(entry) for entry in entries]
+
+
+def handle_slowlog_len(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """SLOWLOG LEN"""
+    return len(connection.service.slow_runs.log)
+
+
+def handle_slowlog_reset(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """SLOWLOG RESET"""
+    connection.service.slow_runs.log.clear()
+    return "OK"
+
+
+def handle_slowlog_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """SLOWLOG HELP"""
+    return SLOWLOG_HELP.split("\n")
+
+
+def handle_latest(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """LATENCY LATEST"""
+    latest = connection.service.slow_runs.spikes.latest()
+    return [[name.encode(), *numbers] for name, *numbers in latest]
+
+
+def _name(word: bytes) -> str:
+    return word.decode("utf-8", "surrogateescape")
+
+
+def handle_history(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """LATENCY HISTORY event"""
+    history = connection.service.slow_runs.spikes.history(_name(arguments[2]))
+    return [list(second) for second in history]
+
+
+def handle_reset(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """LATENCY RESET [event ...]"""
+    names = list(map(_name, arguments[2:])) or None
+    return connection.service.slow_runs.spikes.clear(names)
+
+
+def handle_histogram(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """LATENCY HISTOGRAM [name ...]"""
+    times = connection.service.write_times
+    names = [name.lower() for name in arguments[2:]] or [_HISTOGRAM]
+    if times is None or not any(times.counts) or _HISTOGRAM not in names:
+        return {}
+    return {_HISTOGRAM: {b"calls": sum(times.counts), b"histogram_usec": _cumulative(times)}}
+
+
+def _cumulative(times: WriteTimes) -> dict[int, int]:
+    """Return how many were done within each bound, from the first that any met to the last."""
+    found: dict[int, int] = {}
+    before = 0
+    for bound_ms, count in zip(times.bounds_ms, accumulate(times.counts), strict=False):
+        if count > before:
+            found[round(bound_ms * 1000)] = before = count
+    return found
+
+
+def handle_doctor(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """LATENCY DOCTOR"""
+    slow = connection.service.slow_runs
+    lines = []
+    if not slow.spike_ms:
+        lines.append(
+            "Slow requests are not counted. CONFIG SET latency-monitor-threshold <milliseconds> "
+            "changes that until the node stops."
+        )
+    for name, _, _, longest_ms in slow.spikes.latest():
+        seconds = len(slow.spikes.history(name))
+        lines.append(
+            f"{name}: slower than {slow.spike_ms} ms in {seconds} of the seconds since the last "
+            f"reset; the longest took {longest_ms} ms. SLOWLOG GET shows which requests did."
+        )
+    if slow.spike_ms and len(lines) == 0:
+        lines.append(f"No request took {slow.spike_ms} ms or more.")
+    times = connection.service.write_times
+    if times is not None and (count := sum(times.counts)):
+        within = [
+            f"{share}% within {_bound_of(times, count * share / 100)}" for share in (50, 90, 99)
+        ]
+        lines.append(f"Writes since the start of this node: {', '.join(within)}.")
+    return Verbatim("".join(f"{line}\n" for line in lines).encode())
+
+
+def _bound_of(times: WriteTimes, wanted: float) -> str:
+    """Return the bound within which so many writes were done."""
+    for bound_ms, count in zip(times.bounds_ms, accumulate(times.counts), strict=False):
+        if count >= wanted:
+            return f"{bound_ms:g} ms"
+    return "more than " + f"{times.bounds_ms[-1]:g} ms"
+
+
+def handle_latency_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """LATENCY HELP"""
+    return LATENCY_HELP.split("\n")
+
+
+HANDLERS = {
+    "slowlog|get": handle_slowlog_get,
+    "slowlog|len": handle_slowlog_len,
+    "slowlog|reset": handle_slowlog_reset,
+    "slowlog|help": handle_slowlog_help,
+    "latency|latest": handle_latest,
+    "latency|history": handle_history,
+    "latency|reset": handle_reset,
+    "latency|histogram": handle_histogram,
+    "latency|doctor": handle_doctor,
+    "latency|help": handle_latency_help,
+}

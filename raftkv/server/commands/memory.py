@@ -1,0 +1,135 @@
+"""MEMORY STATS, DOCTOR, PURGE and MALLOC-STATS: what this process takes, and what to do about it.
+
+The names are those of Redis, because tools look for them. Its allocator counts, Python's does not
+tell; so what is allocated is what the system says that the process has, and the differences
+between the two are 0. MEMORY USAGE is a read of the store (`kv.commands.generic`).
+"""
+
+from __future__ import annotations
+
+from raftkv.replica.runtime.malloc_trim import give_back
+from raftkv.resp.encoder import Verbatim
+from raftkv.server.diagnostics.process_memory import peak_bytes, resident_bytes
+from raftkv.server.net.connection import ClientConnection, ClientService
+
+HELP = """MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+DOCTOR
+    Say what is wrong with the memory of this node, if anything is.
+MALLOC-STATS
+    Return what the allocator tells of itself.
+PURGE
+    Give free memory back to the system.
+STATS
+    Return what the memory of this node is used for.
+USAGE <key> [SAMPLES <count>]
+    Return the bytes that <key> and its value count for.
+HELP
+    Print this help."""
+
+# Below this nothing that the doctor could say would be worth a change.
+_SMALL_BYTES = 64 * 1024 * 1024
+# Shares of the memory, or of its limit, from which on the doctor speaks of them.
+_FULL_PERCENT = 90
+_CLIENTS_PERCENT = 25
+_PEAK_PERCENT = 150
+
+
+def handle_stats(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """MEMORY STATS"""
+    service = connection.service
+    status = service.replica.status()
+    resident, peak = resident_bytes(), peak_bytes()
+    dataset = status.dataset_bytes
+    overhead = max(0, resident - dataset)
+    return {
+        b"peak.allocated": peak,
+        b"total.allocated": resident,
+        b"startup.allocated": 0,
+        b"replication.backlog": status.log_memory_bytes,
+        b"clients.slaves": 0,
+        b"clients.normal": service.clients.memory.held_bytes,
+        b"cluster.links": 0,
+        b"aof.buffer": 0,
+        b"lua.caches": 0,
+        b"functions.caches": 0,
+        b"db.0": {
+            b"overhead.hashtable.main": 0,
+            b"overhead.hashtable.expires": 0,
+            b"overhead.hashtable.slot-to-keys": 0,
+        },
+        b"overhead.total": overhead,
+        b"keys.count": status.keys,
+        b"keys.bytes-per-key": dataset // status.keys if status.keys else 0,
+        b"dataset.bytes": dataset,
+        b"dataset.percentage": 100 * dataset / resident,
+        b"peak.percentage": 100 * resident / peak,
+        b"allocator.allocated": resident,
+        b"allocator.active": resident,
+        b"allocator.resident": resident,
+        b"allocator-fragmentation.ratio": 1.0,
+        b"allocator-fragmentation.bytes": 0,
+        b"allocator-rss.ratio": 1.0,
+        b"allocator-rss.bytes": 0,
+        b"rss-overhead.ratio": 1.0,
+        b"rss-overhead.bytes": 0,
+        b"fragmentation": 1.0,
+        b"fragmentation.bytes": 0,
+    }
+
+
+def _findings(service: ClientService) -> list[str]:
+    """Return a sentence for each thing that an operator may want to change."""
+    status = service.replica.status()
+    resident, peak = resident_bytes(), peak_bytes()
+    clients, limit = service.clients.memory.held_bytes, status.dataset_bytes_max
+    found = []
+    if limit and 100 * status.dataset_bytes >= _FULL_PERCENT * limit:
+        found.append(
+            f"The dataset takes {100 * status.dataset_bytes // limit}% of limits.maxmemory; above "
+            "it, commands that need more memory are refused. Delete keys or raise the limit."
+        )
+    if resident < _SMALL_BYTES:
+        return found
+    if 100 * clients >= _CLIENTS_PERCENT * resident:
+        found.append(
+            "Requests and replies of clients take much of the memory. CLIENT LIST shows whose "
+            "(tot-mem); limits.maxmemory_clients bounds them."
+        )
+    if 100 * peak >= _PEAK_PERCENT * resident:
+        found.append(
+            "The process once took much more than now. Leave room for that again: snapshots and "
+            "bursts of writes need it."
+        )
+    return found
+
+
+def handle_doctor(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """MEMORY DOCTOR"""
+    found = _findings(connection.service)
+    lines = [f"* {text}" for text in found] or ["No problem with the memory of this node."]
+    return Verbatim("".join(f"{line}\n" for line in lines).encode())
+
+
+def handle_purge(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """MEMORY PURGE"""
+    give_back()
+    return "OK"
+
+
+def handle_malloc_stats(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """MEMORY MALLOC-STATS"""
+    return Verbatim(b"The allocator of this process has no statistics; see MEMORY STATS.\n")
+
+
+def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """MEMORY HELP"""
+    return HELP.split("\n")
+
+
+HANDLERS = {
+    "memory|stats": handle_stats,
+    "memory|doctor": handle_doctor,
+    "memory|purge": handle_purge,
+    "memory|malloc-stats": handle_malloc_stats,
+    "memory|help": handle_help,
+}

@@ -1,0 +1,37 @@
+"""MODULE LIST and LOLWUT: what clients ask to learn what kind of server this is."""
+
+from __future__ import annotations
+
+from raftkv.resp.encoder import Verbatim
+from raftkv.server.commands.connection import REDIS_VERSION
+from raftkv.server.net.connection import ClientConnection
+
+HELP = """MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+LIST
+    Return the loaded modules: there are none, as no foreign code is loaded.
+HELP
+    Print this help."""
+
+
+def handle_module_list(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """MODULE LIST"""
+    return []
+
+
+def handle_module_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """MODULE HELP"""
+    return HELP.split("\n")
+
+
+def handle_lolwut(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """LOLWUT [VERSION version]; the pictures of Redis are left out."""
+    from raftkv import __version__
+
+    return Verbatim(f"Redis ver. {REDIS_VERSION}, raftkv {__version__}\n".encode())
+
+
+HANDLERS = {
+    "module|list": handle_module_list,
+    "module|help": handle_module_help,
+    "lolwut": handle_lolwut,
+}

@@ -1,0 +1,46 @@
+"""MULTI, EXEC, DISCARD, WATCH and UNWATCH, as far as they are commands like others.
+
+What is between MULTI and EXEC, and what EXEC does, is in `server.clients.multi`.
+"""
+
+from __future__ import annotations
+
+from raftkv.errors import CommandError
+from raftkv.kv.catalog.arguments import Parser, parse_keys
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.server.net.connection import ClientConnection
+
+
+def handle_multi(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """MULTI"""
+    connection.transaction.begin()
+    return "OK"
+
+
+def handle_exec(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """EXEC outside of MULTI; inside, the stream itself carries it out."""
+    raise CommandError("ERR EXEC without MULTI")
+
+
+def handle_discard(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """DISCARD"""
+    if connection.transaction.queue is None:
+        raise CommandError("ERR DISCARD without MULTI")
+    connection.transaction.discard()
+    return "OK"
+
+
+def handle_unwatch(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """UNWATCH"""
+    connection.transaction.discard()
+    return "OK"
+
+
+PARSERS: dict[bytes, Parser] = {b"WATCH": parse_keys(Opcode.REVISIONS)}
+
+HANDLERS = {
+    "multi": handle_multi,
+    "exec": handle_exec,
+    "discard": handle_discard,
+    "unwatch": handle_unwatch,
+}

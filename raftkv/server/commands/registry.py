@@ -1,0 +1,72 @@
+"""All commands of this version, put together: the one place that knows every family.
+
+To add a command of the store: `kv.catalog.table`. To add a family of the server's own: its rows
+there, its handlers in a module `handlers_<family>`, and its name here. A test lists what was
+forgotten. The parser of KV is made with its table: it looks up the commands inside
+transactions.
+"""
+
+from __future__ import annotations
+
+from raftkv.kv.apply import registry
+from raftkv.kv.apply.fast_path import RUN_PARSERS
+from raftkv.kv.catalog.arguments import Parser
+from raftkv.server.command_table import CommandTable, Handler
+from raftkv.server.commands import (
+    acl,
+    client,
+    cluster,
+    command,
+    config,
+    connection,
+    info,
+    kv,
+    kv_watch,
+    latency,
+    memory,
+    module_lolwut,
+    monitor_pause,
+    multi,
+    pubsub,
+    raft,
+    save,
+    script,
+    sentinel,
+    tracking,
+)
+
+PARSERS: dict[bytes, Parser] = {
+    **registry.PARSERS,
+    **multi.PARSERS,
+}
+
+HANDLERS: dict[str, Handler] = {
+    **connection.HANDLERS,
+    **client.HANDLERS,
+    **command.HANDLERS,
+    **config.HANDLERS,
+    **info.HANDLERS,
+    **cluster.HANDLERS,
+    **raft.HANDLERS,
+    **sentinel.HANDLERS,
+    **pubsub.HANDLERS,
+    **multi.HANDLERS,
+    **kv.HANDLERS,
+    **script.HANDLERS,
+    **kv_watch.HANDLERS,
+    **save.HANDLERS,
+    **memory.HANDLERS,
+    **latency.HANDLERS,
+    **monitor_pause.HANDLERS,
+    **tracking.HANDLERS,
+    **module_lolwut.HANDLERS,
+    **acl.HANDLERS,
+}
+
+
+def standard_commands() -> CommandTable:
+    """Return a new table of all commands, with counters at zero."""
+    kv_parser = kv.KvParser()
+    table = CommandTable({**PARSERS, b"KV": kv_parser}, HANDLERS, RUN_PARSERS)
+    kv_parser.table = table
+    return table

@@ -1,0 +1,142 @@
+"""CLIENT TRACKING, TRACKINGINFO, CACHING and GETREDIR: for clients that keep what they read."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.catalog.arguments import SYNTAX_ERROR, integer_argument
+from raftkv.server.clients.runs import Later
+from raftkv.server.net.connection import ClientConnection
+from raftkv.server.push.client_tracking import check_prefixes
+from raftkv.server.push.tracked_client import Modes, TrackedClient
+from raftkv.types import Members
+
+_SWITCHED: Final = (
+    "ERR You can't switch {} mode{} before disabling tracking for this client, and then "
+    "re-enabling it with a different mode."
+)
+_OPTIONS: Final = {
+    b"bcast": "broadcasts",
+    b"optin": "opts_in",
+    b"optout": "opts_out",
+    b"noloop": "skips_own",
+}
+
+
+def handle_tracking(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """CLIENT TRACKING ON | OFF [REDIRECT id] [BCAST] [PREFIX prefix ...] [OPTIN] ..."""
+    modes, prefixes = _parse(connection, arguments[3:])
+    tracking = connection.service.tracking
+    switch = arguments[2].lower()
+    if switch == b"off":
+        tracking.end(connection)
+        return "OK"
+    if switch != b"on":
+        raise CommandError(SYNTAX_ERROR)
+    client = tracking.of(connection)
+    _check(client, modes, prefixes)
+    # Reads that arrive together with a SELECT have to be registered by their stored names.
+    connection.translate_keys()
+    return Later(partial(tracking.begin, connection, modes, prefixes))
+
+
+def _parse(connection: ClientConnection, words: list[bytes]) -> tuple[Modes, list[bytes]]:
+    redirect = 0
+    options: dict[str, bool] = {}
+    prefixes: list[bytes] = []
+    position = 0
+    while position < len(words):
+        option = words[position].lower()
+        has_more = position + 1 < len(words)
+        if option in _OPTIONS:
+            options[_OPTIONS[option]] = True
+        elif option == b"prefix" and has_more:
+            position += 1
+            prefixes.append(words[position])
+        elif option == b"redirect" and has_more:
+            position += 1
+            if redirect:
+                raise CommandError("ERR A client can only redirect to a single other client")
+            redirect = integer_argument(words[position])
+            if redirect not in connection.service.clients.by_number:
+                raise CommandError("ERR The client ID you want redirect to does not exist")
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        position += 1
+    # To itself is to nobody else.
+    return Modes(redirect * (redirect != connection.number), **options), prefixes
+
+
+def _check(client: TrackedClient | None, modes: Modes, prefixes: list[bytes]) -> None:
+    """Refuse modes that do not go together, in the order of Redis."""
+    if prefixes and not modes.broadcasts:
+        raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
+    if client is not None and client.modes.broadcasts != modes.broadcasts:
+        raise CommandError(_SWITCHED.format("BCAST", " on/off"))
+    if modes.broadcasts and (modes.opts_in or modes.opts_out):
+        raise CommandError("ERR OPTIN and OPTOUT are not compatible with BCAST")
+    if modes.opts_in and modes.opts_out:
+        raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
+    if client is not None and (
+        (modes.opts_in and client.modes.opts_out) or (modes.opts_out and client.modes.opts_in)
+    ):
+        raise CommandError(_SWITCHED.format("OPTIN/OPTOUT", ""))
+    check_prefixes(client, prefixes)
+
+
+def handle_info(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """CLIENT TRACKINGINFO"""
+    client = connection.service.tracking.of(connection)
+    if client is None:
+        return {b"flags": Members([b"off"]), b"redirect": -1, b"prefixes": []}
+    modes = client.modes
+    flags = {
+        b"on": True,
+        b"bcast": modes.broadcasts,
+        b"optin": modes.opts_in,
+        b"caching-yes": modes.opts_in and client.caching,
+        b"optout": modes.opts_out,
+        b"caching-no": modes.opts_out and client.caching,
+        b"noloop": modes.skips_own,
+        b"broken_redirect": client.is_redirect_broken,
+    }
+    return {
+        b"flags": Members([name for name, holds in flags.items() if holds]),
+        b"redirect": modes.redirect,
+        b"prefixes": list(client.prefixes),
+    }
+
+
+def handle_caching(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """CLIENT CACHING YES | NO; the client was marked when its requests were read"""
+    client = connection.service.tracking.of(connection)
+    if client is None:
+        raise CommandError(
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN "
+            "or OPTOUT mode enabled"
+        )
+    choice = arguments[2].lower()
+    if choice not in (b"yes", b"no"):
+        raise CommandError(SYNTAX_ERROR)
+    if not client.modes.accepts(choice):
+        word, mode = ("YES", "OPTIN") if choice == b"yes" else ("NO", "OPTOUT")
+        raise CommandError(
+            f"ERR CLIENT CACHING {word} is only valid when tracking is enabled in {mode} mode."
+        )
+    return "OK"
+
+
+def handle_getredir(connection: ClientConnection, arguments: list[bytes]) -> object:
+    """CLIENT GETREDIR"""
+    client = connection.service.tracking.of(connection)
+    return -1 if client is None else client.modes.redirect
+
+
+HANDLERS = {
+    "client|tracking": handle_tracking,
+    "client|trackinginfo": handle_info,
+    "client|caching": handle_caching,
+    "client|getredir": handle_getredir,
+}

@@ -1,0 +1,1 @@
+"""SLOWLOG, LATENCY, request traces and client information."""

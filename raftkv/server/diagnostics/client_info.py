@@ -1,0 +1,134 @@
+"""The line of CLIENT LIST for one connection. ACL LOG shows it, too."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple, Protocol
+
+from raftkv.server.clients.multi import Transaction
+from raftkv.server.clients.session import Session
+from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.push.mailbox import Mailbox
+
+
+class Buffers(NamedTuple):
+    """What one connection has in its buffers.
+
+    Attributes:
+        descriptor: Of the socket; -1 for none.
+        request_bytes: Of a request that is not complete.
+        reply_bytes: Of replies that wait for an earlier one.
+        unsent_bytes: Handed to the socket, and not taken by the client.
+        is_read: More requests are read.
+    """
+
+    descriptor: int
+    request_bytes: int
+    reply_bytes: int
+    unsent_bytes: int
+    is_read: bool
+
+
+class Described(Protocol):
+    """A connection, as far as it is shown."""
+
+    service: Any
+    session: Session
+    transaction: Transaction
+    stream: RequestStream
+    mailbox: Mailbox
+    number: int
+    client_address: str
+    local_address: str
+    opened_second: int
+    active_second: int
+    last_word: bytes
+    bytes_received: int
+    bytes_sent: int
+    request_count: int
+
+    def buffers(self) -> Buffers:
+        """Say what is in its buffers."""
+        ...
+
+    def held_bytes(self) -> int:
+        """Say what it takes in memory."""
+        ...
+
+
+def _flags(connection: Described) -> bytes:
+    """Return the letters that Redis has for the state of a client."""
+    session = connection.session
+    tracked = connection.service.tracking.of(connection)
+    states = {
+        b"O": connection in connection.service.monitors,
+        b"P": session.is_subscribed,
+        b"r": session.readonly,
+        b"x": connection.transaction.queue is not None,
+        b"b": connection.stream.blocked is not None,
+        b"c": connection.stream.ending,
+        b"t": tracked is not None,
+        b"R": tracked is not None and tracked.is_redirect_broken,
+        b"B": tracked is not None and tracked.modes.broadcasts,
+    }
+    return b"".join(letter for letter, holds in states.items() if holds) or b"N"
+
+
+def _last_command(connection: Described) -> bytes:
+    """Return the name of the newest request, if it is a command."""
+    word = connection.last_word.lower()
+    return word if word in connection.service.table.by_word else b"NULL"
+
+
+def describe(connection: Described, command: bytes = b"") -> bytes:
+    """Return the line of CLIENT LIST for one connection.
+
+    Args:
+        connection: Any of this node.
+        command: What it asks now, with its subcommand; of others only the first word is known.
+    """
+    session, mailbox = connection.session, connection.mailbox
+    seconds = connection.service.clients.seconds
+    queue = connection.transaction.queue
+    tracked = connection.service.tracking.of(connection)
+    buffers = connection.buffers()
+    events = b"r" * buffers.is_read + b"w" * (buffers.unsent_bytes > 0)
+    fields: dict[str, int | bytes] = {
+        "id": connection.number,
+        "addr": connection.client_address.encode(),
+        "laddr": connection.local_address.encode(),
+        "fd": buffers.descriptor,
+        "name": session.name,
+        "age": seconds - connection.opened_second,
+        "idle": seconds - connection.active_second,
+        "flags": _flags(connection),
+        "db": session.database,
+        "sub": len(mailbox.channels),
+        "psub": len(mailbox.patterns),
+        "ssub": len(mailbox.shard_channels),
+        "multi": -1 if queue is None else len(queue),
+        "qbuf": buffers.request_bytes,
+        "qbuf-free": 0,
+        "argv-mem": 0,
+        "multi-mem": connection.transaction.queued_bytes,
+        "rbs": 0,
+        "rbp": 0,
+        "obl": buffers.reply_bytes,
+        "oll": 0,
+        "omem": buffers.unsent_bytes,
+        "tot-mem": connection.held_bytes() + connection.transaction.queued_bytes,
+        "events": events,
+        "cmd": command or _last_command(connection),
+        "user": session.user,
+        "redir": -1 if tracked is None else tracked.modes.redirect,
+        "resp": session.protocol,
+        "lib-name": session.library_name,
+        "lib-ver": session.library_version,
+        "tot-net-in": connection.bytes_received,
+        "tot-net-out": connection.bytes_sent,
+        "tot-cmds": connection.request_count,
+    }
+    shown = (
+        b"%b=%b" % (name.encode(), value if isinstance(value, bytes) else b"%d" % value)
+        for name, value in fields.items()
+    )
+    return b" ".join(shown) + b"\n"

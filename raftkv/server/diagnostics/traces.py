@@ -1,0 +1,82 @@
+"""RAFT TRACE: the steps of one request on this node, from its first byte to its reply.
+
+A client traces only its own requests, and a step never holds a key or a value. The trace
+begins with the first bytes that find the stream idle, and ends when it is idle again, so a
+pipeline is traced as a whole. The steps inside the replica come from `replica.tracing`.
+
+Owner: the connection. Tests: tests/integration/test_traces.py.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final, NamedTuple
+
+from raftkv.resp.parser import Request
+from raftkv.server.clients.runs import Run
+from raftkv.server.pipeline.request_pipeline import RequestStream
+
+# Limit: a client that always has a request on its way would be traced without end.
+STEPS_MAX: Final = 64
+
+
+class Step(NamedTuple):
+    """What was done with a request, so many microseconds after its first byte was read."""
+
+    name: str
+    at_us: int
+    detail: str
+
+
+class Trace:
+    """The steps of the next request of one stream."""
+
+    def __init__(self, stream: RequestStream) -> None:
+        """Wait for the request."""
+        self._stream = stream
+        self._steps: list[Step] = []
+        self._begun_ns: int | None = None
+        self._is_over = False
+
+    @property
+    def steps(self) -> list[Step]:
+        """All of them once the request is answered, and none before."""
+        return self._steps if self._is_over else []
+
+    def received(self) -> None:
+        """Bytes have arrived."""
+        if self._begun_ns is None and self._stream.is_idle:
+            self._begun_ns = time.perf_counter_ns()
+
+    def take(self, requests: list[Request]) -> None:
+        """Hand requests to the stream, and note which way the first ones go."""
+        stream = self._stream
+        if self._begun_ns is None or self._steps or not requests:
+            stream.take(requests)
+            return
+        replica = stream.context.replica
+        self._note("parsed")
+        replica.follow(stream, self._note)
+        stream.take(requests)
+        run = stream.replies.queue[0] if stream.replies.queue else None
+        if stream.is_held:
+            self._note("held")
+        elif isinstance(run, Run) and run.forwarded and replica.leader is not None:
+            self._note("forwarded", replica.leader.id)
+
+    def sent(self) -> None:
+        """Replies have gone to the socket."""
+        if self._steps and not self._is_over and self._stream.is_idle:
+            del self._steps[STEPS_MAX - 1 :]
+            self._note("replied")
+            self.end()
+
+    def end(self) -> None:
+        """Follow the request no further."""
+        self._is_over = True
+        self._stream.context.replica.follow(self._stream, None)
+
+    def _note(self, name: str, detail: str = "") -> None:
+        if self._begun_ns is not None and len(self._steps) < STEPS_MAX:
+            at_us = (time.perf_counter_ns() - self._begun_ns) // 1000
+            self._steps.append(Step(name, at_us, detail))

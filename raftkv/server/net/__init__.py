@@ -1,0 +1,1 @@
+"""Client connections over TCP, TLS and WebSocket."""

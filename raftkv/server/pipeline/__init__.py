@@ -1,0 +1,1 @@
+"""The path of a request: ACL check, routing, dispatch and forwarding to the leader."""

@@ -1,0 +1,71 @@
+"""ACL SETUSER: the rules are checked, and the request goes on without passwords.
+
+Each password becomes a salted hash, in the thread that checks logins. What comes of it is a request
+like any other: proposed, redirected or forwarded. So no password leaves the node of the client, or
+gets into the log. The leader checks the rules once more, by the newest users.
+
+Called only on the thread that owns the state.
+"""
+
+from __future__ import annotations
+
+import secrets
+from functools import partial
+
+from raftkv.errors import CommandError
+from raftkv.kv.acl.passwords import SALT_BYTES
+from raftkv.kv.acl.setuser import has_password, prepared
+from raftkv.kv.acl.users import User
+from raftkv.kv.commands.acl import PreparedRequest
+from raftkv.seams import NOT_LEADER
+from raftkv.server.auth.accounts import Accounts
+from raftkv.server.auth.logins import Logins
+from raftkv.server.clients.flush_queue import Agenda
+from raftkv.server.clients.runs import Run
+from raftkv.server.pipeline.audit import AuditedRun, note_for
+from raftkv.server.pipeline.request_pipeline import RequestStream
+
+# ACL SETUSER name ...
+_RULES_AT = 3
+
+
+class ChangesOfUsers:
+    """All of one node that are being prepared."""
+
+    def __init__(self, accounts: Accounts, logins: Logins, agenda: Agenda) -> None:
+        """Start without any."""
+        self._accounts = accounts
+        self._logins = logins
+        self._agenda = agenda
+
+    def prepare(self, stream: RequestStream, words: list[bytes]) -> None:
+        """Let a request find its way once there is no password in it; what follows it waits."""
+        note = note_for(stream.context.observer, stream, words)
+        run = AuditedRun(stream, [words], 0, note)
+        stream.begin_alone(run)
+        user = self._accounts.find(words[2]) or User(0)
+        salt = secrets.token_bytes(SALT_BYTES)
+        rules = words[_RULES_AT:]
+        job = partial(_outcome, user, rules, salt)
+        if has_password(rules):
+            self._logins.worker.submit(job, partial(self._finish, run))
+        else:
+            self._finish(run, job())
+
+    def _finish(self, run: Run, outcome: list[bytes] | CommandError | BaseException) -> None:
+        if isinstance(outcome, CommandError):
+            run.resolve([outcome])
+        elif isinstance(outcome, BaseException):
+            raise outcome
+        else:
+            run.requests = [PreparedRequest((*run.requests[0][:_RULES_AT], *outcome))]
+            # It was certainly not proposed: it is routed anew, in its place.
+            run.fail(NOT_LEADER)
+        self._agenda.flush_soon()
+
+
+def _outcome(user: User, rules: list[bytes], salt: bytes) -> list[bytes] | CommandError:
+    try:
+        return prepared(user, rules, salt)
+    except CommandError as error:
+        return error

@@ -1,0 +1,505 @@
+"""Forwards: requests of a client of one node, carried out by the leader.
+
+`Forwarder` sends stretches of requests over the peer link (frame kinds 16 and
+17), once, over one hop, and relays the leader's encoded replies. On the leader they run
+through a stream like those of its own clients, whose client is a `RelayedClient`.
+
+What waits for a key waits on the leader, until the client's node cancels it with a
+forward of the same number and without requests, or the link is lost.
+
+A forward ends in exactly one way: replies; refused by a node that does not lead
+(definite, routed again); or lost with the link or its deadline, which is
+`UNKNOWN` for its writes and definite for its reads. It is never sent again once
+its outcome is uncertain. Bodies: docs/reference/forwards.md.
+
+Called only on the thread that owns the state.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from raftkv.config.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
+from raftkv.config.schema import ARGUMENT_OVERHEAD_BYTES
+from raftkv.kv.acl.users import DEFAULT
+from raftkv.kv.apply.forward_markers import name_of
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import DATABASES
+from raftkv.resp.encoder import encode_error
+from raftkv.resp.parser import RequestParser
+from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, Failure, Network
+from raftkv.server.blocking.blocked_clients import BlockedRun
+from raftkv.server.clients.reply_queue import NOT_LEADER_REPLY
+from raftkv.server.clients.reply_sink import Client
+from raftkv.server.clients.runs import Run
+from raftkv.server.clients.session import Session, relayed_session
+from raftkv.server.command_table import Kind
+from raftkv.server.pipeline.context import Context
+from raftkv.server.pipeline.forward_recovery import LostForwards, propose_marked
+from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.types import NodeId
+
+PEER_FORWARD = 16
+PEER_FORWARD_REPLY = 17
+
+# Body of a forward: version, RESP version of the replies, the client's database or 0
+# (see `_head`), a zero byte, forward number; then the requests as RESP arrays of bulk strings.
+_FORWARD = struct.Struct("<BBBxQ")
+# In front of the requests in version 2: the number of their user, or `_NOBODY` where none has
+# logged in, and the term in which they may be carried out.
+_ORIGIN = struct.Struct("<QQ")
+_NOBODY = (1 << 64) - 1
+# Body of a reply: version, outcome, 1 when more frames of it follow, a zero byte,
+# forward number; then a piece of the replies.
+_REPLY = struct.Struct("<BBBxQ")
+_VERSION = 1
+_WITH_ORIGIN = 2
+
+_ANSWERED = 0
+_REFUSED = 1  # nothing was carried out: that node does not lead
+_ANSWERED_UNKNOWN = 2  # as _ANSWERED, and one of the replies is UNKNOWN
+_TOO_LARGE = 3  # carried out, but the replies exceed REPLIES_BYTES_MAX
+
+# Limit: one forward of several requests carries at most this much, so that the peer
+# link, which the log needs too, is never held up by one client.
+FORWARD_COMMANDS_MAX = 64
+FORWARD_BYTES_MAX = 1024 * 1024
+REPLY_PIECE_BYTES = 1024 * 1024
+REPLIES_BYTES_MAX = 16 * 1024 * 1024
+# Limit: requests on their way to one node; a quarter of the peer queue, so that
+# forwards never close the link that the log needs.
+_QUEUE_SHARE = 4
+_WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
+_TOO_LARGE_REASON = "reply too large to be proxied"
+_OLD_REQUEST_BYTES_MIN = OLD_REQUEST_ARGUMENTS_MAX * ARGUMENT_OVERHEAD_BYTES
+_TOO_MANY_ARGUMENTS = Failure(
+    f"more than {OLD_REQUEST_ARGUMENTS_MAX} arguments cannot be proxied until all members have "
+    "been upgraded",
+    definite=True,
+)
+_LINK_LOST = "link to the leader lost"
+# What a leader answers that has stepped down with the commands on their way.
+_DEPOSED = encode_error(f"UNKNOWN {LEADERSHIP_LOST.reason}")
+
+
+def forward_bytes(request: Sequence[bytes]) -> int:
+    """Return how much of a forward a request takes, at most."""
+    return sum(map(len, request)) + ARGUMENT_OVERHEAD_BYTES * len(request)
+
+
+class _Forward:
+    """One forward whose replies are awaited."""
+
+    __slots__ = ("deadline_ms", "node", "pieces", "run", "size")
+
+    def __init__(self, run: Run, node: NodeId, size: int, deadline_ms: int) -> None:
+        self.run = run
+        self.node = node
+        self.size = size
+        self.deadline_ms = deadline_ms
+        self.pieces: list[bytes] = []
+
+
+class Forwarder:
+    """Both ends of forwarding on one node.
+
+    Attributes:
+        pending_bytes: Forwards on their way, by node.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        network: Network,
+        open_stream: Callable[[Client, Session], RequestStream],
+    ) -> None:
+        """Start with no forward on its way; links count as up until reported down.
+
+        Args:
+            context: What all streams share.
+            network: Carries the frames.
+            open_stream: Makes a stream for the requests of another node's client.
+        """
+        self._context = context
+        self._network = network
+        self._open_stream = open_stream
+        # Above all numbers of earlier processes on this node.
+        self._number = context.clock.wall_ms() << 20
+        self._forwards: dict[int, _Forward] = {}
+        # What is being carried out here for other nodes, by node and number.
+        self._relayed: dict[tuple[NodeId, int], RelayedClient] = {}
+        # Forwards that came before this node, which leads, had applied its log.
+        self._early: list[tuple[NodeId, bytes]] = []
+        self._busy_ms = 0
+        self._down: set[NodeId] = set()
+        self.pending_bytes: dict[NodeId, int] = {}
+        self.lost = LostForwards(context.replica, lambda run: self._give_up(run, _LINK_LOST))
+
+    # ------------------------------------------------------------ origin
+
+    def forward(self, run: Run, node: NodeId) -> bool:
+        """Send a run to the leader.
+
+        Returns:
+            False, with nothing sent, when the link is down or already carries
+            as much as it may.
+        """
+        context = self._context
+        size = sum(map(forward_bytes, run.requests[run.first : run.end]))
+        pending = self.pending_bytes.get(node, 0)
+        room = context.config.limits.peer_queue_bytes_max // _QUEUE_SHARE - pending
+        if node in self._down or (pending and size > room):
+            return False
+        if size > _OLD_REQUEST_BYTES_MIN and self._is_too_long_for_older(run):
+            run.fail(_TOO_MANY_ARGUMENTS)
+            return True
+        self._number += 1
+        forward = _Forward(run, node, size, self._deadline_ms(run))
+        self._forwards[self._number] = forward
+        self.pending_bytes[node] = pending + size
+        run.forwarded = True
+        parts = self._head(run)
+        for request in run.requests[run.first : run.end]:
+            parts.append(b"*%d\r\n" % len(request))
+            parts += [b"$%d\r\n%b\r\n" % (len(word), word) for word in request]
+        if type(run) is Run and not self._has_older():
+            self.lost.expect(self._number, run)
+        context.statistics.forwards_sent += 1
+        self._network.send(node, PEER_FORWARD, b"".join(parts))
+        self._network.flush()
+        return True
+
+    def _is_too_long_for_older(self, run: Run) -> bool:
+        """Whether a request has more arguments than a leader of 0.2.0 takes by default."""
+        context = self._context
+        return (
+            context.replica.store.level < cluster_version.VERSION_4
+            and context.config.limits.request_arguments_max == Limits().request_arguments_max
+            and max(map(len, run.requests[run.first : run.end])) > OLD_REQUEST_ARGUMENTS_MAX
+        )
+
+    def _head(self, run: Run) -> list[bytes]:
+        """Return what stands in front of the requests of a run.
+
+        Members of versions that know no users take the first form only. While there are some,
+        there is one user, and the node of the client alone judges him.
+
+        From level 4 on, the leader is told the database, and removes prefixes from the results.
+        Before that it may be unable to, so this node does.
+        """
+        if self._has_older():
+            return [_FORWARD.pack(_VERSION, run.protocol, 0, self._number)]
+        session = run.asker.session
+        user = session.user_number if session.is_logged_in else _NOBODY
+        run.has_stored_names = self._context.replica.store.level < cluster_version.VERSION_4
+        database = 0 if run.has_stored_names else run.database
+        head = _FORWARD.pack(_WITH_ORIGIN, run.protocol, database, self._number)
+        return [head, _ORIGIN.pack(user, self._context.replica.term)]
+
+    def _has_older(self) -> bool:
+        """Whether there may be members of versions before 0.2.0."""
+        return self._context.replica.store.level < cluster_version.SAID
+
+    def _deadline_ms(self, run: Run) -> int:
+        """Return when a forward is given up; 0 for one that waits until its link is lost."""
+        end_ms = run.arrived_ms + self._context.config.timing.request_timeout_ms
+        if not isinstance(run, BlockedRun):
+            return end_ms
+        return end_ms + run.pop.timeout_ms if run.pop.timeout_ms else 0
+
+    def cancel(self, run: Run) -> None:
+        """Tell the leader that nobody waits any longer for what a run would pop."""
+        for number, forward in self._forwards.items():
+            if forward.run is run:
+                body = _FORWARD.pack(_VERSION, run.protocol, 0, number)
+                self._network.send(forward.node, PEER_FORWARD, body)
+                self._network.flush()
+                break
+
+    def peer_up(self, node: NodeId) -> None:
+        """Forwards to a node may be sent."""
+        self._down.discard(node)
+
+    def peer_down(self, node: NodeId) -> None:
+        """The link is gone: what was on its way may or may not have been carried out."""
+        self._down.add(node)
+        for number, forward in list(self._forwards.items()):
+            if forward.node == node:
+                self._lose(number, _LINK_LOST)
+        self._early = [(origin, body) for origin, body in self._early if origin != node]
+        for origin, number in list(self._relayed):
+            if origin == node:
+                self._relayed.pop((origin, number)).stop_waiting()
+        self._context.agenda.end_turn()
+
+    def expire(self, now_ms: int) -> None:
+        """Give up forwards whose deadline has come; the time of long commands does not count."""
+        busy_ms = self._context.replica.busy_ms
+        paused_ms, self._busy_ms = busy_ms - self._busy_ms, busy_ms
+        # In no order of their deadlines: what has waited for a leader has less time left.
+        for number, forward in list(self._forwards.items()):
+            if forward.deadline_ms:
+                forward.deadline_ms += paused_ms
+            if 0 < forward.deadline_ms <= now_ms:
+                self._lose(number, "timeout")
+        if self.lost:
+            self.settle()
+
+    def _finish(self, number: int) -> _Forward:
+        forward = self._forwards.pop(number)
+        self.pending_bytes[forward.node] -= forward.size
+        return forward
+
+    def settle(self) -> None:
+        """Answer lost forwards of which the log has said what became of them."""
+        context = self._context
+        self.lost.settle(context.clock.now_ms(), context.config.timing.request_timeout_ms)
+
+    def _lose(self, number: int, reason: str) -> None:
+        """Answer a forward whose replies will not come."""
+        run = self._finish(number).run
+        if isinstance(run, BlockedRun) and reason != _TOO_LARGE_REASON:
+            # As when the one Redis dies that a client waits at: it may have lost an element,
+            # and its library connects again. An error reply would end most workers.
+            run.drop()
+            run.asker.quit()
+            return
+        if reason == _LINK_LOST and self.lost.lose(number):
+            return
+        self.lost.answered(number)
+        self._give_up(run, reason)
+
+    def _give_up(self, run: Run, reason: str) -> None:
+        """Say that nobody knows what became of the writes of a run."""
+        replies: list[bytes] = []
+        for request in run.requests[run.first : run.end]:
+            spec = self._context.table.find(request)
+            if spec is not None and spec.kind in _WRITES:
+                run.asker.poison()
+                replies.append(encode_error(f"UNKNOWN {reason}"))
+            else:
+                replies.append(encode_error(f"NOTAPPLIED {reason}"))
+        run.relay(replies)
+
+    # ------------------------------------------------------------ both
+
+    def received(self, node: NodeId, kind: int, body: bytes | memoryview) -> None:
+        """Take a frame of kind 16 or 17 from a peer; malformed ones are reported and dropped."""
+        try:
+            if kind == PEER_FORWARD:
+                self._carry_out(node, bytes(body))
+            elif kind == PEER_FORWARD_REPLY:
+                self._take_reply(node, bytes(body))
+        except (struct.error, ValueError) as error:
+            self._context.observer.event("forward_malformed", peer=node, error=str(error))
+
+    def _take_reply(self, node: NodeId, body: bytes) -> None:
+        version, outcome, more, number = _REPLY.unpack_from(body)
+        if version != _VERSION:
+            raise ValueError(f"version {version} of a forward's reply")
+        forward = self._forwards.get(number)
+        if forward is None or forward.node != node:
+            return  # Its deadline was earlier.
+        forward.pieces.append(body[_REPLY.size :])
+        if more:
+            return
+        if outcome == _TOO_LARGE:
+            self._lose(number, _TOO_LARGE_REASON)
+        elif outcome == _REFUSED:
+            self.lost.answered(number)
+            self._finish(number).run.fail(NOT_LEADER)
+        elif (
+            outcome == _ANSWERED_UNKNOWN
+            and any(_DEPOSED in piece for piece in forward.pieces)
+            and self.lost.lose(number)
+        ):
+            # A leader that was deposed does not know; the log will.
+            self._finish(number)
+        else:
+            self.lost.answered(number)
+            run = self._finish(number).run
+            if outcome == _ANSWERED_UNKNOWN:
+                run.asker.poison()
+            run.relay(forward.pieces)
+        self._context.agenda.end_turn()
+
+    # ------------------------------------------------------------ leader
+
+    def take_early(self) -> None:
+        """Carry out what came before this node was ready to lead, or refuse it."""
+        early, self._early = self._early, []
+        for node, body in early:
+            self.received(node, PEER_FORWARD, body)
+
+    def _carry_out(self, node: NodeId, body: bytes) -> None:
+        if self._context.situation.is_catching_up and self._context.replica.is_leader:
+            self._early.append((node, body))
+            return
+        version, protocol, database, number = _FORWARD.unpack_from(body)
+        if version not in (_VERSION, _WITH_ORIGIN) or protocol not in (2, 3):
+            raise ValueError(f"version {version} of a forward, protocol {protocol}")
+        if database >= DATABASES:
+            raise ValueError(f"database {database} in a forward")
+        if len(body) == _FORWARD.size:
+            self._cancelled(node, number)
+            return
+        start = _FORWARD.size
+        config = self._context.config
+        session = relayed_session(config, protocol)
+        session.database = database
+        accounts = self._context.accounts
+        user_number, term, mark = _NOBODY, 0, b""
+        if version == _WITH_ORIGIN:
+            user_number, term = _ORIGIN.unpack_from(body, start)
+            start += _ORIGIN.size
+            mark = name_of(node, number)
+        if user_number != _NOBODY:
+            accounts.log_in(session, accounts.name_of(user_number) or b"", user_number)
+        elif self._context.replica.store.level < cluster_version.SAID:
+            accounts.log_in(session, DEFAULT, 0)
+        elif accounts.is_open:
+            accounts.admit(session)
+        else:
+            # The node that sends it has not heard yet that a password is needed.
+            self.reply(node, number, _REFUSED, ())
+            return
+        limits = config.limits
+        parser = RequestParser(
+            request_bytes_max=limits.request_bytes_max,
+            request_arguments_max=limits.request_arguments_max,
+        )
+        requests = parser.parse(body[start:])
+        if parser.error is not None or not requests:
+            raise ValueError(parser.error or "a forward without requests")
+        self._context.statistics.forwards_received += 1
+        if not self._context.situation.leads or (mark and term != self._context.replica.term):
+            # Once the sender has applied an entry of a later term, nothing of this one may follow.
+            self.reply(node, number, _REFUSED, ())
+            return
+        client = RelayedClient(self, node, number, len(requests))
+        self._relayed[node, number] = client
+        stream = self._open_stream(client, session)
+        if mark:
+            stream.propose = partial(
+                propose_marked, self._context.replica, term, mark, len(requests)
+            )
+        client.carry_out(stream, requests)
+
+    def _cancelled(self, node: NodeId, number: int) -> None:
+        client = self._relayed.get((node, number))
+        if client is not None:
+            client.stop_waiting()
+            self._context.agenda.end_turn()
+
+    def forget(self, node: NodeId, number: int) -> None:
+        """Nothing is carried out here any more for a forward of another node."""
+        self._relayed.pop((node, number), None)
+
+    def reply(self, node: NodeId, number: int, outcome: int, parts: Sequence[bytes]) -> None:
+        """Send the encoded replies of a forward back, in frames of bounded size."""
+        self.forget(node, number)
+        data = b"".join(parts)
+        frame_bytes_max = self._context.config.limits.peer_frame_bytes_max
+        piece_bytes = min(REPLY_PIECE_BYTES, frame_bytes_max - _REPLY.size)
+        position = 0
+        while True:
+            end = position + piece_bytes
+            header = _REPLY.pack(_VERSION, outcome, end < len(data), number)
+            self._network.send(node, PEER_FORWARD_REPLY, header + data[position:end])
+            if end >= len(data):
+                break
+            position = end
+        self._network.flush()
+
+
+class RelayedClient:
+    """A client of another node, on the node that leads; implements `client.Client`.
+
+    Attributes:
+        writable: It always takes its replies.
+    """
+
+    __slots__ = (
+        "_count",
+        "_forwarder",
+        "_node",
+        "_number",
+        "_parts",
+        "_size",
+        "_stream",
+        "writable",
+    )
+
+    def __init__(self, forwarder: Forwarder, node: NodeId, number: int, count: int) -> None:
+        """Reply to `node` under `number`, once `count` requests are answered."""
+        self.writable = True
+        self._forwarder = forwarder
+        self._node = node
+        self._number = number
+        self._count = count
+        self._parts: list[bytes] = []
+        self._size = 0
+        # Until the end; after that the two must not keep each other in memory.
+        self._stream: RequestStream | None = None
+
+    def carry_out(self, stream: RequestStream, requests: list[list[bytes]]) -> None:
+        """Run the requests; the reply leaves when the last one is answered."""
+        self._stream = stream
+        stream.ending = True
+        stream.take(requests)
+        if stream.replies.ready or stream.dirty or not stream.replies.queue:
+            stream.flush()
+
+    def stop_waiting(self) -> None:
+        """Nobody is there any more for what a blocking pop may still find."""
+        if self._stream is not None and self._stream.blocked is not None:
+            self._stream.quit()
+
+    @property
+    def origin(self) -> str:
+        """Name of the node that forwarded, for the log."""
+        return self._node
+
+    def describe(self) -> bytes:
+        """The node that it is connected to knows it."""
+        return self._node.encode()
+
+    def send(self, parts: Sequence[bytes]) -> None:
+        """Collect replies, unless they are too much for one forward."""
+        self._size += sum(map(len, parts))
+        if self._size > REPLIES_BYTES_MAX:
+            self._parts = []
+        else:
+            self._parts += parts
+
+    def all_answered(self) -> None:
+        """Send the replies back."""
+        stream, self._stream = self._stream, None
+        if stream is None:
+            return
+        if self._size > REPLIES_BYTES_MAX:
+            outcome = _TOO_LARGE
+        elif self._is_refused():
+            # Nothing was carried out: that node may find another way for all of it.
+            outcome, self._parts = _REFUSED, []
+        else:
+            outcome = _ANSWERED_UNKNOWN if stream.replies.has_unknown else _ANSWERED
+        self._forwarder.reply(self._node, self._number, outcome, self._parts)
+
+    def _is_refused(self) -> bool:
+        """Whether every single reply says that this node does not lead."""
+        refusals = NOT_LEADER_REPLY * self._count
+        return self._size == len(refusals) and b"".join(self._parts) == refusals
+
+    def fail(self) -> None:
+        """Let the other node wait in vain: what became of the requests is unknown."""
+        self._stream = None
+        self._forwarder.forget(self._node, self._number)
+
+    def messages_taken(self) -> None:
+        """Nothing is published to it."""
+
+    def intake_changed(self) -> None:
+        """It has sent everything already."""

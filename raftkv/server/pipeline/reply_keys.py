@@ -1,0 +1,91 @@
+"""Removes database prefixes from the keys in the answers to a run.
+
+Results are converted before they are encoded, by the node that encodes them. Only during an
+upgrade to level 4 does a leader send encoded replies with prefixes, which are taken apart here.
+
+Pure. Caller: `stream`. Tests: tests/unit/server/clients/test_database_isolation.py.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import MARK
+from raftkv.kv.catalog.key_specs import name_of
+from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.kv.catalog.result_keys import client_result, may_hold_keys, of_unknown_command
+from raftkv.resp.elements import split_values
+from raftkv.resp.encoder import encode
+from raftkv.server.clients.runs import Run
+
+
+def remove_prefixes(run: Run, level: int) -> None:
+    """Convert the results or replies of a finished run of database 1 to 15, at this level."""
+    if run.results is not None:
+        if may_hold_keys(run.results):
+            run.results = [
+                _converted(words, result, run.database, level)
+                for words, result in zip(
+                    run.requests[run.first : run.end], run.results, strict=True
+                )
+            ]
+    elif run.has_stored_names and run.replies and MARK in (data := b"".join(run.replies)):
+        requests = run.requests[run.first : run.end]
+        run.replies = [
+            _encoded(_converted(words, _decoded(reply, 0)[0], run.database, cluster_version.SAID))
+            if MARK in reply
+            else reply
+            for words, reply in zip(requests, split_values(data), strict=False)
+        ]
+
+
+def _converted(words: list[bytes], result: Any, database: int, level: int) -> Any:
+    result = client_result(words, result, database)
+    if level < cluster_version.VERSION_4 and name_of(words) == b"KV|OUTCOME":
+        return of_unknown_command(result, database)
+    return result
+
+
+class _Aggregate(list[Any]):
+    """A decoded array, set or map, with the byte that says which."""
+
+    kind = b"*"
+
+
+class _Encoded(bytes):
+    """A value that is left as it was encoded."""
+
+    __slots__ = ()
+
+
+def _decoded(data: bytes, position: int) -> tuple[Any, int]:
+    """Decode a value such that `_encoded` gives its bytes again; return it and its end."""
+    end = data.index(b"\r\n", position)
+    kind, line = data[position : position + 1], data[position + 1 : end]
+    end += 2
+    if kind == b"-":
+        return ErrorReply(line.decode("utf-8", "surrogateescape")), end
+    if kind == b":":
+        return int(line), end
+    if kind not in b"$=*~%" or line == b"-1":
+        return _Encoded(data[position:end]), end
+    size = int(line)
+    if kind in b"$=":
+        value = (
+            data[end : end + size] if kind == b"$" else _Encoded(data[position : end + size + 2])
+        )
+        return value, end + size + 2
+    elements = _Aggregate()
+    elements.kind = kind
+    for _ in range(2 * size if kind == b"%" else size):
+        element, end = _decoded(data, end)
+        elements.append(element)
+    return elements, end
+
+
+def _encoded(value: Any) -> bytes:
+    if isinstance(value, _Aggregate):
+        size = len(value) // 2 if value.kind == b"%" else len(value)
+        return b"%b%d\r\n%b" % (value.kind, size, b"".join(map(_encoded, value)))
+    return bytes(value) if isinstance(value, _Encoded) else encode(value, 2)

@@ -1,0 +1,1 @@
+"""Messages pushed to clients: Pub/Sub, watches, invalidations and MONITOR."""

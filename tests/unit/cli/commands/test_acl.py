@@ -1,0 +1,41 @@
+"""`raftkv acl reset`, as far as it needs no node; tests/integration/test_users.py has the rest."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from raftkv.deploy.cluster_files import write_cluster
+from tests.free_ports import free_port
+from tests.unit.cli.conftest import Run
+
+
+@pytest.fixture
+def reset(tmp_path: Path) -> tuple[str, ...]:
+    """The command for a node that does not run."""
+    files = write_cluster(tmp_path, nodes=1, working_directory=tmp_path)
+    port = free_port()
+    settings = (f"listen.client=127.0.0.1:{port}", f"security.peer_secret_file={files.peer_secret}")
+    given = [word for one in settings for word in ("--set", one)]
+    return ("acl", "reset", "--config", str(files.configs[0]), *given)
+
+
+def test_it_says_what_is_missing(run: Run, reset: tuple[str, ...], tmp_path: Path) -> None:
+    password = tmp_path / "password"
+    nobody = run(*reset)
+    assert (nobody.exit_code, "needs --password-file" in nobody.stderr) == (2, True)
+    gone = run(*reset, "--password-file", str(password))
+    assert (gone.exit_code, "No such file" in gone.stderr) == (2, True)
+    password.write_text("\n")
+    empty = run(*reset, "--password-file", str(password))
+    assert (empty.exit_code, "holds no password" in empty.stderr) == (2, True)
+    password.write_text("new\n")
+    alone = run(*reset, "--password-file", str(password))
+    assert (alone.exit_code, "the node has to run" in alone.stderr) == (1, True)
+
+
+def test_without_a_secret_nobody_can_prove_anything(run: Run, reset: tuple[str, ...]) -> None:
+    refused = run(*reset, "--set", "security.peer_secret_file=")
+    assert refused.exit_code == 2
+    assert "security.peer_secret_file: is missing" in refused.stderr

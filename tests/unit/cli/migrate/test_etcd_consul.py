@@ -1,0 +1,222 @@
+"""`raftkv import` of what etcd and Consul write of their keys."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tracemalloc
+from base64 import b64encode
+from collections.abc import Iterator
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv import Client
+from raftkv.cli.migrate import etcd_consul
+from raftkv.cli.migrate.etcd_consul import DumpFile, Maker
+from raftkv.cli.migrate.redis_records import Record
+from raftkv.errors import RaftKvError
+from tests.unit.cli.runner import run_command
+from tests.unit.server.serving import serving
+
+KEYS = {b"/a": b"1", b"\xff\x00\r\n": b"\xfe" * 300, "/ü/\u2028".encode(): b"", b"/z": b"{}]"}
+HEADER = {"cluster_id": 14841639068965178418, "member_id": 1, "revision": 9, "raft_term": 2}
+
+
+def text(data: bytes) -> str:
+    return b64encode(data).decode()
+
+
+def of_etcd(keys: dict[bytes, bytes], **rest: Any) -> dict[str, Any]:
+    """Return an answer of etcd, which leaves out what is empty."""
+    found = [
+        {"key": text(key), "create_revision": 2, "mod_revision": 2, "version": 1}
+        | ({"value": text(value)} if value else {})
+        for key, value in keys.items()
+    ]
+    return {"header": HEADER, "kvs": found, **rest, "count": len(found)}
+
+
+def of_consul(keys: dict[bytes, bytes], flags: int = 0) -> list[dict[str, Any]]:
+    return [
+        {"key": key.decode(), "flags": flags, "value": text(value)} for key, value in keys.items()
+    ]
+
+
+TEXTS = {key: value for key, value in KEYS.items() if key != b"\xff\x00\r\n"}
+DUMPS: dict[str, tuple[Maker, str, dict[bytes, bytes]]] = {
+    "etcd": ("etcd", json.dumps(of_etcd(KEYS), separators=(",", ":")) + "\n", KEYS),
+    "etcd, sorted": ("etcd", json.dumps(of_etcd(KEYS), sort_keys=True, indent=2), KEYS),
+    "etcd, pages": ("etcd", 2 * (json.dumps(of_etcd(KEYS)) + "\n"), KEYS),
+    "etcd, empty": ("etcd", json.dumps({"header": HEADER}), {}),
+    "Consul": ("Consul", json.dumps(of_consul(TEXTS), indent="\t", ensure_ascii=False), TEXTS),
+    "Consul, empty": ("Consul", "[]\n", {}),
+}
+
+
+@pytest.fixture(scope="module")
+def address() -> Iterator[str]:
+    with serving() as given:
+        yield given
+
+
+@pytest.fixture
+def client(address: str) -> Iterator[Client[bytes]]:
+    with Client(address) as client:
+        client.flushall()
+        yield client
+
+
+def whole(client: Client[bytes]) -> dict[bytes, bytes | None]:
+    return {key: client.get(key) for key in client.scan_iter()}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("name", DUMPS)
+def test_every_byte_arrives(
+    address: str, client: Client[bytes], tmp_path: Path, name: str, encoding: str
+) -> None:
+    _, dump, keys = DUMPS[name]
+    file = tmp_path / "dump"
+    file.write_bytes(("\n" + dump.replace("\n", "\r\n")).encode(encoding))
+    result = run_command(["import", str(file), "-n", address])
+    assert (result.exit_code, result.stderr, whole(client)) == (0, "", keys)
+    client.flushall()
+    result = run_command(["import", "-n", address], input=file.read_bytes())
+    assert (result.exit_code, whole(client)) == (0, keys)
+
+
+def test_what_exists_is_replaced_or_kept(
+    address: str, client: Client[bytes], tmp_path: Path
+) -> None:
+    file = tmp_path / "dump.json"
+    file.write_text(DUMPS["etcd"][1])
+    client.set("/a", "newer")
+    result = run_command(["import", str(file), "-n", address, "--keep-existing"])
+    assert result.stdout.startswith("imported 3 keys, 1 kept (string 3) in ")
+    assert client.get("/a") == b"newer"
+    run_command(["import", str(file), "-n", address])
+    assert client.get("/a") == b"1"
+
+
+def test_leases_and_flags_are_told(address: str, client: Client[bytes], tmp_path: Path) -> None:
+    file = tmp_path / "dump.json"
+    dump = of_etcd(KEYS)
+    dump["kvs"][0]["lease"] = 7587862072907233802
+    dump["kvs"][3]["lease"] = "5"
+    file.write_text(json.dumps(dump))
+    result = run_command(["import", str(file), "-n", address])
+    assert (result.exit_code, client.dbsize()) == (0, 4)
+    assert "the leases of 2 keys, such as /a: what had one stays" in result.stderr
+    keys = {b"%d" % number: b"v" for number in range(12)}
+    file.write_text(json.dumps([*of_consul(TEXTS), *of_consul(keys, flags=42)]))
+    result = run_command(["import", str(file), "-n", address])
+    assert result.exit_code == 0
+    assert "the flags of 12 keys: 0 has 42, 1 has 42, " in result.stderr
+    assert "9 has 42, ...\n" in result.stderr
+    counts = json.loads(run_command(["import", str(file), "-n", address, "--json"]).stdout)
+    assert (counts["done"], counts["flags"], counts["leases"]) == (15, {"42": 12}, 0)
+
+
+def test_a_dump_that_is_not_all_is_told(
+    address: str, client: Client[bytes], tmp_path: Path
+) -> None:
+    file = tmp_path / "dump.json"
+    file.write_text(json.dumps(of_etcd(KEYS, more=True)))
+    result = run_command(["import", str(file), "-n", address])
+    assert (result.exit_code, client.dbsize()) == (1, 4)
+    assert "the dump says that there are more" in result.stderr
+    file.write_text(json.dumps(of_etcd(dict.fromkeys(KEYS, b""))))
+    result = run_command(["import", str(file), "-n", address])
+    assert (result.exit_code, "the dump has none, as with --keys-only" in result.stderr) == (
+        1,
+        True,
+    )
+
+
+def test_a_damaged_dump_is_gone_on_with(
+    address: str, client: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(etcd_consul, "TOGETHER_KEYS", 2)
+    file = tmp_path / "dump.json"
+    keys = {b"k%d" % number: b"v" * 50 for number in range(9)}
+    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        for dump in (of_etcd(keys), of_consul(keys)):
+            client.flushall()
+            data = json.dumps(dump).encode(encoding)
+            file.write_bytes(data[: len(data) // 2])
+            result = run_command(["import", str(file), "-n", address])
+            (offset,) = re.findall(r"go on with --offset (\d+)", result.stderr)
+            assert (result.exit_code, "the text ends too early" in result.stderr) == (1, True)
+            done = client.dbsize()
+            assert 2 < done < 6
+            file.write_bytes(data)
+            result = run_command(["import", str(file), "-n", address, "--offset", offset])
+            assert result.stdout.startswith(f"imported {9 - done} keys (")
+            assert whole(client) == keys
+
+
+@pytest.mark.parametrize(
+    ("dump", "reason"),
+    [
+        ('[{"key": "k", "type": "string", "value": "v"}]', "one key a line"),
+        ('[{"key": "k", "value": "v"}]', "no key of Consul: no 'flags'"),
+        ('[{"key": "k", "flags": Infinity, "value": "v"}]', "no key of Consul: "),
+        ('[{"key": "k", "flags": 0, "value": "a b"}]', "no key of Consul: "),
+        ("[1]", "no key of Consul: "),
+        ('[{"key": "k", "flags": 0, "value": "YQ=="} {]', "byte 43: not JSON: Expecting"),
+        ('{"header": {}, "kvs": [{"key": "?"}]}', "no key of etcd: "),
+        ('{"header": {}, "kvs": [{"value": ""}]}', "no key of etcd: no 'key'"),
+        ('{"header": {}', "the text ends too early"),
+        ('[{"key": "\xe9", "flags": 0, "value": ""}]', "save the file as UTF-8"),
+    ],
+)
+def test_bad_dumps_are_refused_with_their_place(
+    address: str, client: Client[bytes], dump: str, reason: str
+) -> None:
+    result = run_command(["import", "-n", address], input=dump.encode("latin-1"))
+    assert (result.exit_code, client.dbsize() < 2) == (1, True)
+    assert reason in result.stderr
+
+
+def test_the_beginning_may_come_in_small_pieces(address: str, client: Client[bytes]) -> None:
+    command = [sys.executable, "-m", "raftkv", "import", "-n", address]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdin is not None
+        for byte in DUMPS["etcd"][1].encode():
+            os.write(process.stdin.fileno(), bytes((byte,)))
+        process.communicate(timeout=60)
+    assert (process.returncode, whole(client)) == (0, KEYS)
+
+
+def read(dump: bytes, maker: Maker) -> list[Record]:
+    file = DumpFile(BytesIO(dump), maker=maker, encoding="utf-8", offset=0, is_inside=False)
+    return [record for _, group in file.groups() for record in group]
+
+
+def test_every_cut_gives_what_is_whole() -> None:
+    for maker, dump, keys in (DUMPS["etcd"], DUMPS["Consul"]):
+        assert len(read(dump.encode(), maker)) == len(keys)
+        for size in range(1, len(dump.encode().rstrip())):
+            with pytest.raises(RaftKvError, match="byte "):
+                read(dump.encode()[:size], maker)
+
+
+@pytest.mark.long
+def test_a_large_dump_is_not_held_in_memory(tmp_path: Path) -> None:
+    file = tmp_path / "dump.json"
+    line = json.dumps(of_consul({b"k": b"v" * 750_000})[0])
+    with file.open("w") as stream:
+        stream.write("[" + ",".join([line] * 40) + "]")
+    with file.open("rb") as opened:
+        dump = DumpFile(opened, maker="Consul", encoding="utf-8", offset=0, is_inside=False)
+        tracemalloc.start()
+        count = sum(len(group) for _, group in dump.groups())
+        most = tracemalloc.get_traced_memory()[1]
+        tracemalloc.stop()
+    assert (count, most < 12_000_000) == (40, True)

@@ -1,0 +1,44 @@
+"""A long string that comes bit by bit: whole in the end, and no bit costs much."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+
+import pytest
+
+from raftkv.encoding.byte_buffer import GrowingBytes
+
+# In a process of its own, whose heap has a hole that is large enough for the string.
+PAGES_TOUCHED = """
+from resource import RUSAGE_SELF, getrusage
+from raftkv.encoding.byte_buffer import GrowingBytes
+from raftkv.replica.runtime.malloc_trim import give_back
+
+last = [b"x" * (65536 + number) for number in range(700)].pop()
+give_back()
+growing = GrowingBytes(32 << 20)
+for bit in [b"y" * 65536] * 256 + [b"z" * 262144] * 64 + [None]:
+    before = getrusage(RUSAGE_SELF).ru_minflt
+    growing.add(bit) if bit else growing.finish()
+    print(getrusage(RUSAGE_SELF).ru_minflt - before)
+"""
+
+
+@pytest.mark.parametrize("size", [1, 20_000, 3_000_001])
+@pytest.mark.parametrize("step", [1000, 70_000])
+def test_it_holds_what_came_and_nothing_else(size: int, step: int) -> None:
+    data = random.Random(size).randbytes(size)
+    whole, unfinished = GrowingBytes(size), GrowingBytes(size + 100)
+    for position in range(0, size, step):
+        whole.add(data[position : position + step])
+        unfinished.add(data[position : position + step])
+    assert whole.finish() == whole.finish() == data
+    assert unfinished.finish() == data
+
+
+def test_no_single_bit_pays_for_all_the_memory() -> None:
+    printed = subprocess.check_output([sys.executable, "-c", PAGES_TOUCHED], timeout=60)
+    pages = [int(line) for line in printed.split()]
+    assert max(pages) <= max(sum(pages) // 4, 1000)

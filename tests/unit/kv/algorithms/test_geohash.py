@@ -1,0 +1,55 @@
+"""Places and distances, which every node has to compute alike."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftkv.kv.algorithms.geohash import (
+    LATITUDE_MAX,
+    Place,
+    cosine,
+    distance,
+    place_of,
+    ranges_around,
+    score_of,
+    sine,
+    text_of,
+)
+
+PLACES = st.builds(Place, st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX))
+
+
+@given(st.floats(-2 * math.pi, 2 * math.pi))
+def test_sines_are_those_of_the_c_library_but_for_the_last_bits(angle):
+    assert sine(angle) == pytest.approx(math.sin(angle), abs=1e-15)
+    assert cosine(angle / 2) == pytest.approx(math.cos(angle / 2), abs=1e-15)
+
+
+@given(PLACES, PLACES, st.floats(0, 8))
+def test_a_search_looks_wherever_something_may_be(center, place, digits):
+    metres = 10**digits
+    if distance(center, place) <= metres:
+        score = score_of(place)
+        assert any(low <= score < high for low, high in ranges_around(center, metres, metres))
+
+
+@given(PLACES)
+def test_a_score_is_a_place_of_less_than_a_metre(place):
+    assert distance(place, place_of(score_of(place))) < 1
+
+
+def test_a_search_nearby_looks_at_few_places():
+    ranges = ranges_around(Place(13.4, 52.5), 1000, 1000)
+    assert len(ranges) <= 9
+    assert sum(high - low for low, high in ranges) < 2**52 / 1_000_000
+
+
+def test_known_places():
+    palermo, catania = Place(13.361389, 38.115556), Place(15.087269, 37.502669)
+    assert text_of(score_of(palermo)) == b"sqc8b49rny0"
+    assert distance(palermo, catania) == pytest.approx(166274, abs=1)
+    assert distance(Place(0, 0), Place(180, 0)) == pytest.approx(math.pi * 6372797.560856)

@@ -1,0 +1,136 @@
+"""Immutable sequences: contents, shape and sharing, against plain lists."""
+
+from __future__ import annotations
+
+import random
+from bisect import bisect_left
+from typing import Any
+
+import pytest
+
+from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.algorithms.legacy_persistent_list import updated_in_runs, updated_singly
+from raftkv.kv.algorithms.persistent_list import FAN_MAX, LEAF_MAX, Branch
+from tests.cases import first_short
+
+
+def build(elements: list[Any]) -> persistent_list.Node:
+    return persistent_list.replaced([], 0, 0, elements)
+
+
+def check(node: persistent_list.Node, expected: list[Any]) -> None:
+    """Check contents, and that parts are counted, not empty, and of equal height."""
+    assert [one for leaf in persistent_list.leaves(node) for one in leaf] == expected
+    assert persistent_list.size_of(node) == len(expected)
+    if isinstance(node, Branch):
+        assert len(node.children) > 1
+        _check_shape(node)
+
+
+def _check_shape(node: persistent_list.Node) -> int:
+    """Return the height."""
+    if not isinstance(node, Branch):
+        assert 0 < len(node) <= LEAF_MAX
+        return 0
+    assert 0 < len(node.children) <= FAN_MAX
+    heights = {_check_shape(child) for child in node.children}
+    assert len(heights) == 1
+    assert node.ends[-1] == sum(map(persistent_list.size_of, node.children))
+    return heights.pop() + 1
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_sequence_is_what_a_list_is(seed: int) -> None:
+    chooser = random.Random(seed)
+    model: list[int] = []
+    node: persistent_list.Node = []
+    for step in range(300):
+        before, held = node, model.copy()
+        first = chooser.randint(0, len(model))
+        end = min(len(model), first + chooser.choice([0, 0, 1, 3, 300, 5000]))
+        if step > 200 and chooser.random() < 0.3:
+            first, end = chooser.choice([(0, len(model) // 2), (len(model) // 2, len(model))])
+        count = chooser.choice([0, 1, 1, 2, 40, 900] + [20_000] * (step == 5))
+        elements = [chooser.randrange(1000) for _ in range(count)]
+        node = persistent_list.replaced(node, first, end, elements)
+        model[first:end] = elements
+        check(node, model)
+        check(before, held)
+        for _ in range(min(5, len(model))):
+            position = chooser.randrange(len(model))
+            assert persistent_list.element_at(node, position) == model[position]
+        first, end = sorted(chooser.choices(range(len(model) + 1), k=2))
+        if first < end:
+            assert persistent_list.part(node, first, end) == model[first:end]
+
+
+@pytest.mark.long
+@pytest.mark.slow
+def test_growing_at_the_ends_keeps_the_parts_full() -> None:
+    for place in ("left", "right"):
+        node: persistent_list.Node = []
+        for number in range(20_000):
+            position = 0 if place == "left" else number
+            node = persistent_list.replaced(node, position, position, [number])
+        parts = sum(1 for _ in persistent_list.leaves(node))
+        assert parts <= 20_000 / LEAF_MAX * 2.5
+        for _ in range(19_990):
+            position = 0 if place == "right" else persistent_list.size_of(node) - 1
+            node = persistent_list.replaced(node, position, position + 1, [])
+        assert persistent_list.size_of(node) == 10
+        assert not isinstance(node, Branch)
+
+
+def test_a_change_shares_all_but_the_way_to_it() -> None:
+    node = build(list(range(50_000)))
+    changed = persistent_list.replaced(node, 25_000, 25_001, [-1])
+    old = {id(leaf) for leaf in persistent_list.leaves(node)}
+    assert sum(id(leaf) not in old for leaf in persistent_list.leaves(changed)) <= 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", first_short(range(4)))
+def test_an_ascending_sequence_stays_so(seed: int) -> None:
+    chooser = random.Random(seed)
+    model: list[tuple[int, bytes]] = []
+    node: persistent_list.Node = []
+    for step in range(60):
+        gone = chooser.sample(model, min(len(model), chooser.choice([0, 1, 1, 5, 200])))
+        count = chooser.choice([0, 1, 1, 4, 300] + [3000] * (step == 3))
+        drawn = {(chooser.randrange(500), b"%d" % chooser.randrange(10**6)) for _ in range(count)}
+        added = sorted(drawn - set(model))
+        node = persistent_list.updated(node, gone, added)
+        model = sorted((set(model) - set(gone)) | set(added))
+        check(node, model)
+        for _ in range(5):
+            bound = (chooser.randrange(-1, 501),)
+            assert persistent_list.rank_of(node, bound) == bisect_left(model, bound)
+        names = build([(0, name) for _, name in sorted(model, key=lambda one: one[1])])
+        wanted = b"%d" % chooser.randrange(10**6)
+        rank = persistent_list.rank_of(names, wanted, key=lambda one: one[1])
+        assert rank == bisect_left(sorted(name for _, name in model), wanted)
+
+
+@pytest.mark.parametrize("update", [persistent_list.updated, updated_in_runs, updated_singly])
+def test_updates_of_a_tall_tree(
+    update: persistent_list.Update, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(persistent_list, "LEAF_MAX", 8)
+    monkeypatch.setattr(persistent_list, "FAN_MAX", 8)
+    chooser = random.Random(1)
+    model: list[tuple[int, int]] = []
+    node: persistent_list.Node = []
+    for step in range(40):
+        before, held = node, model
+        first = chooser.randint(0, len(model))
+        gone = model[first : first + chooser.choice([0, 1, 200]) * 2 : chooser.choice([1, 1, 3])]
+        taken = {number for number, _ in set(model) - set(gone)}
+        drawn = chooser.sample(range(2000), chooser.choice([0, 1, 150]))
+        added = [(number, step) for number in drawn if number not in taken]
+        node = update(node, gone[::-1], added)
+        model = sorted((set(model) - set(gone)) | set(added))
+        check(node, model)
+        check(before, held)
+        wanted = [(number,) for number in chooser.choices(range(-5, 2005), k=100)]
+        found = [(one[:1], one) for one in model if one[:1] in wanted]
+        assert list(persistent_list.starting_with(node, wanted).items()) == found

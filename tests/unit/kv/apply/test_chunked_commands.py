@@ -1,0 +1,143 @@
+"""Commands that come in parts: cut, kept, made whole, and forgotten."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.apply.chunked_commands import KEPT_MAX, KEPT_MS, TOO_LATE, cut, whole_with
+from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
+from raftkv.kv.store import KvStore
+from tests.unit.kv.driver import reload
+
+WORDS = st.one_of(st.integers(0, 1 << 40), st.none(), st.binary(max_size=40))
+
+
+class Node:
+    """A store that gets one entry after the other."""
+
+    def __init__(self) -> None:
+        self.store = KvStore()
+        self.now_ms = 1000
+
+    def take(self, *commands: tuple[Any, ...]) -> list[Any]:
+        index = self.store.applied_index + 1
+        return self.store.apply(index, encode_batch(self.now_ms, self.now_ms, index, commands))
+
+
+def whole(number: int) -> tuple[int, int]:
+    return (int(Opcode.WHOLE), number)
+
+
+def set_to(value: bytes, key: bytes = b"k") -> tuple[Any, ...]:
+    return (int(Opcode.SET), key, value)
+
+
+@given(words=st.lists(WORDS, max_size=8), bytes_max=st.integers(1, 20))
+def test_what_was_cut_is_carried_out_as_it_was(words: list[Any], bytes_max: int) -> None:
+    seen = []
+    node = Node()
+    command = (int(Opcode.SET), *words)
+    parts = list(cut(command, 7, lambda: bytes_max))
+    for part in parts:
+        given = [word for word in part[3:] if type(word) is bytes]
+        assert sum(map(len, given)) <= bytes_max
+        node.take(part)
+    carry_out = whole_with({int(Opcode.SET): lambda _, given: seen.append(given)})
+    carry_out(node.store._keyspace, whole(7))
+    assert seen == [command]
+    assert not node.store._keyspace.parts
+
+
+def test_the_parts_of_a_whole_command_are_freed_in_slices() -> None:
+    node = Node()
+    node.take(*cut(set_to(b"x" * 3000), 7, lambda: 30), whole(7))
+    assert len(list(iter(node.store.free_slice, False))) > 10
+    assert not node.store._keyspace.garbage.parts
+
+
+def test_others_write_between_the_parts() -> None:
+    node = Node()
+    first, *rest = cut(set_to(b"x" * 100), 7, lambda: 30)
+    node.take(first)
+    assert node.take(set_to(b"other")) == ["OK"]
+    for part in rest:
+        assert node.take(part) == ["OK"]
+    assert node.store.execute((int(Opcode.GET), b"k")) == b"other"
+    revision = node.store.revision
+    assert node.take(whole(7)) == ["OK"]
+    assert node.store.revision == revision + 1
+    assert node.store.execute((int(Opcode.GET), b"k")) == b"x" * 100
+
+
+def test_a_node_that_gets_a_snapshot_between_them_goes_on() -> None:
+    node = Node()
+    for number in (7, 3):
+        parts = list(cut(set_to(b"x" * 100, b"%d" % number), number, lambda: 30))
+        node.take(*parts[:-1])
+    copy = Node()
+    copy.store = reload(node.store)
+    assert images(copy.store) == images(node.store)
+    for one in (node, copy):
+        one.take(parts[-1])
+        assert one.take(whole(3)) == ["OK"]
+    assert node.store.state_hash == copy.store.state_hash
+    assert copy.store.execute((int(Opcode.GET), b"3")) == b"x" * 100
+
+
+def images(store: KvStore) -> bytes:
+    return b"".join(store.start_image().slices())
+
+
+def test_what_nobody_finishes_is_forgotten() -> None:
+    node = Node()
+    node.take(*cut(set_to(b"x" * 100), 7, lambda: 30))
+    node.now_ms += KEPT_MS - 1
+    node.take()
+    assert node.store._keyspace.parts
+    node.now_ms += 1
+    assert node.take(whole(7)) == [ErrorReply(TOO_LATE)]
+    assert not node.store._keyspace.parts
+    assert node.store.execute((int(Opcode.GET), b"k")) is None
+
+
+def test_only_so_many_are_kept() -> None:
+    node = Node()
+    for number in range(KEPT_MAX + 1):
+        node.take(*cut(set_to(b"x"), number, lambda: 30))
+    assert len(node.store._keyspace.parts) == KEPT_MAX
+    assert node.take(whole(0)) == [ErrorReply(TOO_LATE)]
+    assert node.take(whole(KEPT_MAX)) == ["OK"]
+
+
+@pytest.mark.parametrize(
+    "opcode", [Opcode.PART, Opcode.WHOLE, Opcode.EVAL, Opcode.CHECKPOINT], ids=str
+)
+def test_what_never_comes_in_parts_changes_nothing(opcode: Opcode) -> None:
+    node = Node()
+    node.take(set_to(b"before"))
+    node.take(*cut((int(opcode), 1, b"x"), 7, lambda: 30))
+    assert node.take(whole(7)) == [INTERNAL_ERROR]
+    assert node.store.execute((int(Opcode.GET), b"k")) == b"before"
+    assert node.store.alarms
+
+
+def test_a_full_dataset_takes_no_large_value() -> None:
+    node = Node()
+    node.take(set_to(b"x" * 100), (int(Opcode.LIMIT_DATASET), 1))
+    node.take(*cut(set_to(b"y" * 100), 7, lambda: 30))
+    (reply,) = node.take(whole(7))
+    assert isinstance(reply, ErrorReply)
+    assert reply.message.startswith("OOM")
+
+
+def test_a_part_that_does_not_follow_ends_the_command() -> None:
+    node = Node()
+    first, *_ = cut(set_to(b"x" * 100), 7, lambda: 30)
+    node.take(first)
+    assert node.take((int(Opcode.PART), 7, 0, b"too short")) == [INTERNAL_ERROR]
+    assert node.take(whole(7)) == [ErrorReply(TOO_LATE)]

@@ -1,0 +1,113 @@
+"""Where the keys of a request are: for COMMAND GETKEYS, ACL, redirects and databases alike."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.kv.algorithms.hash_slots import key_slot
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import prefix_of
+from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
+from raftkv.kv.catalog.request_keys import qualify
+from raftkv.kv.store import KvStore
+from tests.differential.redis_process import running_redis
+from tests.unit.kv.driver import apply, words
+from tests.unit.server.absent import is_newer
+from tests.unit.server.harness import Node, encode
+from tests.unit.server.test_command_table import PARSED, request_for
+
+pytestmark = pytest.mark.usefixtures("cheap_passwords")
+
+NO_KEY = "NOPERM this user has no permissions to access one of the keys used as arguments"
+# Every word with a colon is a key.
+REQUESTS = [
+    "kv lease detach pay:lock",
+    "KV LEASE Detach pay:lock",
+    "kv lease attach 7 pay:a pay:b",
+    "XREAD COUNT 1 STREAMS pay:a pay:b 0 0",
+    "xreadgroup group streams streams noack streams pay:a >",
+    "SORT pay:a LIMIT 0 1 store pay:b",
+    "GEORADIUSBYMEMBER pay:a store 1 m STORE pay:b",
+    "ZUNIONSTORE pay:a 2 pay:b pay:c WEIGHTS 1 2",
+    "KV ONCE 1 1 1 KV EXEC 1 pay:a 0 2 3 SET pay:b v 2 GET pay:c",
+    "KV TXN 1 pay:a VALUE = v 1 2 DEL pay:b 1 2 DEL pay:c",
+]
+
+
+def keys_of(line):
+    return [word for word in words(line) if b":" in word]
+
+
+@pytest.mark.parametrize("line", REQUESTS)
+def test_all_agree_on_the_keys_of_a_request(line):
+    keys = keys_of(line)
+    client = Node().client()
+    assert client.ask(f"COMMAND GETKEYS {line}") == keys
+    assert qualify(words(line), 3) == [prefix_of(3) * (word in keys) + word for word in words(line)]
+    assert Node("n2").client().ask(line).startswith(f"MOVED {key_slot(keys[0])} ")
+    for forbidden in keys:
+        rules = [b"~" + key for key in keys if key != forbidden]
+        client.ask(encode("ACL", "SETUSER", "app", "reset", "on", "nopass", "+@all", *rules))
+        app = client.node.client()
+        app.ask("AUTH app any")
+        assert app.ask(line) == NO_KEY
+
+
+def test_a_key_may_be_named_like_an_option():
+    client = Node().client()
+    for line in ("SELECT 3", "RPUSH l 2 1", "SORT l STORE store DESC"):
+        client.ask(line)
+    assert client.ask("LRANGE store 0 -1") == [b"2", b"1"]
+
+
+def test_getkeys_answers_as_redis_does(redis_server):
+    lines = [
+        "EVAL x 0", "EVAL x 0 a", "EVAL x 2 a", "EVAL x y", "FCALL f 1 a b", "ZUNION 3 a b",
+        "ZUNION 0 a", "ZUNIONSTORE t 0 a", "SORT a STORE b STORE c", "SORT a BY store GET b",
+        "XREAD COUNT 1 a b", "SSUBSCRIBE c", "SPUBLISH c m", "PING", "KEYS a",
+    ]  # fmt: skip
+    requests = [words(line) for line in lines]
+    for spec in PARSED:
+        # Redis fails on a PFMERGE without sources.
+        if spec.first_key and not is_newer(spec.name) and spec.name != "pfmerge":
+            requests += request_for(spec)
+    client = Node().client()
+    with running_redis(redis_server) as redis:
+        for request in requests:
+            theirs = redis.call(b"COMMAND", b"GETKEYS", *request)
+            ours = client.ask(encode("COMMAND", "GETKEYS", *request))
+            assert ours == (theirs if isinstance(theirs, list) else theirs.text), request
+
+
+@pytest.mark.parametrize(
+    "line",
+    [f"KV EXEC {2**63 - 1} a 1", f"KV TXN {2**62} a 1", "KV ONCE 1 1 1 " * 2000 + "SET a 1"],
+    ids=["exec", "txn", "nested"],
+)
+def test_an_impossible_wrapper_gets_an_error(line):
+    client = Node().client()
+    for before in ("ACL SETUSER app on nopass +@all ~a", "AUTH app any", "SELECT 1"):
+        client.ask(before)
+    assert client.ask(line).startswith("ERR")
+    assert client.ask("PING") == b"PONG"
+
+
+@pytest.mark.parametrize(
+    ("line", "before", "after"),
+    [
+        ("kv lease detach pay", True, False),
+        ("KV RANGE a PREFIX1b", True, False),
+        ("SORT a STORE store DESC", False, True),
+        (f"KV EXEC {2**63 - 1} a 1", INTERNAL_ERROR, True),
+    ],
+)
+def test_a_dryrun_in_the_log_changes_its_answer_only_with_version_4(line, before, after):
+    request = [word.replace(b"PREFIX1", prefix_of(1)) for word in words(line)]
+    store = KvStore()
+    for level, expected in ((cluster_version.SAID, before), (cluster_version.VERSION_4, after)):
+        *_, result = apply(store, [
+            (int(Opcode.SET_LEVEL), level),
+            (int(Opcode.ACL_SETUSER), b"app", b"+@all", b"~a*", b"~store"),
+            (int(Opcode.ACL_DRYRUN), b"app", *request),
+        ])  # fmt: skip
+        assert (result if expected is INTERNAL_ERROR else result == "OK") == expected

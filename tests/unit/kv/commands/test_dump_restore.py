@@ -1,0 +1,174 @@
+"""What is no dump, or too much of one, is refused before it is in the log."""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.crc64 import crc64
+from raftkv.kv.rdb import dump_restore
+from raftkv.kv.rdb import reader as redis_format
+from raftkv.kv.rdb.dump_restore import seal, unseal
+from raftkv.kv.rdb.listpack import pack_items
+from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
+from raftkv.kv.rdb.writer import write_value
+from raftkv.kv.store import KvStore
+from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.unit.kv.redis_payloads import PAYLOADS
+
+# Lower than the default, so that payloads which exceed it are small.
+LIMITS = Limits(request_arguments_max=65_536)
+
+
+def restore(payload: bytes, *options: bytes, ttl: bytes = b"0") -> Any:
+    """Return what has to be in the log."""
+    return dump_restore.parse_restore([b"RESTORE", b"k", ttl, payload, *options], LIMITS)
+
+
+def outcome(store: KvStore, payload: bytes) -> object:
+    try:
+        command = restore(payload, b"REPLACE")
+    except CommandError as error:
+        return error.message
+    return apply(store, [command])[0]
+
+
+def test_checksums_do_not_depend_on_how_data_is_cut() -> None:
+    assert crc64(b"123456789") == 0xE9C6D914C4B8D9CA
+    data = bytes(number * number >> 3 & 255 for number in range(200_000))
+    one_by_one = 0
+    for position in range(0, len(data), 90):
+        one_by_one = crc64(data[position : position + 90], one_by_one)
+    assert crc64(data) == one_by_one
+    assert crc64(data[777:], crc64(data[:777])) == one_by_one
+
+
+@pytest.mark.parametrize("body", PAYLOADS.values(), ids=PAYLOADS)
+def test_every_encoding_is_read_and_written_again(body: bytes) -> None:
+    store = KvStore()
+    assert outcome(store, seal(body, 11)) == "OK"
+    (written,) = apply(store, [dump_restore.parse_dump([b"DUMP", b"k"], LIMITS)])
+    check_invariants(store)
+    other = KvStore()
+    assert outcome(other, written) == "OK"
+    assert apply(other, [dump_restore.parse_dump([b"DUMP", b"k"], LIMITS)]) == [written]
+    assert apply(reload(store), [dump_restore.parse_dump([b"DUMP", b"k"], LIMITS)]) == [written]
+
+
+def test_what_the_log_has_never_changes() -> None:
+    def logged(name: str, *options: bytes, ttl: bytes = b"0") -> Any:
+        opcode, key, *words, packed = restore(seal(PAYLOADS[name], 11), *options, ttl=ttl)
+        assert (opcode, key) == (65, b"k")
+        return *words, packed if words[-1] == 1 else msgspec.msgpack.decode(packed)
+
+    assert logged("an integer of 8 bits") == (0, None, 0, 1, b"-123")
+    assert logged("a plain list", b"REPLACE", ttl=b"5") == (1, 5, None, 3, [b"a", b"b"])
+    assert logged("a plain set", b"ABSTTL", ttl=b"5") == (0, None, 5, 4, [b"a", b"b"])
+    assert logged("a plain hash") == (0, None, 0, 2, [b"f", b"v"])
+    assert logged("a sorted set in a listpack") == (0, None, 0, 5, [b"a", -1.5, b"b", 2.0])
+    entries = [[5, 0, [b"f", b"v"]], [7, 1, [b"g", b"w"]]]
+    group = [b"g", [5, 0], 1, {b"c": 2000}, [[5, 0, b"c", 1000, 3]]]
+    assert logged("a stream of Redis 7.2") == (0, None, 0, 6, [[7, 1], 3, [5, 1], entries, [group]])
+
+
+def test_what_dump_returns_never_changes() -> None:
+    digest = hashlib.sha256()
+    for body in PAYLOADS.values():
+        store = KvStore()
+        assert outcome(store, seal(body, 11)) == "OK"
+        digest.update(apply(store, [dump_restore.parse_dump([b"DUMP", b"k"], LIMITS)])[0])
+    assert digest.hexdigest() == "0de4db4ae34cd91e9eee04ad41d684a72f834bd889dec48dd6f538fea355bf82"
+
+
+@pytest.mark.parametrize("body", PAYLOADS.values(), ids=PAYLOADS)
+def test_damage_is_refused_or_gives_another_value(body: bytes) -> None:
+    store = KvStore()
+    sealed = seal(body, 10)
+    for place in range(len(sealed)):
+        damaged = sealed[:place] + bytes((sealed[place] ^ 1 << place % 8,)) + sealed[place + 1 :]
+        assert outcome(store, damaged) == dump_restore.WRONG_CHECKSUM
+        assert outcome(store, sealed[:place]) == dump_restore.WRONG_CHECKSUM
+    allowed = ("OK", dump_restore.BAD_DATA, redis_format.TOO_LARGE, redis_format.TOO_MANY)
+    for place, byte in enumerate(body):
+        assert outcome(store, seal(body[:place], 10)) == dump_restore.BAD_DATA
+        for changed in {0, 1, 63, 127, 128, 129, 195, 254, 255, byte ^ 1, byte ^ 2} - {byte}:
+            damaged = body[:place] + bytes((changed,)) + body[place + 1 :]
+            assert outcome(store, seal(damaged, 10)) in allowed
+    assert outcome(store, seal(body + b"\0", 10)) == dump_restore.BAD_DATA
+    check_invariants(store)
+
+
+def compressed(size: int) -> bytes:
+    """Return a string of `size` zeros that LZF has compressed as far as it can."""
+    pieces, rest = divmod(size - 1, 264)
+    data = b"\0\0" + b"\xe0\xff\0" * pieces + b"\0\0" * rest
+    return b"\xc3\x80%b\x80%b%b" % (len(data).to_bytes(4, "big"), size.to_bytes(4, "big"), data)
+
+
+MADE_UP = {
+    "a string of exabytes": (b"\0\x81" + b"\x7f" * 8, dump_restore.BAD_DATA),
+    "a compressed string of exabytes": (
+        b"\0\xc3\x01\x81" + b"\x7f" * 8 + b"\0",
+        redis_format.TOO_LARGE,
+    ),
+    "more elements than there are bytes": (
+        b"\x01\x81" + b"\x7f" * 8 + b"\x01a",
+        dump_restore.BAD_DATA,
+    ),
+    "a quicklist of parts without end": (b"\x0e\x81" + b"\x7f" * 8, dump_restore.BAD_DATA),
+    "a string that is too large": (
+        b"\0" + compressed(LIMITS.value_bytes_max + 1),
+        "ERR string exceeds maximum allowed size (limits.value_bytes_max)",
+    ),
+    "strings that are too large together": (
+        b"\x01\x05" + compressed(LIMITS.value_bytes_max) * 5,
+        redis_format.TOO_LARGE,
+    ),
+    "too many elements": (b"\x01\x80\0\x02\0\0" + b"\0" * 0x20000, redis_format.TOO_MANY),
+    "nothing": (b"", dump_restore.BAD_DATA),
+    "a list of nothing": (b"\x01\0", dump_restore.BAD_DATA),
+    "a member twice": (b"\x02\x02\x01a\x01a", dump_restore.BAD_DATA),
+    "a field twice": (b"\x04\x02\x01a\x01a\x01a\x01b", dump_restore.BAD_DATA),
+    "a score that is no number": (b"\x03\x01\x01a\xfd", dump_restore.BAD_DATA),
+    "a module's value": (b"\x07\x81" + b"\x7f" * 8 + b"\0", dump_restore.BAD_DATA),
+    "a type of the future": (b"\x18\x01\x01a\x01b", dump_restore.BAD_DATA),
+}
+
+
+@pytest.mark.parametrize("name", MADE_UP)
+def test_made_up_payloads_cost_little(name: str) -> None:
+    body, expected = MADE_UP[name]
+    began = time.process_time()
+    assert outcome(KvStore(), seal(body, 10)) == expected
+    assert time.process_time() - began < 2
+
+
+def test_names_that_entries_share_count_for_each_of_them() -> None:
+    entries = [item for _ in range(50) for item in (2, 0, 0, b"v", 4)]
+    node = pack_items([50, 0, 1, b"f" * 1_000_000, 0, *entries])
+    body = b"\x0f\x01\x10" + bytes(16) + b"\x80" + len(node).to_bytes(4, "big") + node
+    assert outcome(KvStore(), seal(body, 10)) == redis_format.TOO_LARGE
+
+
+@pytest.mark.parametrize(("groups", "consumers"), [(5000, 0), (1, 20_000)])
+def test_more_groups_and_consumers_than_a_node_loads_at_once_are_refused(
+    groups: int, consumers: int
+) -> None:
+    names = {b"%d" % number: 1 for number in range(consumers)}
+    made = [StoredGroup(b"%d" % number, (0, 0), 0, names, []) for number in range(groups)]
+    value = build_stream(StoredStream((0, 0), 0, (0, 0), [], made))
+    assert outcome(KvStore(), seal(write_value(value), 10)) == redis_format.TOO_MANY
+
+
+def test_versions_that_are_not_known_are_refused() -> None:
+    body = PAYLOADS["a plain list"]
+    assert unseal(seal(body, 11)) == body
+    for payload in (seal(body, 12), seal(b"", 0)[1:], b""):
+        with pytest.raises(CommandError, match="version or checksum"):
+            unseal(payload)

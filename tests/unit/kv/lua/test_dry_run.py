@@ -1,0 +1,149 @@
+"""Apply does what the rehearsal did, also where time, expiry or a limit comes between them."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.kv.apply import chunked_commands, exactly_once
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.commands.leases import LEASE_EXISTS
+from raftkv.kv.lua.effects import Clockwork, Scripting
+from raftkv.kv.state import keyspace, sessions
+from raftkv.kv.store import EXPIRE_SLICE_KEYS
+from tests.unit.kv.driver import apply, rehearsed
+from tests.unit.kv.lua.test_scripting import LIMITS, Leader, command, image
+from tests.unit.kv.state.test_entry_memory import leader_at, multi
+from tests.unit.kv.state.test_leases import grant, leased_set
+
+EXISTS = command("EVAL", "return redis.call('exists','k')", 0)
+REVISION = (int(Opcode.REVISIONS), b"k")
+
+
+def open_session(leader, ttl_ms=60_000):
+    return leader.take((int(Opcode.SESSION_OPEN), ttl_ms))[0]
+
+
+def in_session(session, inner):
+    return (int(Opcode.ONCE), session, 1, 1, *inner)
+
+
+def let_expire(leader, count):
+    """Make keys that are due at the next entry, in the order of their numbers."""
+    leader.take(*(command("SET", f"due{number:04}", "v", "PX", 10) for number in range(count)))
+    leader.now_ms += 100
+
+
+def sessions_full_of_an_expired_one(monkeypatch):
+    monkeypatch.setattr(sessions, "TOTAL_BYTES_MAX", 1000)
+    leader = leader_at()
+    short, long = open_session(leader, 50), open_session(leader)
+    leader.take(in_session(short, command("EVAL", "return string.rep('x', 2000)", 0)))
+    leader.now_ms += 100
+    return leader, long
+
+
+def test_a_script_runs_in_the_room_that_an_expired_session_leaves(monkeypatch):
+    leader, session = sessions_full_of_an_expired_one(monkeypatch)
+    script = command("EVAL", "return redis.call('incr','k')", 0)
+    assert leader.take(in_session(session, script)) == [1]
+    assert leader.get("k") == b"1"
+
+
+def test_a_rehearsal_whose_entry_is_lost_expires_no_session(monkeypatch):
+    leader, _ = sessions_full_of_an_expired_one(monkeypatch)
+    rehearsed(leader.store, leader.scripts, (leader.now_ms, leader.now_ms, 0), [EXISTS])
+    for at_ms in (1000, leader.now_ms):
+        for store in (leader.store, leader.follower):
+            apply(store, [], at_ms=at_ms)
+        assert image(leader.store) == image(leader.follower)
+    assert leader.store.session_bytes == 0
+
+
+def test_a_script_does_not_see_a_large_command_whose_parts_have_expired():
+    leader = leader_at()
+    leader.take(*chunked_commands.cut(command("SET", "k", "x" * 100), 7, lambda: 40))
+    leader.now_ms += chunked_commands.KEPT_MS
+    assert leader.take((int(Opcode.WHOLE), 7), EXISTS) == [ErrorReply(chunked_commands.TOO_LATE), 0]
+
+
+def test_a_script_in_a_session_that_ends_far_too_late_answers_an_error():
+    def now_ms():
+        """The script's last command takes ten times its limit."""
+        return 1000 if leader.store.key_count else 0
+
+    leader = Leader(Scripting(LIMITS, Clockwork(now_ms, 100)))
+    script = command("EVAL", "return redis.call('incr','k')", 0)
+    error, seen = leader.take(in_session(open_session(leader), script), EXISTS)
+    assert "took longer" in error.message
+    assert seen == 0
+
+
+def test_a_transaction_whose_result_no_session_keeps_publishes_nothing():
+    leader = leader_at()
+    leader.take(command("SET", "long", "x" * sessions.RESULT_BYTES_MAX))
+    script = command("EVAL", "redis.call('publish','channel','done')", 0)
+    transaction = multi(script, command("MGET", "long", "long"))
+    assert leader.take(in_session(open_session(leader), transaction)) == [
+        exactly_once.RESULT_TOO_LARGE
+    ]
+    assert leader.scripts.messages == []
+
+
+@pytest.mark.parametrize(
+    "grow",
+    [
+        command("RENAME", "a", "longer"),
+        command("EVAL", "redis.call('del','due'..'0513') redis.call('rename','a','longer')", 0),
+    ],
+    ids=["command", "script"],
+)
+def test_far_above_maxmemory_a_script_sees_what_became_of_a_transaction(grow, monkeypatch):
+    monkeypatch.setattr(keyspace, "OVERSHOOT_BYTES_MAX", 0)
+    leader = leader_at()
+    leader.take(command("SET", "a", "v"))
+    let_expire(leader, EXPIRE_SLICE_KEYS + 2)
+    for store in (leader.store, leader.follower):
+        apply(store, [(int(Opcode.LIMIT_DATASET), 1)], at_ms=1000)
+    _, seen = leader.take(multi(grow), command("EVAL", "return redis.call('exists','a')", 0))
+    assert seen == leader.follower.execute(command("EXISTS", "a"))
+
+
+def test_a_script_in_a_transaction_writes_at_its_revision_while_many_keys_expire():
+    leader = leader_at()
+    let_expire(leader, EXPIRE_SLICE_KEYS + 20)
+    leader.take(multi(command("EVAL", "redis.call('set','k','old')", 0)))
+    assert leader.store.execute(REVISION) == [leader.store.revision]
+
+
+def test_before_level_4_such_a_script_keeps_the_revision_that_it_had():
+    leader = leader_at(cluster_version.SAID)
+    let_expire(leader, EXPIRE_SLICE_KEYS + 20)
+    asked = [multi(command("EVAL", "redis.call('set','k','old')", 0))]
+    logged, _ = rehearsed(
+        leader.store, leader.scripts, (1100, 1100, 0), asked, cluster_version.SAID
+    )
+    apply(leader.store, logged, at_ms=1100)
+    assert leader.store.execute(REVISION) == [leader.store.revision + 1]
+
+
+def test_a_lease_that_the_rehearsal_could_not_grant_again_is_not_granted():
+    leader = leader_at()
+    leader.take(grant(7, 50))
+    let_expire(leader, EXPIRE_SLICE_KEYS)
+    refused, _, seen = leader.take(grant(7), leased_set(7, b"k", b"v"), EXISTS)
+    assert (refused, seen, leader.get("k")) == (ErrorReply(LEASE_EXISTS), 0, None)
+
+
+@pytest.mark.parametrize("is_inside", [False, True])
+def test_nor_is_such_a_lease_granted_inside_a_transaction(is_inside):
+    leader = leader_at()
+    leader.take(grant(7, 50))
+    # As many as the rehearsal and the transaction remove before they come to the lease.
+    let_expire(leader, EXPIRE_SLICE_KEYS + 2 + is_inside)
+    commands = (grant(7), leased_set(7, b"k", b"v"))
+    if is_inside:
+        ((refused, _, seen),) = leader.take(multi(*commands, EXISTS))
+    else:
+        (refused, _), seen = leader.take(multi(*commands), EXISTS)
+    assert (refused, seen, leader.get("k")) == (ErrorReply(LEASE_EXISTS), 0, None)

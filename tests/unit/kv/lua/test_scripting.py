@@ -1,0 +1,355 @@
+"""Scripts: what they may do, what the log gets of them, and how they are ended."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.apply.registry import PARSERS
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.lua.dry_run import has_script
+from raftkv.kv.lua.effects import Clockwork, Scripting
+from raftkv.kv.state.script_cache import PASSING_MAX, digest_of
+from raftkv.kv.store import KvStore
+from raftkv.types import Members, Pairs
+from tests.unit.kv.driver import apply_scripts, check_invariants, rehearsed, reload, scripting
+
+LIMITS = Limits()
+
+
+def command(*words: str | bytes | int) -> tuple[Any, ...]:
+    """Parse a request as the server does."""
+    encoded = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+    return PARSERS[encoded[0].upper()](encoded, LIMITS)
+
+
+class Leader:
+    """A store, the scripts of its clients, and a second node that applies the same log."""
+
+    def __init__(self, scripts: Scripting | None = None) -> None:
+        self.scripts = scripts or scripting()
+        self.store, self.follower = KvStore(), KvStore()
+        self.store.run_scripts_with(self.scripts)
+        self.now_ms = 1000
+
+    def take(self, *commands: tuple[Any, ...], level: int = cluster_version.NEWEST) -> list[Any]:
+        """Carry commands out as one entry on both nodes; return the results."""
+        index = self.store.applied_index + 1
+        stamp = (self.now_ms, self.now_ms, index)
+        before = image(self.store)
+        logged, answers = rehearsed(self.store, self.scripts, stamp, commands, level)
+        assert image(self.store) == before
+        assert not any(map(has_script, logged))
+        payload = encode_batch(*stamp, logged)
+        results = self.store.apply(index, payload)
+        self.follower.apply(index, payload)
+        assert self.store.state_hash == self.follower.state_hash
+        assert image(self.store) == image(self.follower)
+        check_invariants(self.store)
+        return [answers.get(place, result) for place, result in enumerate(results)]
+
+    def run(self, script: str | bytes, *words: str | int, keys: int = 0) -> Any:
+        """Run one script."""
+        return self.take(command("EVAL", script, keys, *words))[0]
+
+    def get(self, key: str) -> Any:
+        """Read a string of the follower."""
+        return self.follower.execute(command("GET", key))
+
+
+def image(store: KvStore) -> bytes:
+    return b"".join(store.start_image().slices())
+
+
+@pytest.fixture
+def leader() -> Leader:
+    return Leader()
+
+
+def test_the_log_gets_what_a_script_changed_and_nothing_else(leader: Leader) -> None:
+    script = """
+        redis.call('GET', KEYS[1])
+        redis.call('DEL', 'nothing')
+        redis.pcall('HSET', KEYS[1], 'f', 'v')
+        redis.call('SET', KEYS[1], ARGV[1])
+        redis.pcall('HSET', KEYS[1], 'f', 'v')
+        return redis.call('INCR', KEYS[1])"""
+    leader.take(command("SCRIPT", "LOAD", script), command("SET", "k", "1"))
+    stamp = (1000, 1000, 1)
+    asked = command("EVALSHA", digest_of(script.encode()), 1, "k", "7")
+    [logged], answers = rehearsed(leader.store, leader.scripts, stamp, [asked])
+    assert answers == {0: 8}
+    assert logged == (Opcode.EXEC, 0, 2, 3, Opcode.SET, b"k", b"7", 3, Opcode.INCRBY, b"k", 1)
+    assert leader.take(asked) == [8]
+    assert leader.get("k") == b"8"
+
+
+def test_all_that_a_script_changes_has_one_revision(leader: Leader) -> None:
+    leader.take(command("SET", "a", "1"))
+    leader.run("redis.call('SET','a','2') redis.call('SET','b','2') redis.call('DEL','a')")
+    assert leader.store.revision == 2
+    leader.run("return redis.call('GET','a')")
+    assert leader.store.revision == 2
+
+
+def test_what_is_in_front_of_a_script_in_its_entry_is_what_it_finds(leader: Leader) -> None:
+    results = leader.take(
+        command("SET", "k", "1"),
+        command("EVAL", "return redis.call('INCR', 'k')", 0),
+        command("APPEND", "k", "0"),
+        command("EVAL", "redis.call('INCR', 'k') return redis.call('GET', 'k')", 0),
+        command("GET", "k"),
+    )
+    assert results == ["OK", 2, 2, b"21", b"21"]
+
+
+def test_a_failed_script_keeps_what_it_did_before_as_in_redis(leader: Leader) -> None:
+    error = leader.run("redis.call('SET','k','1') redis.call('LPUSH','k','x')")
+    assert error.message.startswith("WRONGTYPE Operation against a key")
+    assert error.message.endswith(", on @user_script:1.")
+    assert leader.get("k") == b"1"
+
+
+ENDLESS = [
+    "while true do end",
+    "while true do pcall(function() while true do end end) end",
+    "while true do xpcall(function() while true do end end, function() while true do end end) end",
+    "while true do redis.pcall('GET', 'k') end",
+    "while true do pcall(redis.call, 'GET', 'k') end",
+    "coroutine.wrap(function() while true do end end)()",
+    "local t = coroutine.create(function() while true do end end) "
+    "while true do coroutine.resume(t) end",
+    "return string.find(string.rep('a', 3000), string.rep('a*', 20) .. 'b')",
+    "return (string.rep('a', 3000):gsub('.-.-.-.-.-b', 'x'))",
+    "for i = 1, 1e9 do string.rep('x', 1000) end",
+    "local t = {} for i = 1, 20000 do t[i] = i % 7 end while true do table.sort(t) end",
+    "local f = loadstring('while true do end') f()",
+    "string.gsub('x', 'x', function() while true do end end)",
+]
+GREEDY = [
+    "local s = 'x' while true do s = s .. s end",
+    "local s = 'x' while true do pcall(function() s = s .. s end) end",
+    "local t = {} for i = 1, 1e9 do t[i] = {i} end",
+    "return string.rep('x', 1e9)",
+    "pcall(string.rep, 'x', 1e9) return 1",
+]
+
+
+@pytest.mark.parametrize("script", ENDLESS + GREEDY)
+def test_what_never_ends_or_eats_memory_is_undone_whole(script: str) -> None:
+    leader = Leader(Scripting(LIMITS, Clockwork(lambda: time.thread_time_ns() // 10**6, 50)))
+    leader.take(command("SET", "k", "1"))
+    begun = time.thread_time()
+    error = leader.run(f"redis.call('SET','k','2') redis.call('PUBLISH','c','m') {script}")
+    assert time.thread_time() - begun < 5
+    assert isinstance(error, ErrorReply)
+    assert error.message.endswith("nothing of it was done")
+    assert leader.get("k") == b"1"
+    assert leader.scripts.messages == []
+    # The next one finds nothing of it.
+    assert leader.run("return redis.call('INCR', 'k')") == 2
+
+
+def test_a_script_inside_of_a_transaction(leader: Leader) -> None:
+    inner = [
+        command("SET", "k", "5"),
+        command("EVAL", "return redis.call('INCR','k')", 0),
+        command("EVAL_RO", "return redis.call('GET','k')", 0),
+        command("GET", "k"),
+    ]
+    counted = [part for one in inner for part in (len(one), *one)]
+    revision = leader.store.revision
+    assert leader.take((int(Opcode.EXEC), 0, len(inner), *counted)) == [["OK", 6, b"6", b"6"]]
+    assert leader.store.revision == revision + 1
+    # The watched key has changed: no script runs.
+    aborted = (int(Opcode.EXEC), 1, b"k", 99, len(inner), *counted)
+    assert leader.take(aborted) == [[]]
+    assert leader.get("k") == b"6"
+
+
+def test_a_numbered_script_is_executed_once(leader: Leader) -> None:
+    incr = command("EVAL", "return {redis.call('INCR','k'), 'x'}", 0)
+    leader.take((int(Opcode.SESSION_OPEN), 60_000))
+    once = (int(Opcode.ONCE), 1, 1, 1, *incr)
+    assert leader.take(once, once) == [[1, b"x"], [1, b"x"]]
+    assert leader.take(once) == [[1, b"x"]]
+    assert leader.take((int(Opcode.OUTCOME), 1, 2)) == [["fenced"]]
+    fenced = leader.take((int(Opcode.ONCE), 1, 2, 1, *incr))
+    assert fenced == [ErrorReply("NOTAPPLIED fenced")]
+    # Closed and used in one entry: the session decides there as it does here.
+    closing = leader.take((int(Opcode.SESSION_CLOSE), 1), (int(Opcode.ONCE), 1, 3, 1, *incr))
+    assert closing[1] == ErrorReply("UNKNOWN session expired")
+    assert leader.get("k") == b"1"
+
+
+def test_a_result_that_a_session_cannot_keep_undoes_its_script(leader: Leader) -> None:
+    large = command("EVAL", "redis.call('SET','k','1') return string.rep('x', 2^21)", 0)
+    leader.take((int(Opcode.SESSION_OPEN), 60_000))
+    [error] = leader.take((int(Opcode.ONCE), 1, 1, 1, *large))
+    assert error.message.startswith("NOTAPPLIED result exceeds")
+    assert leader.get("k") is None
+    assert leader.run("redis.call('SET','k','1') return #string.rep('x', 2^21)") == 2**21
+
+
+def test_scripts_are_in_the_image_and_the_oldest_of_eval_go(leader: Leader) -> None:
+    loaded = b"return 'loaded'"
+    leader.take(command("SCRIPT", "LOAD", loaded))
+    for number in range(PASSING_MAX + 1):
+        leader.take(command("EVAL", f"return {number}", 0))
+    digests = [digest_of(one) for one in (loaded, b"return 0", b"return 1", b"return 500")]
+    for store in (leader.store, leader.follower, reload(leader.store)):
+        assert store.execute(command("SCRIPT", "EXISTS", *digests)) == [1, 0, 1, 1]
+    restored = reload(leader.store)
+    assert image(restored) == image(leader.store)
+    leader.take(command("SCRIPT", "FLUSH"))
+    assert leader.store.execute(command("SCRIPT", "EXISTS", *digests)) == [0] * 4
+
+
+def test_older_members_get_only_what_they_know(leader: Leader) -> None:
+    older = cluster_version.WITH_HISTORY
+    incr = b"return redis.call('INCR', KEYS[1])"
+    assert leader.take(command("SCRIPT", "LOAD", incr), level=older) == [digest_of(incr)]
+    assert leader.take(command("EVALSHA", digest_of(incr), 1, "k"), level=older) == [1]
+    assert leader.store.execute(command("SCRIPT", "EXISTS", digest_of(incr))) == [0]
+    [error] = leader.take(
+        command("EVAL", "return redis.call('XADD','s','*','a','b')", 0), level=older
+    )
+    assert "before all members have been upgraded" in error.message
+
+
+def test_time_and_chance_are_those_of_the_entry(leader: Leader) -> None:
+    leader.now_ms = 1_700_000_000_123
+    assert leader.run("return redis.call('TIME')") == [b"1700000000", b"123000"]
+    chance = "return {math.random(1000), math.random(1000), math.random(1000)}"
+    asked, stamp = [command("EVAL", chance, 0)], (1, 1, 5)
+    _, first = rehearsed(leader.store, leader.scripts, stamp, asked)
+    _, again = rehearsed(leader.store, leader.scripts, stamp, asked)
+    _, other = rehearsed(leader.store, leader.scripts, (1, 1, 6), asked)
+    assert first == again != other
+    # A random choice that the log repeats is the one that the script saw.
+    leader.run("for i = 1, 100 do redis.call('SADD', 's', i) end")
+    popped = leader.run("return {redis.call('SPOP','s'), redis.call('SPOP','s')}")
+    members = leader.follower.execute(command("SMEMBERS", "s"))
+    assert len(members) == 98
+    assert not set(popped) & set(members)
+
+
+def test_a_read_only_script_runs_on_any_store_and_changes_nothing(leader: Leader) -> None:
+    leader.take(command("SET", "k", "1"))
+    before = image(leader.store)
+    assert leader.store.execute(command("EVAL_RO", "return redis.call('GET','k')", 0)) == b"1"
+    refused = leader.store.execute(command("EVAL_RO", "return redis.call('SET','k','2')", 0))
+    assert refused.message.startswith("ERR Write commands are not allowed from read-only scripts.")
+    assert image(leader.store) == before
+    assert leader.run("#!lua flags=no-writes\nreturn redis.call('SET','k','2')").message.endswith(
+        "on @user_script:2."
+    )
+
+
+@pytest.mark.parametrize(
+    ("script", "left"),
+    [
+        ("string.format = nil", None),
+        ("rawset(string, 'format', nil)", None),
+        ("getmetatable('').__index.format = nil", None),
+        ("setmetatable(_G, {__index = function() return 1 end})", None),
+        ("table.insert(math, 1)", None),
+        ("KEYS = 1", None),
+        ("collectgarbage('stop')", None),
+    ],
+)
+def test_nothing_of_a_script_is_left_for_the_next(script: str, left: None, leader: Leader) -> None:
+    leader.run(script)
+    assert leader.run("return string.format('%d', 7) .. #KEYS .. ('x'):rep(2)") == b"70xx"
+    assert "nonexistent global variable 'foo'" in leader.run("return foo").message
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "return redis.call.__globals__",
+        "return redis.call.__class__.__mro__",
+        "redis.call.x = 1",
+        "return python",
+        "return os",
+        "return io",
+        "return require",
+        "return debug",
+        "return getmetatable(redis.call).__index",
+        "return loadstring('\\27Lua')()",
+        "return string.format('%s', redis.call)",
+        "local ok, e = pcall(redis.call, 'NOPE') return e.__traceback__.tb_frame",
+        "return getfenv",
+        "return newproxy",
+    ],
+)
+def test_there_is_no_way_out_of_lua(script: str, leader: Leader) -> None:
+    assert isinstance(leader.run(script), ErrorReply)
+
+
+def test_replies_are_bounded_and_may_hold_themselves(leader: Leader) -> None:
+    assert leader.run("local t = {} t[1] = t return t") == ErrorReply("ERR reached lua stack limit")
+    many = leader.run("local t = {} for i = 1, 200 do t = {t, t} end return t")
+    assert isinstance(many, ErrorReply)
+    assert leader.run("local t = {} for i = 1, 1000 do t[i] = i end return t") == [*range(1, 1001)]
+
+
+def test_kinds_of_replies(leader: Leader) -> None:
+    assert leader.run("return {map = {a = 1}}") == Pairs([b"a", 1])
+    assert leader.run("return {set = {a = true}}") == Members([b"a"])
+    assert leader.run("return {double = 1.5}") == 1.5
+    assert leader.run("redis.setresp(3) return {true, false}") == [True, False]
+    assert leader.run("return {1, {ok = 'FINE'}, {err = 'X y'}, false, 5.9}") == [
+        1, "FINE", ErrorReply("X y"), None, 5
+    ]  # fmt: skip
+
+
+def test_a_script_that_is_in_the_log_runs_on_no_node() -> None:
+    store = KvStore()
+    store.run_scripts_with(scripting())
+    payload = encode_batch(1, 1, 1, [command("EVAL", "return 1", 0)])
+    assert store.apply(1, payload) == [ErrorReply("ERR internal error")]
+
+
+def test_a_script_that_changes_too_much_is_undone() -> None:
+    limits = Limits(request_bytes_max=100_000, key_bytes_max=100, value_bytes_max=10_000)
+    leader = Leader(scripting(limits))
+    error = leader.run("for i = 1, 1000 do redis.call('SET', i, string.rep('x', 1000)) end")
+    assert "changes more than 100000 bytes" in error.message
+    assert leader.store.key_count == 0
+
+
+def test_a_full_store_refuses_what_makes_it_larger(leader: Leader) -> None:
+    leader.take(command("SET", "k", "x" * 1000), (int(Opcode.LIMIT_DATASET), 500))
+    grows = leader.run("redis.call('DEL', 'nothing') return redis.call('SET', 'a', '1')")
+    assert grows.message.startswith("OOM command not allowed")
+    assert leader.run("return redis.call('DEL', 'k')") == 1
+
+
+def test_what_the_leader_itself_proposes_may_be_in_front_of_a_script(leader: Leader) -> None:
+    for own in ((Opcode.COMPACT, 1, 1, 1), (Opcode.CHECKPOINT,), (Opcode.SET_LEVEL, 3)):
+        results = leader.take((int(own[0]), *own[1:]), command("EVAL", "return 1", 0))
+        assert results[1] == 1
+
+
+def test_apply_scripts_is_what_the_leader_does(leader: Leader) -> None:
+    asked = [command("EVAL", "return redis.call('INCR', 'k')", 0)]
+    assert apply_scripts(KvStore(), scripting(), (1, 1, 1), asked) == leader.take(*asked)
+
+
+@pytest.mark.parametrize("words", ["SCRIPT HELP", "FUNCTION HELP", "ACL HELP", "MEMORY STATS"])
+def test_a_subcommand_that_the_node_answers_is_refused(leader: Leader, words: str) -> None:
+    [digest] = leader.take(command("SCRIPT", "LOAD", "return 1"))
+    reply = leader.run("return redis.pcall(unpack(ARGV))", *words.split())
+    assert reply == ErrorReply("ERR This Redis command is not allowed from script")
+    assert leader.take(command("EVALSHA", digest, 0)) == [1]
+
+
+def test_ping_takes_at_most_one_argument(leader: Leader) -> None:
+    reply = leader.run("return redis.pcall('PING', 'a', 'b')")
+    assert reply == ErrorReply("ERR wrong number of arguments for 'ping' command")

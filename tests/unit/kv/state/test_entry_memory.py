@@ -1,0 +1,341 @@
+"""One log entry holds a bounded amount of memory, and scripts are whole at `maxmemory`."""
+
+from __future__ import annotations
+
+import tracemalloc
+
+import pytest
+
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
+from raftkv.kv.state import history
+from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED
+from tests.unit.kv.driver import apply, check_invariants, rehearsed
+from tests.unit.kv.lua.test_scripting import Leader, command, image
+
+MIB = 1 << 20
+BITMAP = command("SETBIT", "b", 8 * MIB - 1, 1)
+LONG = "local long = string.rep('x', 1e7) local t = {} "
+
+
+def multi(*commands):
+    return (int(Opcode.EXEC), 0, len(commands), *(w for c in commands for w in (len(c), *c)))
+
+
+def setbits(count):
+    return [command("SETBIT", "b", position, 1) for position in range(count)]
+
+
+def leader_at(level=cluster_version.NEWEST, maxmemory=0, history_bytes=4 * MIB):
+    leader = Leader()
+    leader.take((int(Opcode.SET_LEVEL), level), (int(Opcode.LIMIT_DATASET), maxmemory))
+    for store in (leader.store, leader.follower):
+        store.history.bound(history.REVISIONS_KEPT, history_bytes)
+    return leader
+
+
+def peak_mib(action):
+    """Return the most memory that an action held at once, and its result."""
+    tracemalloc.start()
+    try:
+        result = action()
+        return tracemalloc.get_traced_memory()[1] // MIB, result
+    finally:
+        tracemalloc.stop()
+
+
+def run_alone(leader, commands):
+    """Rehearse and apply on the leader only."""
+    logged, answers = rehearsed(leader.store, leader.scripts, (1000, 1000, 0), commands)
+    results = apply(leader.store, logged, at_ms=1000)
+    return [answers.get(place, result) for place, result in enumerate(results)]
+
+
+COPIES = {
+    "SETBIT": setbits(250),
+    "APPEND": [command("APPEND", "b", "x")] * 250,
+    "BITOP and DEL": [command("BITOP", "NOT", "c", "b"), command("DEL", "c")] * 250,
+    "SETBIT and FLUSHALL": [BITMAP, command("FLUSHALL")] * 250,
+    "transaction": [multi(*setbits(250))],
+    "script": [command("EVAL", "for i=1,250 do redis.call('setbit','b',i,1) end", 0)],
+    "scripts in a transaction": [
+        multi(*[command("EVAL", "redis.call('append','b','x')", 0)] * 250)
+    ],
+    "results of a script's writes": [
+        command(
+            "EVAL",
+            f"for i=1,250 do redis.call('setbit','b',{8 * MIB},1) redis.call('getdel','b') end",
+            0,
+        )
+    ],
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "level"),
+    [
+        pytest.param(name, level, marks=() if (name, level) == ("SETBIT", 4) else pytest.mark.long)
+        for name in COPIES
+        for level in (cluster_version.SAID, cluster_version.NEWEST)
+        # Before level 4 they are in the state hash.
+        if (name, level) != ("results of a script's writes", cluster_version.SAID)
+    ],
+)
+def test_copies_of_a_long_string_do_not_pile_up(name, level):
+    leader = leader_at(level)
+    apply(leader.store, [BITMAP], at_ms=1000)
+    commands = COPIES[name]
+    run = run_alone if "script" in name else lambda one, all_: apply(one.store, all_, at_ms=1000)
+    peak, results = peak_mib(lambda: run(leader, commands))
+    assert not any(type(result) is ErrorReply for result in results)
+    assert peak < 150
+    check_invariants(leader.store)
+
+
+@pytest.mark.long
+def test_a_replay_frees_what_its_entries_drop():
+    store = leader_at().store
+    apply(store, [BITMAP], at_ms=1000)
+    peak, _ = peak_mib(lambda: [apply(store, [one], at_ms=1000) for one in setbits(250)])
+    assert peak < 150
+
+
+@pytest.mark.long
+def test_a_transaction_keeps_only_two_versions_of_a_collection():
+    store = leader_at().store
+    apply(store, [command("SADD", "s", *range(5000))], at_ms=1000)
+    peak, _ = peak_mib(lambda: apply(store, [multi(*[command("SUNIONSTORE", "d", "s", "s")] * 50)]))
+    assert len(store._keyspace.garbage.husks) < 45
+    assert peak < 20
+
+
+@pytest.mark.parametrize("tail", [[], [(int(Opcode.HISTORY),)], [command("FLUSHALL"), BITMAP]])
+def test_an_old_entry_ends_as_if_nothing_had_been_trimmed_early(tail, monkeypatch):
+    def outcome():
+        store = leader_at(cluster_version.SAID).store
+        results = apply(store, [BITMAP, *setbits(27), *tail], at_ms=1000)
+        return results, store.state_hash, image(store)
+
+    trimmed = outcome()
+    monkeypatch.setattr(history.History, "enforce_early", lambda _self: None)
+    assert trimmed == outcome()
+
+
+def test_a_key_made_and_removed_by_a_transaction_leaves_no_event():
+    store = leader_at().store
+    before = store.revision
+    long_copies = [command("SETBIT", "b", 8 * 9 * MIB, 1), command("DEL", "b")] * 2
+    apply(store, [multi(*long_copies)], at_ms=1000)
+    assert store.history.events(before, 10) == []
+    keyspace = store._keyspace
+    keyspace.undo.append((b"gone", None, 0))
+    keyspace.record()
+    assert store.history.events(before, 10) == []
+
+
+@pytest.mark.long
+def test_long_results_are_refused_once_an_entry_has_copied_too_much():
+    leader = leader_at()
+    pairs = [one for _ in range(250) for one in (BITMAP, command("GETDEL", "b"))]
+    peak, results = peak_mib(lambda: apply(leader.store, [*pairs, command("INCR", "n")]))
+    assert peak < 230
+    assert results[1] == bytes(MIB - 1) + b"\x01"
+    assert results[-2:] == [ErrorReply(TOO_MUCH_RETURNED), 1]
+    # The refused GETDEL deleted nothing.
+    assert leader.store.execute(command("STRLEN", "b")) == MIB
+
+
+@pytest.mark.long
+def test_a_transaction_with_too_many_long_results_is_undone():
+    leader = leader_at()
+    leader.take(BITMAP)
+    pairs = [one for write in setbits(140) for one in (write, command("GET", "b"))]
+    (error,) = leader.take(multi(*pairs))
+    assert error.message.startswith("EXECABORT")
+    assert leader.follower.execute(command("BITCOUNT", "b")) == 1
+
+
+@pytest.mark.long
+def test_before_level_4_long_results_are_returned():
+    store = leader_at(cluster_version.SAID).store
+    results = apply(store, [BITMAP, command("GETDEL", "b")] * 140, at_ms=1000)
+    assert type(results[-1]) is bytes
+
+
+def test_reading_many_long_values_beside_writes_is_no_copy():
+    store = leader_at().store
+    apply(store, [BITMAP], at_ms=1000)
+    results = apply(store, [command("SET", "k", "v"), command("GET", "b")] * 500, at_ms=1000)
+    assert len(results[-1]) == MIB
+
+
+@pytest.mark.long
+def test_many_results_are_hashed_in_pieces():
+    store = leader_at().store
+    apply(store, [command("SET", "k", "x" * 500)], at_ms=1000)
+    peak, _ = peak_mib(lambda: apply(store, [multi(command("MGET", *["k"] * 50_000))]))
+    assert peak < 15
+
+
+FAR = [command("SETBIT", f"far{number}", 8 * 16 * MIB, 1) for number in range(40)]
+FAR_SCRIPT = f"for i=1,40 do redis.call('setbit','far'..i,{8 * 16 * MIB},1) end"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "request_",
+    [
+        multi(*FAR),
+        multi(*(one for far in FAR for one in (far, command("FLUSHALL")))),
+        command("EVAL", FAR_SCRIPT, 0),
+        command("EVAL", f"pcall(function() {FAR_SCRIPT} end)", 0),
+        multi(*[command("EVAL", f"redis.call('setbit',ARGV[1],{8 * 16 * MIB},1)", 0, n)
+                for n in range(40)], *FAR),
+    ],
+    ids=["transaction", "with flushes", "script", "script that catches", "both"],
+)  # fmt: skip
+def test_nothing_atomic_overshoots_maxmemory_without_limit(request_):
+    leader = leader_at(maxmemory=MIB)
+    leader.take(command("SET", "k", "v"))
+    peak, (error,) = peak_mib(lambda: run_alone(leader, [request_]))
+    assert "OOM" in error.message
+    assert peak < 150
+    assert leader.store.execute(command("KEYS", "*")) == [b"k"]
+    check_invariants(leader.store)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        LONG + "for i=1,100 do t[i]=long end return t",
+        LONG + "for i=1,100 do t[i]={ok=long} end return t",
+        LONG + "for i=1,50 do t={t,long,long,long} end return t",
+        LONG + "for i=1,100 do t[i]=long end return redis.call('exists',unpack(t))",
+    ],
+    ids=["list", "status", "nested", "arguments"],
+)
+def test_a_string_that_lua_holds_once_is_not_copied_without_limit(script):
+    store = leader_at().store
+    peak, error = peak_mib(lambda: store.execute(command("EVAL_RO", script, 0)))
+    assert error.message.endswith("nothing of it was done")
+    assert peak < 100
+
+
+def test_the_replies_of_pipelined_scripts_count_together():
+    leader = leader_at()
+    script = LONG + "redis.call('exists','k') return long"
+    for results in (
+        leader.store.execute_all([command("EVAL_RO", script, 0)] * 8),
+        leader.take(*[command("EVAL", script, 0)] * 8),
+    ):
+        assert [type(result) for result in results] == [bytes] * 6 + [ErrorReply] * 2
+        assert "limits.output_buffer_bytes_max" in results[-1].message
+
+
+def test_a_script_whose_reply_is_too_large_changes_nothing():
+    leader = leader_at()
+    error = leader.run(LONG + "redis.call('set','k',1) for i=1,9 do t[i]=long end return t")
+    assert "too large" in error.message
+    assert leader.get("k") is None
+
+
+def test_what_a_script_publishes_is_bounded():
+    error = leader_at().run(LONG + "for i=1,100 do redis.call('publish','c',long) end")
+    assert "publishes more than" in error.message
+
+
+def test_the_scripts_of_a_transaction_fit_one_entry():
+    leader = leader_at()
+    script = command("EVAL", "redis.call('incr','n') return string.rep('x', 1e6)", 0)
+    logged, _ = rehearsed(leader.store, leader.scripts, (1000, 1000, 0), [multi(*[script] * 50)])
+    assert len(encode_batch(0, 0, 0, logged)) < 1000
+    (error,) = apply(leader.store, logged, at_ms=1000)
+    assert error.message.startswith("EXECABORT")
+    assert "limits.request_bytes_max" in error.message
+    assert leader.store.execute(command("GET", "n")) is None
+
+
+# ------------------------------------------------------------ scripts at maxmemory
+
+MOVE = "local j = redis.call('lpop','wait') redis.call('rpush','active',j) return j"
+
+
+def full(level=cluster_version.NEWEST):
+    leader = leader_at(level, maxmemory=1000)
+    leader.take(command("RPUSH", "wait", "job", "x" * 2000))
+    assert leader.store.dataset_is_full
+    return leader
+
+
+def lists(leader):
+    return [leader.follower.execute(command("LLEN", key)) for key in ("wait", "active")]
+
+
+@pytest.mark.parametrize("wrap", [lambda one: one, multi], ids=["alone", "in a transaction"])
+@pytest.mark.parametrize("first_line", ["", "#!lua flags=allow-oom\n"])
+def test_a_script_that_has_written_goes_on(wrap, first_line):
+    leader = full()
+    (result,) = leader.take(wrap(command("EVAL", first_line + MOVE, 0)))
+    assert result in (b"job", [b"job"])
+    assert lists(leader) == [1, 1]
+
+
+def test_the_single_effect_of_a_script_is_not_refused_when_it_is_applied():
+    leader = full()
+    assert leader.run("redis.call('del','none') return redis.call('rpush','active','j')") == 1
+    assert lists(leader) == [2, 1]
+
+
+def test_the_first_write_of_a_script_is_refused():
+    leader = full()
+    assert leader.run("redis.call('rpush','active','j')").message.startswith(OUT_OF_MEMORY)
+    assert lists(leader) == [2, 0]
+
+
+def test_a_script_with_flags_is_refused_before_it_starts():
+    leader = full()
+    assert leader.run("#!lua\n" + MOVE) == ErrorReply(OUT_OF_MEMORY)
+    assert leader.run("#!lua flags=no-writes\nreturn redis.call('llen','wait')") == 2
+    assert len(leader.take(command("SCRIPT", "LOAD", "#!lua\nreturn 1"))[0]) == 40
+
+
+def test_a_function_needs_allow_oom():
+    leader = leader_at()
+    body = f"callback=function() {MOVE} end"
+    library = (
+        f"#!lua name=jobs\nredis.register_function{{function_name='plain',{body}}}\n"
+        f"redis.register_function{{function_name='allowed',flags={{'allow-oom'}},{body}}}"
+    )
+    leader.take(command("FUNCTION", "LOAD", library), command("RPUSH", "wait", "job", "next"))
+    leader.take((int(Opcode.LIMIT_DATASET), 1))
+    results = leader.take(command("FCALL", "plain", 0), command("FCALL", "allowed", 0))
+    assert results == [ErrorReply(OUT_OF_MEMORY), b"job"]
+    assert lists(leader) == [1, 1]
+
+
+@pytest.mark.parametrize("script", [MOVE, f"pcall(function() {MOVE} end)"])
+def test_before_level_4_the_whole_script_is_undone(script):
+    leader = full(cluster_version.SAID)
+    assert leader.run(script) == ErrorReply(OUT_OF_MEMORY)
+    assert lists(leader) == [2, 0]
+
+
+def test_what_a_rehearsal_refused_stays_refused_although_the_entry_expires_more():
+    leader = leader_at()
+    leader.take(*(command("SET", f"k{number}", "v", "PX", 10) for number in range(514)))
+    leader.take((int(Opcode.LIMIT_DATASET), 500))
+    leader.now_ms += 100
+    refused, seen = leader.take(
+        command("SET", "x", "1"), command("EVAL", "return redis.call('exists','x')", 0)
+    )
+    assert (refused, seen) == (ErrorReply(OUT_OF_MEMORY), 0)
+    assert leader.get("x") is None
+
+
+def test_an_error_that_a_script_makes_up_does_not_drop_its_changes():
+    leader = leader_at()
+    (session,) = leader.take((int(Opcode.SESSION_OPEN), 60_000))
+    script = f"redis.call('set','k','v') return redis.error_reply([[{OUT_OF_MEMORY}]])"
+    leader.take((int(Opcode.ONCE), session, 1, 1, *command("EVAL", script, 0)))
+    assert leader.get("k") == b"v"

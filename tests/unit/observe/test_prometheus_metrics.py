@@ -1,0 +1,171 @@
+"""Every number reaches Prometheus under its name, and costs nothing between scrapes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from raftkv.observe.latencies import Timings
+from raftkv.observe.prometheus_metrics import (
+    HISTOGRAMS,
+    LABELLED_METRICS,
+    STATUS_METRICS,
+    MetricGroup,
+    NodeMetrics,
+)
+from raftkv.transport.credential_reload import TLS_METRICS
+from raftkv.transport.statistics import PEER_METRICS
+from raftkv.types import Role
+from tests.unit.observe.statuses import LEADER, status
+
+Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
+
+
+def scrape(metrics: NodeMetrics) -> Samples:
+    return {
+        (sample.name, tuple(sorted(sample.labels.items()))): sample.value
+        for family in text_string_to_metric_families(metrics.text().decode())
+        for sample in family.samples
+    }
+
+
+def node_metrics(shown=LEADER, events=None, groups=()) -> NodeMetrics:
+    return NodeMetrics(
+        round_trips=lambda: {"n2": 0.001},
+        version="1.2.3",
+        status=lambda: shown,
+        events=lambda: events or {},
+        groups=groups,
+    )
+
+
+def test_numbers_of_a_status() -> None:
+    shown = status(
+        disk_full=True, log_memory_bytes=4096, log_memory_entries=8, dataset_bytes=700,
+        dataset_bytes_max=900, leases=6, clock_error_ms=-2500,
+    )  # fmt: skip
+    samples = scrape(node_metrics(shown))
+    expected = {
+        "raftkv_admitted": 1,
+        "raftkv_applied_index": 90,
+        "raftkv_apply_lag_entries": 10,
+        "raftkv_clock_error_seconds": -2.5,
+        "raftkv_commit_index": 100,
+        "raftkv_disk_full": 1,
+        "raftkv_first_index": 11,
+        "raftkv_dataset_bytes": 700,
+        "raftkv_dataset_bytes_max": 900,
+        "raftkv_has_leader": 1,
+        "raftkv_history_bytes": 4321,
+        "raftkv_history_events": 21,
+        "raftkv_history_oldest_revision": 60,
+        "raftkv_keys": 5,
+        "raftkv_last_index": 120,
+        "raftkv_leases": 6,
+        "raftkv_log_memory_bytes": 4096,
+        "raftkv_log_memory_entries": 8,
+        "raftkv_log_time_seconds": 1_700_000_000.5,
+        "raftkv_members": 3,
+        "raftkv_quorum": 2,
+        "raftkv_revision": 77,
+        "raftkv_snapshot_index": 10,
+        "raftkv_term": 4,
+        "raftkv_voters": 2,
+    }
+    assert expected.keys() == STATUS_METRICS.keys()
+    for name, value in expected.items():
+        assert samples[name, ()] == value, name
+
+
+def test_what_is_missing_on_the_disk_is_told_with_its_path() -> None:
+    samples = scrape(node_metrics(status(disk_missing_bytes=7, data_dir="/data")))
+    assert samples["raftkv_disk_missing_bytes", (("path", "/data"),)] == 7
+
+
+def test_labelled_numbers() -> None:
+    samples = scrape(node_metrics(events={"disk_full": 2}))
+    assert samples["raftkv_events_total", (("event", "disk_full"),)] == 2
+    assert (
+        samples["raftkv_info", (("cluster", "c" * 32), ("node", "n1"), ("version", "1.2.3"))] == 1
+    )
+    assert {
+        labels: value for (name, labels), value in samples.items() if name == "raftkv_role"
+    } == {(("role", role.value),): float(role is Role.LEADER) for role in Role}
+    n2, n3 = (("peer", "n2"),), (("peer", "n3"),)
+    assert (samples["raftkv_peer_connected", n2], samples["raftkv_peer_connected", n3]) == (1, 0)
+    assert samples["raftkv_peer_match_index", n2] == 118
+    assert samples["raftkv_peer_lag_entries", n2] == 2
+    shown = {name for name, _ in samples}
+    assert LABELLED_METRICS.keys() <= shown
+
+
+def test_a_follower_does_not_guess_what_its_peers_have() -> None:
+    samples = scrape(node_metrics(status(role=Role.FOLLOWER, leader_id=None)))
+    assert samples["raftkv_has_leader", ()] == 0
+    assert samples["raftkv_peer_connected", (("peer", "n2"),)] == 1
+    assert ("raftkv_peer_match_index", (("peer", "n2"),)) not in samples
+
+
+def test_groups_are_read_at_each_scrape_and_typed_by_their_names() -> None:
+    numbers = {"bytes_sent_total": 1, "links": 2, "without a meaning": 3}
+    metrics = node_metrics(groups=(MetricGroup("peer", lambda: numbers, PEER_METRICS),))
+    assert scrape(metrics)["raftkv_peer_bytes_sent_total", ()] == 1
+    numbers["bytes_sent_total"] = 5
+    samples = scrape(metrics)
+    assert samples["raftkv_peer_bytes_sent_total", ()] == 5
+    assert samples["raftkv_peer_links", ()] == 2
+    text = metrics.text().decode()
+    assert "# TYPE raftkv_peer_bytes_sent_total counter" in text
+    assert "# TYPE raftkv_peer_links gauge" in text
+    assert "without a meaning" not in text
+    assert "raftkv_peer_queued_bytes" not in text
+
+
+def test_times_of_writes_are_a_histogram() -> None:
+    timings = Timings()
+    latencies = timings.write
+    latencies.end(latencies.begin(), 3)
+    latencies.end(latencies.begin() - 10.0, 1)
+    metrics = NodeMetrics(version="1.2.3", status=lambda: LEADER, events=dict, timings=timings)
+    samples = scrape(metrics)
+    assert samples["raftkv_write_seconds_bucket", (("le", "5"),)] == 3
+    assert samples["raftkv_write_seconds_bucket", (("le", "+Inf"),)] == 4
+    assert samples["raftkv_write_seconds_count", ()] == 4
+    assert 10 <= samples["raftkv_write_seconds_sum", ()] < 15
+
+
+def test_the_process_is_shown_too() -> None:
+    text = node_metrics().text()
+    assert b"process_resident_memory_bytes" in text
+    assert b"python_gc_objects_collected_total" in text
+
+
+def test_two_nodes_in_one_process_do_not_share_numbers() -> None:
+    first, second = node_metrics(status(keys=1)), node_metrics(status(keys=2))
+    assert scrape(first)["raftkv_keys", ()] == 1
+    assert scrape(second)["raftkv_keys", ()] == 2
+
+
+def test_the_page_lists_every_metric_with_its_meaning() -> None:
+    page = Path(__file__).resolve().parents[3] / "docs" / "reference" / "metrics.md"
+    rows = [line.strip("| ").split(" | ") for line in page.read_text().splitlines()]
+    listed = {row[0].strip("`"): row[-1] for row in rows if row[0].startswith("`raftkv_")}
+    assert listed == {
+        **{name: meaning for name, (meaning, _) in STATUS_METRICS.items()},
+        **{name: meaning for name, (meaning, _) in LABELLED_METRICS.items()},
+        **HISTOGRAMS,
+        **{f"raftkv_peer_{name}": meaning for name, meaning in PEER_METRICS.items()},
+        **{f"raftkv_tls_{name}": meaning for name, meaning in TLS_METRICS.items()},
+    }
+
+
+@pytest.mark.parametrize(
+    ("error_ms", "text"),
+    [(1000, ""), (-1000, ""), (61_000, "61 s ahead of"), (-3600_000, "3,600 s behind")],
+)
+def test_a_wrong_clock_is_a_warning(error_ms: int, text: str) -> None:
+    warning = status(clock_error_ms=error_ms).clock_warning
+    assert text in warning
+    assert bool(warning) is bool(text)

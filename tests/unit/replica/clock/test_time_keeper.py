@@ -1,0 +1,139 @@
+"""A node knows the log time without a leader, and through a restart."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.replica.clock.time_keeper import DECAY, WATCH_INTERVAL_MS, TimeKeeper
+from raftkv.storage.clock_anchor import ANCHOR_NAME, Anchor, load_anchor, save_anchor
+from raftkv.storage.disk import RealDisk
+from raftkv.types import CLOCK_ERROR_MS_MAX
+from tests.unit.replica.fakes import FakeClock, FakeObserver
+
+STAMP = 1_700_000_000_000
+HOUR_MS = 3_600_000
+
+
+class AtOnce:
+    """A worker that needs no time."""
+
+    def submit(self, job, done):
+        done(job())
+
+
+class FakeStore:
+    def __init__(self, log_time_ms=0):
+        self.log_time_ms = log_time_ms
+
+
+@pytest.fixture
+def disk(tmp_path):
+    return RealDisk(str(tmp_path))
+
+
+def keeper(disk, clock, *, log_time_ms=0, observer=None):
+    def fail(error):
+        raise error
+
+    return TimeKeeper(
+        disk=disk,
+        background=AtOnce(),
+        clock=clock,
+        observer=observer or FakeObserver(),
+        store=FakeStore(log_time_ms),
+        fail=fail,
+    )
+
+
+def test_a_new_node_knows_nothing(disk):
+    time = keeper(disk, FakeClock(now=5))
+    assert time.log_time_ms(5) == time.error_ms(5) == 0
+    time.turn(5)
+    time.close()
+    assert not disk.exists(ANCHOR_NAME)
+
+
+def test_log_time_goes_on_with_the_boot_clock_whatever_the_wall_clock_does(disk):
+    clock = FakeClock(now=1000, wall=STAMP)
+    time = keeper(disk, clock)
+    time.note(1, STAMP, 1000)
+    clock.wall += HOUR_MS
+    assert time.log_time_ms(61_000) == STAMP + 60_000
+
+
+def test_a_stamp_that_is_late_takes_nothing_away_but_a_leader_that_corrects_is_followed(disk):
+    time = keeper(disk, FakeClock())
+    time.note(1, STAMP, 0)
+    time.note(2, STAMP + 1, 10_000)
+    assert time.log_time_ms(10_000) == STAMP + 10_000 * (1 - DECAY)
+    time.note(3, STAMP + 19_995, 20_000)
+    assert time.log_time_ms(20_000) == STAMP + 19_995
+
+
+def test_what_was_in_a_log_before_the_link_came_up_tells_nothing_of_now(disk):
+    time = keeper(disk, FakeClock())
+    time.note_old(7)
+    time.note_old(3)
+    time.note(7, STAMP, 0)
+    assert time.log_time_ms(0) == 0
+    time.note(8, STAMP, 0)
+    assert time.log_time_ms(0) == STAMP
+
+
+def test_it_survives_the_process(disk):
+    clock = FakeClock(now=1000, wall=STAMP)
+    time = keeper(disk, clock)
+    time.note(1, STAMP, 1000)
+    time.turn(1000)
+    clock.advance(30_000)
+    clock.wall -= HOUR_MS
+    assert keeper(disk, clock).log_time_ms(31_000) == STAMP + 30_000
+
+
+def test_after_a_start_of_the_machine_the_wall_clock_says_how_long_it_took(disk):
+    clock = FakeClock(now=500_000, wall=STAMP + 7)
+    time = keeper(disk, clock)
+    time.note(1, STAMP, 500_000)
+    time.close()
+    clock.boots, clock.now, clock.wall = 2, 900, STAMP + 7 + 40_000
+    assert keeper(disk, clock).log_time_ms(900) == STAMP + 40_000
+    clock.wall = STAMP - HOUR_MS
+    assert keeper(disk, clock).log_time_ms(900) == STAMP
+    assert keeper(disk, clock, log_time_ms=STAMP + 9).log_time_ms(900) == STAMP + 9
+
+
+def test_a_leader_knows_better_than_a_wall_clock(disk):
+    clock = FakeClock(now=500_000, wall=STAMP)
+    time = keeper(disk, clock)
+    time.note(1, STAMP, 500_000)
+    time.close()
+    clock.boots, clock.now, clock.wall = 2, 900, STAMP + HOUR_MS
+    again = keeper(disk, clock)
+    assert again.log_time_ms(900) == STAMP + HOUR_MS
+    again.note(2, STAMP + 5000, 1000)
+    assert again.log_time_ms(1000) == STAMP + 5000
+
+
+@pytest.mark.parametrize(
+    "change", [lambda data: data[:-1], lambda data: b"", lambda data: data[1:]]
+)
+def test_a_damaged_anchor_counts_as_none(disk, change, tmp_path):
+    save_anchor(disk, Anchor(1, 2, 3, "boot"))
+    assert load_anchor(disk) == Anchor(1, 2, 3, "boot")
+    file = tmp_path / ANCHOR_NAME
+    file.write_bytes(change(file.read_bytes()))
+    assert load_anchor(disk) is None
+
+
+def test_a_wall_clock_that_is_wrong_is_reported_and_so_is_its_end(disk):
+    clock, observer = FakeClock(wall=STAMP), FakeObserver()
+    time = keeper(disk, clock, observer=observer)
+    time.note(1, STAMP, 0)
+    for error_ms in (CLOCK_ERROR_MS_MAX, -5000, -5000, 0):
+        clock.wall = STAMP + clock.now + error_ms
+        time.turn(clock.now)
+        clock.now += WATCH_INTERVAL_MS
+    assert observer.events == [
+        ("clock_error", {"error_ms": -5000}),
+        ("clock_corrected", {"error_ms": 0}),
+    ]

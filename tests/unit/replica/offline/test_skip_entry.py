@@ -1,0 +1,57 @@
+"""What `raftkv wal skip` says will be lost, and what it refuses to skip."""
+
+import pytest
+
+from raftkv.cli.commands.wal import describe
+from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION
+from raftkv.errors import RaftKvError
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.databases import prefix_of
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.replica.offline.skip_entry import commands_of
+from tests.unit.kv.lua.test_scripting import command
+from tests.unit.kv.state.test_entry_memory import multi
+
+
+def record(*commands):
+    return bytes((KIND_COMMANDS,)) + encode_batch(0, 0, 0, commands)
+
+
+def test_the_commands_inside_others_are_named_with_their_keys_and_without_values():
+    write = command("SET", prefix_of(3) + b"k\x1b", "secret")
+    lines = describe(
+        7,
+        commands_of(
+            7,
+            record(
+                (int(Opcode.MARK), b"n1 5"),
+                multi(write, write),
+                (int(Opcode.ONCE), 1, 1, 1, int(Opcode.SCRIPTED), b"\xc0", 1, 3, *write),
+                (int(Opcode.ACL_SETUSER), b"app", b"$secret"),
+                (int(Opcode.EXEC), 5),
+                (-3,),
+            ),
+        ),
+    )
+    assert lines[1] == "  3 x SET 'k\\x1b' in database 3"
+    assert lines[-1] == "These changes of users are lost; repeat them: ACL_SETUSER 'app'"
+    assert "secret" not in "".join(lines)
+    assert len(lines) == 6
+
+
+def test_an_entry_that_raises_the_version_is_not_skipped():
+    with pytest.raises(RaftKvError, match="raises the cluster version"):
+        commands_of(7, record(command("SET", "k", "v"), (int(Opcode.SET_LEVEL), 4)))
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        bytes((KIND_CONFIGURATION,)),
+        record((int(Opcode.PART), 1, 0, b"x")),
+        bytes((KIND_COMMANDS, 99)),
+    ],
+)
+def test_other_entries_that_are_not_skipped(entry):
+    with pytest.raises(RaftKvError, match="entry 7 cannot be skipped"):
+        commands_of(7, entry)

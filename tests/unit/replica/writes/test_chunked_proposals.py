@@ -1,0 +1,205 @@
+"""Commands that are too large for one entry: they arrive whole, in order, and disturb nobody."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from raftkv.config.schema import Limits
+from raftkv.kv.apply.chunked_commands import KEPT_MS
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
+from raftkv.replica.writes.chunked_proposals import LargeRuns
+from raftkv.seams import NOT_LEADER, Failure
+from tests.sim.cluster import Cluster, SimSlot
+from tests.sim.healthy_cluster import healthy, leader_of
+
+LIMITS = Limits(
+    batch_bytes_max=4096, append_bytes_max=4096, wal_segment_bytes=1 << 20, disk_reserve_bytes_max=0
+)
+LARGE = b"x" * 200_000
+GET = (int(Opcode.GET), b"k")
+
+
+def upgraded(limits: Limits = LIMITS) -> Cluster:
+    cluster = healthy(2, limits=limits)
+    cluster.run_until(lambda: leader_of(cluster).replica.store.level == cluster_version.NEWEST)
+    return cluster
+
+
+def set_to(value: bytes, key: bytes = b"k") -> tuple[Any, ...]:
+    return (int(Opcode.SET), key, value)
+
+
+class Asker:
+    """Someone whose commands take effect in the order in which he sends them."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.answers: list[Any] = []
+
+    def ask(self, *commands: tuple[Any, ...], node: Any = None) -> None:
+        place = len(self.answers)
+        self.answers.append(None)
+
+        def answer(results: Any, failure: Failure | None) -> None:
+            assert self.answers[place] is None, "answered twice"
+            self.answers[place] = results if failure is None else failure
+
+        slot = SimSlot(answer)
+        slot.asker = self
+        (node or leader_of(self.cluster)).replica.propose(list(commands), slot)
+
+    def wait(self) -> list[Any]:
+        self.cluster.run_until(lambda: None not in self.answers)
+        return self.answers
+
+
+def test_a_large_value_is_the_same_on_all_nodes() -> None:
+    cluster = upgraded()
+    asker = Asker(cluster)
+    asker.ask(set_to(b"before"), set_to(LARGE), GET)
+    assert asker.wait() == [["OK", "OK", LARGE]]
+    cluster.run_until(cluster.converged)
+    for node in cluster.nodes.values():
+        assert node.replica.store.execute(GET) == LARGE
+
+
+def test_the_order_of_one_asker_is_kept_and_others_pass() -> None:
+    cluster = upgraded()
+    asker, other = Asker(cluster), Asker(cluster)
+    asker.ask(set_to(LARGE))
+    asker.ask((int(Opcode.APPEND), b"k", b"1", 1 << 21))
+    asker.ask(set_to(LARGE, b"second"))
+    asker.ask((int(Opcode.APPEND), b"k", b"2", 1 << 21), GET)
+    other.ask(set_to(b"small", b"other"))
+    other.wait()
+    assert asker.answers == [None] * 4, "who asks for little does not wait for the others"
+    assert asker.wait() == [["OK"], [200_001], ["OK"], [200_002, LARGE + b"12"]]
+
+
+def test_no_more_is_read_while_much_waits_for_its_turn() -> None:
+    limits = replace(LIMITS, uncommitted_bytes_max=3 * len(LARGE) - 1000)
+    cluster = upgraded(limits)
+    leader = leader_of(cluster).replica
+    askers = [Asker(cluster) for _ in range(4)]
+    for asker in askers[:3]:
+        asker.ask(set_to(LARGE))
+    cluster.run_until(lambda: leader._batches._large.waiting)
+    assert leader.accepting, "the first one is under way, so that only two wait"
+    # What somebody asks for behind his large command waits as well.
+    askers[2].ask(set_to(LARGE))
+    assert not leader.accepting
+    askers[3].ask(set_to(b"small"))
+    for asker in askers:
+        asker.wait()
+    assert leader.accepting
+    assert leader._batches._large._size == 0
+
+
+def test_scripts_find_large_values_in_order() -> None:
+    cluster = upgraded()
+    asker = Asker(cluster)
+    length = b"return redis.call('STRLEN', KEYS[1])"
+    script = (int(Opcode.EVAL), int(ScriptKind.TEXT), length, 1, b"k")
+    asker.ask(set_to(LARGE))
+    asker.ask(script)
+    other = Asker(cluster)
+    other.ask(script)
+    other.ask(set_to(b"", b"k"))
+    assert asker.wait()[0] == ["OK"]
+    assert asker.answers[1][0] in (0, len(LARGE))
+    assert other.wait()[0][0] in (0, len(LARGE))
+
+
+def test_a_leader_that_dies_amid_the_parts_has_done_nothing() -> None:
+    cluster = upgraded()
+    old = leader_of(cluster)
+    asker = Asker(cluster)
+    asker.ask(set_to(LARGE))
+    cluster.run_until(lambda: any(n.replica.store._keyspace.parts for n in cluster.nodes.values()))
+    others = [name for name in cluster.nodes if name != old.name]
+    cluster.network.stall([(old.name, name) for name in others])
+    cluster.run_until(lambda: any(cluster.nodes[name].replica.is_leader for name in others))
+    (failure,) = asker.wait()
+    assert isinstance(failure, Failure)
+    assert failure.definite
+    cluster.network.heal()
+    cluster.run_until(cluster.converged)
+    again = Asker(cluster)
+    again.ask(GET, set_to(LARGE), GET)
+    assert again.wait() == [[None, "OK", LARGE]]
+
+
+def test_no_part_leaves_before_all_members_know_them() -> None:
+    cluster = upgraded()
+    leader = leader_of(cluster).replica
+    leader._batches.cuts_up = False
+    leader._batches.add([set_to(LARGE)], SimSlot(lambda _results, _failure: None))
+    (proposal,) = leader._batches.take(0, leader._stamped)
+    assert len(proposal.payload) > len(LARGE)
+
+
+def test_a_leader_that_loses_its_office_keeps_no_large_run_for_the_next_term() -> None:
+    cluster = upgraded()
+    batches = leader_of(cluster).replica._batches
+    asker = Asker(cluster)
+    asker.ask(set_to(LARGE))
+    batches.cuts_up = True
+    batches.take(0, lambda _: b"x" * (LIMITS.batch_bytes_max + 1))
+    batches.take(0, lambda _: b"x")
+    assert not batches._large.is_due, "two parts are on their way"
+    assert batches.has_new, "so that a turn without office fails it"
+    batches.fail_new(NOT_LEADER)
+    assert asker.answers == [NOT_LEADER]
+
+
+def sent_in_parts(round_trip_ms: int) -> tuple[int, int]:
+    """Return how long the largest value takes to leave, and its largest part."""
+    limits = Limits()
+    runs = LargeRuns(limits.append_bytes_max, 3000, lambda: 7, lambda: None)
+    slot = SimSlot(lambda _results, _failure: None)
+    runs.add((slot, [set_to(bytes(limits.value_bytes_max))]), 0, lambda _: True)
+    now_ms = largest = 0
+    while runs.waiting:
+        for run, part in runs.take(now_ms)[0]:
+            largest = max(largest, len(part[-1]))
+            run.resolve(["OK"])
+        now_ms += round_trip_ms
+    return now_ms, largest
+
+
+def test_parts_are_small_unless_the_request_would_run_out_of_time() -> None:
+    bytes_max = Limits().append_bytes_max
+    assert sent_in_parts(round_trip_ms=2)[1] == bytes_max // 4
+    took_ms, largest = sent_in_parts(round_trip_ms=250)
+    assert largest == bytes_max
+    assert took_ms < 3000
+
+
+def test_an_idle_cluster_forgets_the_parts_of_a_command_that_failed() -> None:
+    cluster = upgraded()
+    leader = leader_of(cluster).replica
+    Asker(cluster).ask(set_to(LARGE))
+    cluster.run_until(lambda: leader.store._keyspace.parts)
+    leader._batches.fail_new(NOT_LEADER)
+    stores = [node.replica.store for node in cluster.nodes.values()]
+    cluster.run_until(
+        lambda: not any(store._keyspace.parts for store in stores), limit_ms=KEPT_MS + 2000
+    )
+
+
+def test_a_snapshot_that_falls_due_waits_for_the_last_part() -> None:
+    cluster = upgraded(replace(LIMITS, snapshot_log_bytes=1_100_000, snapshot_keep_log_bytes=0))
+    leader = leader_of(cluster).replica
+    Asker(cluster).ask(set_to(LARGE * 10))
+    cluster.run_until(lambda: leader.status().saving.in_progress)
+    assert leader.store.key_count == 1
+
+
+def test_a_script_in_the_same_pipeline_as_a_large_value_runs() -> None:
+    asker = Asker(upgraded())
+    length = (int(Opcode.EVAL), int(ScriptKind.TEXT), b"return redis.call('strlen','k')", 0)
+    asker.ask(length, set_to(LARGE), length)
+    asker.ask(set_to(b"after"), length)
+    assert asker.wait() == [[0, "OK", len(LARGE)], ["OK", 5]]

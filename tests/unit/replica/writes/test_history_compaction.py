@@ -1,0 +1,84 @@
+"""The leader has old revisions dropped, on all nodes at the same index."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.state.history import BYTES_KEPT, CHANGE_BYTES, PUT, REVISIONS_KEPT, History
+from raftkv.replica.writes.history_compaction import SLACK_REVISIONS, HistoryBounds
+from raftkv.types import Configuration
+from tests.sim.cluster import Cluster, SimNode, SimSlot
+
+COMPACT = int(Opcode.COMPACT)
+
+
+def grown(history: History, revisions: int) -> None:
+    for revision in range(history.revision + 1, history.revision + revisions + 1):
+        history.add((revision, PUT, b"key", None, (b"v", 0, 1, revision, 1)))
+
+
+def proposed(limits: Limits, history: History) -> Command | None:
+    store: Any = SimpleNamespace(history=history)
+    return HistoryBounds(limits).take(store, Configuration("", ()), 0)
+
+
+def test_the_defaults_are_the_bounds_that_a_store_begins_with() -> None:
+    limits = Limits()
+    assert (limits.history_revisions, limits.history_bytes_max) == (REVISIONS_KEPT, BYTES_KEPT)
+
+
+def test_nothing_is_proposed_below_the_bounds() -> None:
+    limits, history = Limits(history_revisions=1000), History()
+    history.bound(1000, BYTES_KEPT)
+    grown(history, 1250 + SLACK_REVISIONS)
+    assert proposed(limits, history) is None
+    grown(history, 1)
+    assert proposed(limits, history) == (COMPACT, history.revision - 1000, 1000, BYTES_KEPT)
+
+
+def test_bytes_are_a_bound_as_well() -> None:
+    size = 100 * (CHANGE_BYTES + 3)
+    limits, history = Limits(history_bytes_max=size), History()
+    history.bound(REVISIONS_KEPT, size)
+    grown(history, 125)
+    assert proposed(limits, history) is None
+    grown(history, 1)
+    assert proposed(limits, history) == (COMPACT, 26, REVISIONS_KEPT, size)
+
+
+def test_other_bounds_are_told_once() -> None:
+    limits, history = Limits(history_revisions=0), History()
+    grown(history, 5)
+    command = proposed(limits, history)
+    assert command == (COMPACT, 0, 0, BYTES_KEPT)
+    history.bound(*command[2:])
+    assert proposed(limits, history) is None
+
+
+def write(cluster: Cluster, node: SimNode, count: int) -> None:
+    for _ in range(0, count, 50):
+        done: list[Any] = []
+        slot = SimSlot(lambda results, failure, done=done: done.append(results or failure))
+        node.replica.propose([(int(Opcode.SET), b"key", b"value")] * 50, slot)
+        cluster.run_until(lambda done=done: bool(done))
+
+
+def test_all_nodes_keep_what_the_leader_keeps() -> None:
+    cluster = Cluster(7, size=3)
+    for node in cluster.nodes.values():
+        node.config = replace(node.config, limits=replace(node.config.limits, history_revisions=60))
+    cluster.start()
+    cluster.run_until(lambda: cluster.converged() and cluster.leader() is not None)
+    leader = cluster.leader()
+    assert leader is not None
+    write(cluster, leader, 1000)
+    cluster.run(100)
+    cluster.run_until(cluster.converged)
+    histories = [node.replica.store.history for node in cluster.nodes.values()]
+    assert len({(one.compacted, one.revision, one.byte_count) for one in histories}) == 1
+    assert histories[0].revisions_kept == 60
+    assert 60 <= histories[0].change_count <= 75 + SLACK_REVISIONS

@@ -1,0 +1,46 @@
+"""One proposal of a kind at a time, and not too often."""
+
+from __future__ import annotations
+
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.store import KvStore
+from raftkv.replica.writes.leader_proposals import LeaderProposal
+from raftkv.seams import NOT_LEADER
+from raftkv.types import Configuration
+
+STORE, NOBODY = KvStore(), Configuration("", ())
+
+
+class Greeting(LeaderProposal):
+    """Wants the same all the time, or nothing."""
+
+    def __init__(self, command: Command | None = (1, b"hello")) -> None:
+        super().__init__()
+        self.command = command
+
+    def _wanted(self, *_: object) -> Command | None:
+        return self.command
+
+
+def test_there_is_no_second_one_before_the_fate_of_the_first_is_known() -> None:
+    greeting = Greeting()
+    assert greeting.take(STORE, NOBODY, 0) == greeting.command
+    assert greeting.is_under_way
+    assert greeting.take(STORE, NOBODY, 100 * greeting.gap_ms) is None
+    greeting.resolve(["OK"])
+    assert greeting.take(STORE, NOBODY, 100 * greeting.gap_ms) == greeting.command
+
+
+def test_what_was_refused_is_proposed_again_but_not_at_once() -> None:
+    greeting = Greeting()
+    assert greeting.take(STORE, NOBODY, 5)
+    greeting.fail(NOT_LEADER)
+    assert greeting.take(STORE, NOBODY, 4 + greeting.gap_ms) is None
+    assert greeting.take(STORE, NOBODY, 5 + greeting.gap_ms)
+
+
+def test_nothing_wanted_keeps_nobody_from_proposing_soon() -> None:
+    greeting = Greeting(None)
+    assert greeting.take(STORE, NOBODY, 5) is None
+    greeting.command = (1, b"hello")
+    assert greeting.take(STORE, NOBODY, 5)

@@ -1,0 +1,248 @@
+"""Scripts of clients: when they run, what one entry takes of them, and who waits."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.apply.forward_markers import NOT_KEPT
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode, ScriptKind
+from raftkv.kv.store import KvStore
+from raftkv.replica.writes.proposals import SCRIPTS_MS, Batches
+from tests.sim.cluster import Cluster, SimSlot
+from tests.sim.healthy_cluster import healthy, leader_of
+from tests.unit.kv.driver import scripting
+from tests.unit.replica.fakes import TestSlot
+
+INCR = b"return redis.call('INCR', KEYS[1])"
+
+
+def script(text: bytes, *keys: bytes) -> tuple[Any, ...]:
+    return (int(Opcode.EVAL), int(ScriptKind.TEXT), text, len(keys), *keys)
+
+
+SET = (int(Opcode.SET), b"k", b"1")
+GET = (int(Opcode.GET), b"k")
+
+
+class Stop:
+    """Batches, and a store on which their scripts run."""
+
+    def __init__(self, **limits: int) -> None:
+        self.batches = Batches(Limits(**limits), 1000)
+        self.store, self.scripts = KvStore(), scripting()
+        self.clock_ms = 0
+
+    def add(self, *commands: tuple[Any, ...]) -> TestSlot:
+        slot = TestSlot()
+        self.batches.add(list(commands), slot)
+        return slot
+
+    def take(self) -> int:
+        """Make one entry of what waits, apply it, and return how many commands it has."""
+        stamp = (1, 1, self.store.applied_index + 1)
+        rehearsal = self.store.rehearse(self.scripts, stamp, 3)
+        payload, batch = self.batches.take_rehearsed(
+            0, rehearsal, lambda commands: encode_batch(*stamp, commands), lambda: self.clock_ms
+        )
+        rehearsal.close()
+        self.payload = payload
+        results = self.store.apply(stamp[2], payload, batch.commands)
+        self.batches.resolve(batch, results)
+        return len(results)
+
+
+def test_one_entry_takes_what_is_around_a_script_as_far_as_it_has_room() -> None:
+    stop = Stop(batch_commands_max=4)
+    slots = [stop.add(SET, GET), stop.add(script(INCR, b"k")), stop.add(SET), stop.add(GET)]
+    assert stop.batches.has_scripts
+    assert stop.take() == 4
+    assert [slot.answers for slot in slots] == [[["OK", b"1"]], [[2]], [["OK"]], []]
+    assert not stop.batches.has_scripts
+    assert stop.batches.new_count == 1
+
+
+def test_a_write_for_which_the_entry_has_no_room_is_not_overtaken() -> None:
+    stop = Stop(batch_bytes_max=4096)
+    large = (int(Opcode.SET), b"k", bytes(3000))
+    slots = [stop.add(one) for one in (script(INCR, b"k"), large, large, SET)]
+    stop.take()
+    assert [bool(slot.answers) for slot in slots] == [True, True, False, False]
+
+
+def test_short_words_after_a_script_do_not_overfill_its_entry() -> None:
+    stop = Stop(batch_bytes_max=4096)
+    stop.add(script(INCR, b"k"))
+    for _ in range(100):
+        stop.add((int(Opcode.DEL), *[b""] * 100))
+    assert stop.take() > 1
+    assert len(stop.payload) <= 4096
+
+
+def test_what_the_audit_trail_tells_of_comes_with_whoever_asked() -> None:
+    stop = Stop()
+    flush = script(
+        b"redis.call('SET', 'k', 1) redis.call('FLUSHALL') redis.call('PUBLISH', 'a', 'b')"
+    )
+    stop.add(script(INCR, b"k"))
+    asker = stop.add(flush)
+    stop.take()
+    act, message = stop.scripts.messages
+    assert (act, act.asker, message) == ([b"FLUSHALL"], asker, [b"PUBLISH", b"a", b"b"])
+
+
+def test_behind_a_mark_the_log_has_the_answers_of_scripts() -> None:
+    stop = Stop()
+    other = KvStore()
+    mark = (int(Opcode.MARK), b"n2 7")
+    texts = (INCR, b"return {1, 'a', false}", b"return redis.error_reply('NO it is')")
+    slot = stop.add(mark, GET, *[script(text, b"k") for text in texts])
+    large = stop.add(mark, script(b"return string.rep('x', 70000)"))
+    stop.take()
+    results = other.apply(1, stop.payload)
+    assert slot.answer == results[:5]
+    assert results[1:5] == [None, 1, [1, b"a", None], ErrorReply("NO it is")]
+    assert large.answer[1] == b"x" * 70_000
+    assert results[6] == NOT_KEPT
+    assert other.state_hash == stop.store.state_hash
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        b"return {ok = '\xff'}",
+        b"return {err = 'NO \xff'}",
+        b"return {{ok = '\xff'}, {err = '\xc3\xa4 \xff'}}",
+        b"error('\xff')",
+        b"return redis.call('\xff')",
+    ],
+)
+def test_answers_that_are_no_text_stop_nobody(text: bytes) -> None:
+    stop, other = Stop(), KvStore()
+    command = script(text, b"k")
+    stop.add((int(Opcode.MARK), b"n2 7"), command)
+    inside = stop.add((int(Opcode.EXEC), 0, 1, len(command), *command))
+    stop.take()
+    results = other.apply(1, stop.payload)
+    assert inside.answer == [[results[1]]] == [results[2]]
+    assert other.state_hash == stop.store.state_hash
+
+
+def test_a_run_with_more_than_one_entry_takes_goes_on_in_the_next() -> None:
+    stop = Stop(batch_commands_max=4)
+    slot = stop.add(*[script(INCR, b"k")] * 10)
+    later = stop.add(GET)
+    counts = []
+    while stop.batches.has_scripts:
+        counts.append(stop.take())
+    assert counts == [4, 4, 3]
+    assert slot.answer == [*range(1, 11)]
+    assert later.answer == [b"10"]
+
+
+def test_what_scripts_write_counts_for_the_size_of_an_entry() -> None:
+    stop = Stop(batch_bytes_max=4096)
+    large = b"return redis.call('SET', KEYS[1], string.rep('x', 3000))"
+    slots = [stop.add(script(large, b"%d" % number)) for number in range(5)]
+    counts = []
+    while stop.batches.has_scripts:
+        counts.append(stop.take())
+    assert counts == [2, 2, 1]
+    assert all(slot.answer == ["OK"] for slot in slots)
+
+
+def test_scripts_of_many_clients_do_not_keep_the_leader_from_the_others() -> None:
+    stop = Stop()
+    tick = stop.batches
+    for _ in range(3):
+        stop.add(script(INCR, b"k"))
+    ticks = iter((0, 0, SCRIPTS_MS + 1))
+    stamp = (1, 1, 1)
+    rehearsal = stop.store.rehearse(stop.scripts, stamp, 3)
+    _, batch = tick.take_rehearsed(0, rehearsal, lambda _: b"", lambda: next(ticks))
+    rehearsal.close()
+    assert len(batch.answers) == 2
+    assert tick.has_scripts
+
+
+def ask(cluster: Cluster, *commands: tuple[Any, ...], node: Any = None) -> list[Any]:
+    """Propose one run, and return where its answer will be."""
+    answers: list[Any] = []
+    slot = SimSlot(lambda results, failure: answers.append(results or failure))
+    (node or leader_of(cluster)).replica.propose(list(commands), slot)
+    return answers
+
+
+def test_scripts_and_writes_of_many_clients_are_one_history() -> None:
+    cluster = healthy()
+    answers = []
+    for _ in range(20):
+        answers.append(ask(cluster, script(INCR, b"k")))
+        ask(cluster, (int(Opcode.SET), b"other", b"x"))
+        cluster.run(0.3)
+    cluster.run_until(lambda: all(answers))
+    assert sorted(answer[0][0] for answer in answers) == [*range(1, 21)]
+    cluster.run_until(cluster.converged)
+    for node in cluster.nodes.values():
+        assert node.replica.store.execute(GET) == b"20"
+
+
+def test_who_comes_while_a_stop_is_under_way_costs_no_turn() -> None:
+    cluster = healthy()
+    leader = leader_of(cluster)
+    others = [(leader.name, name) for name in cluster.nodes if name != leader.name]
+    cluster.network.stall(others)
+    answers = [ask(cluster, script(INCR, b"k"))]
+    leader.replica.turn()
+    woken: list[None] = []
+    wake, leader.replica._wake = leader.replica._wake, lambda: woken.append(None)
+    answers += [ask(cluster, script(INCR, b"k")) for _ in range(10)]
+    assert not woken
+    leader.replica._wake = wake
+    cluster.network.heal()
+    cluster.run_until(lambda: all(answers))
+    assert [answer[0][0] for answer in answers] == [*range(1, 12)]
+
+
+def test_a_script_that_its_leader_could_not_commit_has_done_nothing() -> None:
+    cluster = healthy()
+    old = leader_of(cluster)
+    others = [name for name in cluster.nodes if name != old.name]
+    cluster.network.stall([(old.name, name) for name in others])
+    lost = ask(cluster, script(INCR, b"k"))
+    cluster.run_until(lambda: any(cluster.nodes[name].replica.is_leader for name in others))
+    new = next(cluster.nodes[name] for name in others if cluster.nodes[name].replica.is_leader)
+    cluster.run_until(lambda: new.replica.status().role == "leader" and bool(lost))
+    cluster.network.heal()
+    cluster.run_until(cluster.converged)
+    answers = ask(cluster, script(INCR, b"k"))
+    cluster.run_until(lambda: bool(answers))
+    assert answers == [[1]]
+
+
+def test_what_a_script_calls_is_what_all_members_know() -> None:
+    stop = Stop()
+    rehearsal = stop.store.rehearse(stop.scripts, (1, 1, 1), 2)
+    done = rehearsal.perform(script(b"return redis.call('XADD','s','*','a','b')"))
+    rehearsal.close()
+    assert isinstance(done.result, ErrorReply)
+    assert done.command == (Opcode.EXEC, 0, 0)
+
+
+def test_a_pipeline_of_scripts_may_be_spread_over_a_thousand_entries() -> None:
+    stop = Stop(batch_commands_max=1)
+    slot = stop.add(*[script(INCR, b"k")] * 1024)
+    while stop.batches.has_scripts:
+        stop.take()
+    assert slot.answers == [list(range(1, 1025))]
+
+
+def test_the_replies_that_a_pipeline_is_owed_are_bounded_across_entries() -> None:
+    stop = Stop(batch_commands_max=1)
+    slot = stop.add(*[script(b"return string.rep('x', 1e7)")] * 8)
+    while stop.batches.has_scripts:
+        stop.take()
+    assert [type(result) for result in slot.answers[0]] == [bytes] * 6 + [ErrorReply] * 2

@@ -1,0 +1,202 @@
+"""The audit trail: one line for each act of an administrator, whichever way it takes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftkv.seams import NOT_LEADER
+from raftkv.server.commands.registry import standard_commands
+from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
+
+
+def lines(node: Node) -> list[tuple[Any, ...]]:
+    """What was noted since the last call."""
+    found = [fields for name, fields in node.observer.events if name == "audit"]
+    node.observer.events.clear()
+    return [(one["user"], one["action"], one["result"]) for one in found]
+
+
+def ask(cluster: Cluster, client: Client, line: str) -> None:
+    client.send(line)
+    for _ in "123":
+        cluster.turn()
+
+
+@pytest.mark.parametrize(
+    ("line", "result"),
+    [
+        ("FLUSHALL", "OK"),
+        ("FlushDB ASYNC", "OK"),
+        ("KV FLUSHDB 3", "OK"),
+        ("SWAPDB 0 1", "OK"),
+        ("SAVE", "OK"),
+        ("CONFIG SET maxclients 10", "OK"),
+        ("CONFIG SET maxclients x", "ERR CONFIG SET failed"),
+        ("RAFT MEMBER PROMOTE n9", None),
+        ("RAFT TRANSFER n9", "ERR n9 is not a voter"),
+        ("RAFT SNAPSHOT", "OK"),
+        ("ACL SETUSER ann ~a +@read", "OK"),
+        ("ACL SETUSER ann +nope", "ERR Error in ACL SETUSER modifier '+nope'"),
+        ("ACL DELUSER ann", "OK"),
+        ("ACL DELUSER default", "ERR The 'default' user cannot be removed"),
+    ],
+)
+def test_acts_are_noted_with_what_came_of_them(line: str, result: str | None) -> None:
+    node = Node()
+    client = node.client()
+    assert client.ask("CLIENT SETNAME me") == b"OK"
+    client.send(line)
+    node.replica.turn()
+    for _, slot in node.replica.changes:
+        slot.resolve(["OK"])
+    (noted,) = [fields for name, fields in node.observer.events if name == "audit"]
+    assert noted["result"].startswith(result or "OK")
+    assert noted == {
+        "user": "default", "client": "127.0.0.1:50000", "name": "me", "action": line,
+        "result": noted["result"],
+    }  # fmt: skip
+
+
+def test_others_are_not_noted_and_stay_in_runs() -> None:
+    node = Node()
+    client = node.client()
+    client.send(pipeline("SET a 1", "FLUSHALL", "SET b 1", "GET b"))
+    for _ in "1234":
+        node.replica.turn()
+    assert client.replies() == [b"OK", b"OK", b"OK", b"1"]
+    assert lines(node) == [("default", "FLUSHALL", "OK")]
+    audited = {one.name for one in standard_commands().all() if one.is_audited}
+    assert audited.isdisjoint(("get", "set", "del", "exec"))
+
+
+def test_through_another_node_only_that_of_the_client_notes_it() -> None:
+    cluster = Cluster(on_follower="proxy")
+    client = cluster["n2"].client()
+    ask(cluster, client, "ACL SETUSER ann on >secret")
+    ask(cluster, client, "FLUSHALL")
+    ask(cluster, client, "ACL DELUSER default")
+    assert client.replies()[:2] == [b"OK", b"OK"]
+    assert lines(cluster["n1"]) == []
+    assert lines(cluster["n2"]) == [
+        ("default", "ACL SETUSER ann on $(redacted)", "OK"),
+        ("default", "FLUSHALL", "OK"),
+        ("default", "ACL DELUSER default", "ERR The 'default' user cannot be removed"),
+    ]
+
+
+def test_inside_of_others() -> None:
+    node = Node()
+    client = node.client()
+    client.ask("KV SESSION OPEN")
+    assert client.ask("KV ONCE 1 1 1 FLUSHALL") == b"OK"
+    client.send(pipeline("MULTI", "SET a 1", "FLUSHALL", "PUBLISH a b", "EXEC"))
+    node.replica.turn()
+    assert client.replies()[-1] == [b"OK", b"OK", 0]
+    client.send(pipeline("WATCH a"))
+    node.replica.turn()
+    node.client().ask("SET a 2")
+    client.send(pipeline("MULTI", "FLUSHDB", "EXEC"))
+    node.replica.turn()
+    assert client.replies()[-1] is None
+    assert [one[1:] for one in lines(node)] == [
+        ("FLUSHALL", "OK"),
+        ("FLUSHALL", "OK"),
+        ("FLUSHDB", "not executed: a watched key has changed"),
+    ]
+
+
+def test_secrets_are_hidden() -> None:
+    node = Node()
+    for words in (
+        ("CONFIG", "SET", "requirepass", "secret"),
+        ("CONFIG", "SET", "maxclients", "5", "masterauth", "secret"),
+        ("ACL", "SETUSER", "ann", "(~a", ">secret)"),
+        ("acl", "setuser", "ann", "on", ">secret", "<secret2", "#secret"),
+    ):
+        node.client().ask(encode(*words))
+    noted = lines(node)
+    assert len(noted) == 4
+    assert "secret" not in repr(noted)
+
+
+def test_a_request_that_finds_another_leader_is_noted_once() -> None:
+    node = Node(on_follower="proxy")
+    client = node.client()
+    client.send("FLUSHALL")
+    node.replica.lead(None)
+    node.replica.fail_all(NOT_LEADER)
+    assert lines(node) == []
+    node.replica.lead("n1")
+    node.wait(50)
+    node.replica.turn()
+    assert client.replies() == [b"OK"]
+    assert lines(node) == [("default", "FLUSHALL", "OK")]
+
+
+def exec_of(*requests: str, watched: tuple[str, ...] = ()) -> list[str]:
+    """The words of KV EXEC as a client library writes them."""
+    words = ["KV", "EXEC", str(len(watched) // 2), *watched, str(len(requests))]
+    for request in requests:
+        words += [str(len(request.split())), *request.split()]
+    return words
+
+
+def test_transactions_as_libraries_write_them() -> None:
+    node = Node()
+    client = node.client()
+    client.ask("KV SESSION OPEN")
+    assert client.ask(encode(*exec_of("SET a 1", "FlushAll", "KV FLUSHDB 3"))) == [b"OK"] * 3
+    assert client.ask(encode("KV", "ONCE", "1", "1", "1", *exec_of("SWAPDB 0 1"))) == [b"OK"]
+    assert client.ask(encode(*exec_of("FLUSHDB", watched=("a", "77")))) is None
+    assert lines(node) == [
+        ("default", "FlushAll", "OK"),
+        ("default", "KV FLUSHDB 3", "OK"),
+        ("default", "SWAPDB 0 1", "OK"),
+        ("default", "FLUSHDB", "not executed: a watched key has changed"),
+    ]
+    # A key of that name is no act.
+    assert client.ask(encode(*exec_of("SET flushall flushall"))) == [b"OK"]
+    assert lines(node) == []
+    assert b"cmdstat_kv|exec:calls=4," in client.ask("INFO commandstats")
+
+
+@pytest.mark.parametrize("name", ["n1", "n2"])
+def test_of_both_branches_it_is_known_which_was_taken(name: str) -> None:
+    cluster = Cluster(on_follower="proxy")
+    client = cluster[name].client()
+    # If `a` has no version, which is so, then FLUSHALL, else FLUSHDB.
+    ask(cluster, client, "KV TXN 1 a VERSION = 0 1 1 FLUSHALL 1 1 FLUSHDB")
+    (reply,) = client.replies()
+    assert reply[:2] == [1, [b"OK"]]
+    assert lines(cluster[name]) == [
+        ("default", "FLUSHALL", "OK"),
+        ("default", "FLUSHDB", "not executed: the compares decided for the other branch"),
+    ]
+
+
+def test_what_a_script_did_is_noted_once_it_has_taken_effect() -> None:
+    node = Node()
+    client = node.client()
+    assert client.ask(encode("EVAL", "return redis.call('flushall', 'async')", "0")) == b"OK"
+    assert client.ask(encode("EVAL", "return redis.call('SET', 'a', 'flushall')", "0")) == b"OK"
+    acts = [fields for name, fields in node.observer.events if name == "audit"]
+    assert [(one["action"], one["result"]) for one in acts] == [
+        ("flushall async (by a script)", "OK")
+    ]
+
+
+def test_no_other_act_can_be_inside_of_anything() -> None:
+    node = Node()
+    client = node.client()
+    acts = [one for one in standard_commands().all() if one.is_audited and not one.subcommands]
+    for act in acts:
+        name = act.name.replace("|", " ").upper()
+        if name in ("FLUSHALL", "FLUSHDB", "SWAPDB", "KV FLUSHDB"):
+            continue
+        words = [*name.split(), *["1"] * (act.low - len(name.split()))]
+        quoted = ", ".join(f"'{word}'" for word in words)
+        assert "ERR" in client.ask(encode("EVAL", f"return redis.call({quoted})", "0")), name
+        assert "ERR" in client.ask(encode(*exec_of(" ".join(words)))), name
+    assert not node.replica.changes

@@ -1,0 +1,82 @@
+"""Clients that wait for new entries of streams."""
+
+from __future__ import annotations
+
+from tests.unit.server.blocking.test_blocking import ask, settle, wait
+from tests.unit.server.harness import Cluster, Node
+
+NEW = [[b"s", [[b"2-0", [b"f", b"new"]]]]]
+
+
+def test_a_reader_gets_what_is_added_after_it_asked() -> None:
+    node = Node()
+    ask(node, "XADD s 1-0 f old")
+    readers = [wait(node, "XREAD BLOCK 0 STREAMS s $"), wait(node, "XREAD BLOCK 0 STREAMS t s 0 1")]
+    ask(node, "XADD other 5-0 f v", "XADD s 2-0 f new")
+    settle(node)
+    assert [reader.replies() for reader in readers] == [[NEW], [NEW]]
+
+
+def test_what_is_there_is_read_at_once() -> None:
+    node = Node()
+    ask(node, "XADD s 2-0 f new", "XGROUP CREATE s g 0")
+    assert ask(node, "XREAD BLOCK 0 STREAMS s 0") == [NEW]
+    assert ask(node, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >") == [NEW]
+    assert ask(node, "XREADGROUP GROUP g c BLOCK 0 STREAMS s 0") == [NEW]
+    assert ask(node, "XREAD STREAMS s $", "XREADGROUP GROUP g c STREAMS s >") == [None, None]
+
+
+def test_names_may_be_those_of_options() -> None:
+    node = Node()
+    ask(node, "XADD s 2-0 f new", "XGROUP CREATE s block 0", "XGROUP CREATE s streams 0")
+    assert ask(node, "XREADGROUP GROUP block ann STREAMS s >") == [NEW]
+    assert ask(node, "XREADGROUP GROUP streams block COUNT 1 BLOCK 0 STREAMS s >") == [NEW]
+    reader = wait(node, "XREADGROUP GROUP block block BLOCK 7 BLOCK 0 STREAMS s >")
+    ask(node, "XADD s 3-0 f newer")
+    settle(node)
+    assert reader.replies() == [[[b"s", [[b"3-0", [b"f", b"newer"]]]]]]
+
+
+def test_an_entry_goes_to_one_consumer_of_a_group() -> None:
+    node = Node()
+    ask(node, "XGROUP CREATE s g $ MKSTREAM")
+    first = wait(node, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >")
+    second = wait(node, "XREADGROUP GROUP g b BLOCK 0 STREAMS s >")
+    ask(node, "XADD s 2-0 f new")
+    settle(node)
+    assert first.replies() == [NEW]
+    assert second.replies() == []
+    ask(node, "XADD s 3-0 f next")
+    settle(node)
+    assert second.replies() == [[[b"s", [[b"3-0", [b"f", b"next"]]]]]]
+
+
+def test_a_consumer_is_told_that_its_group_is_gone() -> None:
+    node = Node()
+    ask(node, "XGROUP CREATE s g $ MKSTREAM")
+    reader = wait(node, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >")
+    ask(node, "XGROUP DESTROY s g", "XADD s 2-0 f v")
+    settle(node)
+    (reply,) = reader.replies()
+    assert reply.startswith("NOGROUP")
+
+
+def test_nothing_in_time_is_no_reply() -> None:
+    node = Node()
+    reader = wait(node, "XREAD BLOCK 100 STREAMS s $")
+    node.wait(150)
+    assert reader.replies() == [None]
+
+
+def test_a_wait_goes_on_at_the_next_leader_from_where_it_began() -> None:
+    cluster = Cluster(on_follower="proxy")
+    ask(cluster["n1"], "XADD s 1-0 f old")
+    reader = wait(cluster["n1"], "XREAD BLOCK 60000 STREAMS s $")
+    cluster.lead("n3")
+    ask(cluster["n3"], "XADD s 2-0 f new")
+    for _ in range(4):
+        cluster.turn()
+    cluster["n1"].wait(50)
+    for _ in range(4):
+        cluster.turn()
+    assert reader.replies() == [NEW]

@@ -1,0 +1,163 @@
+"""Many clients that each stay within their limits do not take all of the memory together."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.server.clients import client_eviction
+from raftkv.server.clients.client_eviction import clients_memory_possible
+from raftkv.server.clients.registry import READ_BYTES_A_PASS
+from raftkv.server.net.connection import LARGE_READ_BYTES
+from tests.unit.server.harness import Client, Node, encode
+
+BOUND = 1_000_000
+
+
+def unfinished(client: Client, size: int) -> bytes:
+    """Send about so many bytes of a request; return the rest."""
+    request = encode("SET", "k", b"x" * (size + 100))
+    client.send(request[:size])
+    return request[size:]
+
+
+def test_who_holds_the_most_of_an_unfinished_request_goes_with_a_word() -> None:
+    node = Node(limits=Limits(maxmemory_clients=BOUND))
+    clients = [node.client() for _ in range(4)]
+    sizes = (200_000, 500_000, 300_000, 1000)
+    rests = [unfinished(client, size) for client, size in zip(clients, sizes, strict=True)]
+    node.wait(50)
+    assert node.service.clients.memory.held_bytes == pytest.approx(501_000, abs=1000)
+    assert [client.transport.closed for client in clients] == [False, True, False, False]
+    (refusal,) = clients[1].replies()
+    assert "limits.maxmemory_clients" in refusal
+    assert "was not executed" in refusal
+    assert node.service.statistics.connections_evicted == 1
+    assert [name for name, _ in node.observer.events] == ["clients_evicted"]
+    # The others go on where they were, and it is said once.
+    clients[0].send(rests[0])
+    node.replica.turn()
+    assert clients[0].replies() == [b"OK"]
+    unfinished(node.client(), 900_000)
+    node.wait(50)
+    assert node.service.statistics.connections_evicted == 2
+    assert len(node.observer.events) == 1
+
+
+def test_who_is_just_sending_goes_after_those_who_do_nothing() -> None:
+    node = Node(limits=Limits(maxmemory_clients=BOUND))
+    idle, busy = node.client(), node.client()
+    unfinished(idle, 450_000)
+    node.wait(2000)
+    rest = unfinished(busy, 600_000)
+    node.wait(50)
+    assert (idle.transport.closed, busy.transport.closed) == (True, False)
+    busy.send(rest)
+    node.replica.turn()
+    assert busy.replies() == [b"OK"]
+
+
+def test_unread_replies_count_and_whoever_reads_them_is_forgotten() -> None:
+    node = Node(limits=Limits(maxmemory_clients=BOUND))
+    slow, other = node.client(), node.client()
+    for client in (slow, other):
+        client.connection.pause_writing()
+    slow.transport.buffered, other.transport.buffered = 700_000, 600_000
+    node.wait(50)
+    assert (slow.transport.aborted, other.transport.aborted) == (True, False)
+    other.transport.buffered = 0
+    other.connection.resume_writing()
+    node.wait(50)
+    assert (node.service.clients.memory.held_bytes, node.service.clients.memory.holders) == (
+        0,
+        set(),
+    )
+
+
+def test_without_a_limit_nobody_goes() -> None:
+    node = Node()
+    client = node.client()
+    assert client.ask("CONFIG GET maxmemory-clients") == [b"maxmemory-clients", b"%d" % (1 << 30)]
+    assert client.ask("CONFIG SET maxmemory-clients 0") == b"OK"
+    unfinished(client, 2_000_000)
+    node.wait(50)
+    assert not client.transport.closed
+    assert node.service.clients.memory.held_bytes > 2_000_000
+
+
+def test_many_holders_are_added_up_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_eviction, "_TICK_CLIENTS", 2)
+    node = Node()
+    for _ in range(4):
+        unfinished(node.client(), 100_000)
+    node.wait(50)
+    before = node.service.clients.memory.held_bytes
+    unfinished(node.client(), 100_000)
+    node.wait(50)
+    node.wait(50)
+    assert node.service.clients.memory.held_bytes == before
+    node.wait(50)
+    assert node.service.clients.memory.held_bytes > before
+
+
+def test_a_client_that_leaves_holds_nothing() -> None:
+    node = Node()
+    client = node.client()
+    unfinished(client, 100_000)
+    client.lose()
+    assert client.connection.held_bytes() == 0
+    assert not node.service.clients.memory.holders
+
+
+def test_a_pass_of_the_loop_takes_no_more_than_it_can_carry_out() -> None:
+    node = Node()
+    clients = [node.client() for _ in range(3)]
+    unfinished(clients[0], READ_BYTES_A_PASS - 1000)
+    unfinished(clients[1], LARGE_READ_BYTES)
+    assert [client.transport.reading for client in clients] == [True, False, True]
+    # Small requests never rest.
+    clients[2].send("PING")
+    assert clients[2].transport.reading
+    node.wait(50)
+    assert clients[1].transport.reading
+
+
+def test_the_process_may_have_less_than_the_setting(monkeypatch: pytest.MonkeyPatch) -> None:
+    import resource
+
+    least = 400 * 1024 * 1024
+
+    def getrlimit(kind: int) -> tuple[int, int]:
+        return (least if kind == resource.RLIMIT_DATA else resource.RLIM_INFINITY, 0)
+
+    monkeypatch.setattr(resource, "getrlimit", getrlimit)
+    assert clients_memory_possible() <= least // 4
+
+
+def test_a_wait_keeps_nothing_but_its_own_request() -> None:
+    node = Node()
+    client = node.client()
+    client.send(encode("SET", "large", b"x" * 500_000) + encode("BLPOP", "nokey", "0"))
+    node.replica.turn()
+    blocked = client.connection.stream.blocked
+    assert blocked is not None
+    assert blocked.requests == [[b"BLPOP", b"nokey", b"0"]]
+
+
+def test_long_names_and_keys_that_are_waited_for_count() -> None:
+    node = Node()
+    client = node.client()
+    assert client.ask(encode("CLIENT", "SETNAME", "n" * 100_000)) == b"OK"
+    node.wait(50)
+    assert node.service.clients.memory.held_bytes == 100_000
+    client.ask("CLIENT SETNAME short")
+    client.send(encode("BLPOP", "k" * 60_000, "0"))
+    node.replica.turn()
+    node.wait(50)
+    assert node.service.clients.memory.held_bytes > 60_000
+
+
+def test_a_long_word_that_is_no_command_is_not_kept() -> None:
+    client = Node().client()
+    client.send(encode("x" * 1_000_000))
+    assert len(client.connection.last_word) < 100

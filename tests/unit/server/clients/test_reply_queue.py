@@ -1,0 +1,111 @@
+"""The queue of replies by itself: what any writer that takes its place has to do."""
+
+from __future__ import annotations
+
+from raftkv.config.schema import Config
+from raftkv.resp.encoder import SLICE_ELEMENTS
+from raftkv.seams import DISK_FULL, LEADERSHIP_LOST, NO_LEADER, NOT_LEADER
+from raftkv.server.clients.reply_queue import Replies
+from raftkv.server.clients.runs import Run, SlicedRun
+from raftkv.server.clients.session import Session
+from tests.unit.server.fake_replica import FakeClock, config_for, members
+
+MEMBERS = members([7001])
+CONFIG: Config = config_for(MEMBERS[0], MEMBERS)
+
+
+class FakeAsker:
+    """A stream that only counts what is finished."""
+
+    def __init__(self) -> None:
+        self.session = Session(CONFIG)
+        self.clock = FakeClock()
+        self.waiting_since_ms = 0
+        self.quitting = False
+        self.finished = 0
+
+    def run_finished(self, run: Run) -> None:
+        self.finished += 1
+
+    def quit(self) -> None:
+        self.quitting = True
+
+    def poison(self) -> None:
+        pass
+
+
+def expect(replies: Replies, count: int, kind: type[Run] = Run) -> Run:
+    """Let a run of so many requests wait for its answers."""
+    run = kind(FakeAsker(), [[b"GET", b"%d" % number] for number in range(count)], 0, count)
+    replies.expect(run)
+    return run
+
+
+def test_replies_leave_in_the_order_of_the_requests() -> None:
+    replies = Replies(100)
+    replies.add(b"+1\r\n")
+    first, second = expect(replies, 1), expect(replies, 2)
+    replies.add(b"+5\r\n")
+    second.resolve([b"3", b"4"])
+    assert replies.take() == [b"+1\r\n"]
+    assert replies.unanswered == 4
+    first.resolve([b"2"])
+    assert b"".join(replies.take()) == b"$1\r\n2\r\n$1\r\n3\r\n$1\r\n4\r\n+5\r\n"
+    assert not replies.queue
+    assert replies.unanswered == replies.waiting_bytes == 0
+
+
+def test_large_replies_are_taken_in_pieces() -> None:
+    replies = Replies(100)
+    expect(replies, 5).resolve([b"v" * 600_000] * 5)
+    pieces = [b"".join(replies.take())]
+    while replies.goes_on:
+        pieces.append(b"".join(replies.take()))
+    assert len(pieces) == 3
+    assert b"".join(pieces) == b"$600000\r\n%b\r\n" % (b"v" * 600_000) * 5
+
+
+def test_a_message_never_divides_a_reply() -> None:
+    replies = Replies(100)
+    run = expect(replies, 1, SlicedRun)
+    run.resolve([[b"k"] * (SLICE_ELEMENTS + 1)])
+    data = b"".join(replies.take())
+    replies.add_message([b"message"])
+    assert replies.is_amid_reply
+    assert replies.take_messages() == []
+    while replies.queue:
+        data += b"".join(replies.take())
+    assert data == b"*%d\r\n" % (SLICE_ELEMENTS + 1) + b"$1\r\nk\r\n" * (SLICE_ELEMENTS + 1)
+    assert replies.take_messages() == [b"message"]
+
+
+def test_every_request_of_a_failed_run_is_told_why() -> None:
+    replies = Replies(100)
+    for failure in (DISK_FULL, NO_LEADER, LEADERSHIP_LOST):
+        expect(replies, 2).fail(failure)
+    assert b"".join(replies.take()) == (
+        b"-NOTAPPLIED disk full\r\n" * 2
+        + b"-CLUSTERDOWN no leader elected\r\n" * 2
+        + b"-UNKNOWN leadership lost\r\n" * 2
+    )
+
+
+def test_what_another_node_may_still_do_is_given_back() -> None:
+    replies = Replies(100)
+    first, second = expect(replies, 2), expect(replies, 1)
+    first.fail(NOT_LEADER)
+    assert replies.take() == []
+    assert replies.returned is None
+    second.fail(NOT_LEADER)
+    assert replies.take() == []
+    assert replies.returned == (first, [*first.requests, *second.requests])
+    assert not replies.queue
+
+
+def test_what_was_overtaken_is_not_given_back() -> None:
+    replies = Replies(100)
+    first, second = expect(replies, 1), expect(replies, 1)
+    first.fail(NOT_LEADER)
+    second.resolve([b"2"])
+    assert b"".join(replies.take()) == b"-NOTAPPLIED not leader\r\n$1\r\n2\r\n"
+    assert replies.returned is None

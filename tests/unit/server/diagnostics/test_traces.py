@@ -1,0 +1,42 @@
+"""A trace is bounded, and leaves nothing behind in the replica."""
+
+import pytest
+
+from raftkv.server.diagnostics.traces import STEPS_MAX
+from tests.unit.server.harness import Node, pipeline
+
+
+@pytest.fixture
+def node():
+    return Node()
+
+
+@pytest.fixture
+def client(node):
+    """A client whose traced request waits for a key."""
+    client = node.client()
+    client.ask("RAFT TRACE NEXT")
+    client.send(pipeline("BLPOP jobs 0"))
+    return client
+
+
+def test_a_client_that_leaves_is_followed_no_more(node, client):
+    assert node.replica.followed
+    client.lose()
+    assert not node.replica.followed
+
+
+def test_a_long_trace_is_cut_and_keeps_its_end(node, client):
+    (tell,) = node.replica.followed.values()
+    for _ in range(1000):
+        tell("written", "1")
+    node.client().ask("RPUSH jobs one")
+    node.replica.turn()
+    assert client.replies() == [[b"jobs", b"one"]]
+    steps = client.ask("RAFT TRACE LAST")
+    assert (len(steps), steps[-1][0]) == (STEPS_MAX, b"replied")
+    assert not node.replica.followed
+
+
+def test_a_wrong_word_is_refused(node):
+    assert "NEXT or LAST" in str(node.client().ask("RAFT TRACE all"))

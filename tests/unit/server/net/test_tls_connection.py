@@ -1,0 +1,60 @@
+"""What is different about a client that came over TLS."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, cast
+
+from raftkv.server.net.tls_connection import EncryptedConnection
+from tests.unit.server.harness import Cluster, FakeTransport, Node, encode
+
+
+class EncryptedTransport(FakeTransport):
+    def __init__(self, certificate: dict[str, Any] | None) -> None:
+        super().__init__()
+        self._certificate = certificate
+
+    def get_extra_info(self, name: str) -> Any:
+        return self._certificate if name == "peercert" else super().get_extra_info(name)
+
+
+def connect(
+    node: Node, certificate: dict[str, Any] | None = None
+) -> tuple[EncryptedConnection, EncryptedTransport]:
+    transport = EncryptedTransport(certificate)
+    connection = EncryptedConnection(node.service)
+    connection.connection_made(cast(asyncio.Transport, transport))
+    return connection, transport
+
+
+def test_a_connection_knows_the_name_in_its_clients_certificate() -> None:
+    node = Node()
+    subject = ((("organizationName", "Sales"),), (("commonName", "ada"),))
+    assert connect(node, {"subject": subject})[0].certificate_name == "ada"
+    assert connect(node)[0].certificate_name == ""
+    assert node.client().connection.certificate_name == ""
+
+
+def test_reset_does_not_make_a_client_forget_how_it_came() -> None:
+    connection, transport = connect(Node())
+    connection.data_received(encode("RESET"))
+    assert b"RESET" in transport.written
+    assert connection.session.is_tls
+
+
+def test_a_client_that_cannot_reach_the_leader_is_answered_by_the_node_that_it_asked() -> None:
+    cluster = Cluster(leader="n2")
+    connection, transport = connect(cluster["n1"])
+    connection.data_received(encode("SET", "a", "1"))
+    cluster.turn()
+    cluster.turn()
+    assert transport.written == b"+OK\r\n"
+    cluster["n1"].listener.peer_up(cluster["n2"].replica.node_id, "b.example:7301")
+    transport.written.clear()
+    connection.data_received(encode("SET", "a", "1"))
+    assert transport.written == b"-MOVED 15495 b.example:7301\r\n"
+
+
+def test_half_a_connection_is_none_with_tls() -> None:
+    connection, _ = connect(Node())
+    assert not connection.eof_received()

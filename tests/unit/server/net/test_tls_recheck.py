@@ -1,0 +1,89 @@
+"""After a CA was taken away, clients that may not be trusted any more connect again."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftkv.server.net.tls_recheck import ANSWERS_S, SPREAD_S, Recertified
+
+
+class FakeClient:
+    def __init__(self, issuer: str | None) -> None:
+        self.issuer = issuer
+        self.ending = self.aborted = False
+
+    def finish(self) -> None:
+        self.ending = True
+
+    def abort(self) -> None:
+        self.aborted = True
+
+
+class FakeContext:
+    """Trusts CAs, each given as its name and what tells it from others of that name."""
+
+    def __init__(self, *authorities: str) -> None:
+        self._authorities = authorities
+
+    def get_ca_certs(self, binary_form: bool = False) -> list[Any]:
+        if binary_form:
+            return [one.encode() for one in self._authorities]
+        return [{"subject": one[0]} for one in self._authorities]
+
+
+class Node:
+    def __init__(self, clients: list[FakeClient], *authorities: str) -> None:
+        self.clients = clients
+        self.trust(*authorities)
+        self.recertified = Recertified(lambda: self.context, lambda: self.clients)
+        self.second = 0
+
+    def trust(self, *authorities: str) -> None:
+        self.context: Any = FakeContext(*authorities)
+
+    def pass_seconds(self, count: int) -> None:
+        for _ in range(count):
+            self.second += 1
+            self.recertified.second_passed(self.second)
+
+    @property
+    def going(self) -> list[str | None]:
+        return [client.issuer for client in self.clients if client.ending]
+
+
+def test_those_in_doubt_go_one_after_the_other_and_have_time_for_their_answers() -> None:
+    node = Node([FakeClient("a") for _ in range(2 * SPREAD_S)], "a1", "b1")
+    node.trust("a1", "b1", "c1")
+    node.pass_seconds(SPREAD_S)
+    assert node.going == []
+    node.trust("b1", "c1")
+    node.pass_seconds(1)
+    assert len(node.going) == 2
+    node.pass_seconds(SPREAD_S - 1)
+    assert len(node.going) == 2 * SPREAD_S
+    assert sum(client.aborted for client in node.clients) == 2 * (SPREAD_S - ANSWERS_S)
+    node.pass_seconds(ANSWERS_S)
+    assert all(client.aborted for client in node.clients)
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "going"),
+    [
+        (["a1", "b1"], ["b1"], ["a", "x"]),
+        (["a1", "b1"], ["a1", "b1"], []),
+        (["a1"], ["a1", "b1"], []),
+        # It cannot be seen which of two CAs with one name has signed.
+        (["a1", "b1"], ["a2", "b1"], ["a", "b", "x"]),
+        (["a1", "a2", "b1"], ["a1", "a2"], ["a", "b", "x"]),
+    ],
+)
+def test_who_was_certainly_signed_by_a_ca_that_stays_notices_nothing(
+    before: list[str], now: list[str], going: list[str]
+) -> None:
+    # One was signed by a CA between, and one has shown no certificate.
+    node = Node([FakeClient(issuer) for issuer in ("a", "b", "x", None)], *before)
+    node.trust(*now)
+    node.pass_seconds(SPREAD_S)
+    assert node.going == going

@@ -1,0 +1,89 @@
+"""The default limits are above what job queues and caches send in one call."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.config.schema import Limits, TimingConfig
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.lua.effects import Clockwork, Scripting
+from tests.unit.kv.lua.test_scripting import Leader, command
+from tests.unit.kv.state.test_entry_memory import multi
+from tests.unit.server.harness import Cluster, Node, encode
+
+
+@pytest.mark.parametrize("count", [4097, pytest.param(100_000, marks=pytest.mark.long)])
+def test_a_long_transaction_is_executed(count):
+    client = Node().client()
+    client.send(encode("MULTI") + encode("INCR", "n") * count + encode("EXEC"))
+    replies = []
+    for _ in range(count):
+        if len(replies) == count + 2:
+            break
+        client.node.wait(50)
+        client.node.replica.turn()
+        replies += client.replies()
+    assert replies[-1] == list(range(1, count + 1))
+
+
+@pytest.mark.parametrize("fields", [33_000, pytest.param(500_000, marks=pytest.mark.long)])
+def test_a_request_with_many_arguments_is_executed(fields):
+    words = [b"%d" % (number // 2) for number in range(2 * fields)]
+    assert Node().client().ask(encode("HSET", "h", *words)) == fields
+
+
+def test_a_transaction_that_can_never_be_queued_names_the_setting():
+    client = Node(limits=Limits(uncommitted_bytes_max=1 << 16)).client()
+    client.send(encode("MULTI") + encode("SET", "k", "v" * 40_000) * 2)
+    assert "limits.uncommitted_bytes_max" in client.replies()[-1]
+
+
+def test_a_leader_of_0_2_0_is_sent_no_request_that_it_would_drop():
+    cluster = Cluster()
+    cluster["n2"].replica.store._keyspace.level = cluster_version.SAID
+    client = cluster["n2"].client()
+    client.ask("RAFT ROUTING proxy")
+    client.send(encode("DEL", *["k"] * 70_000))
+    cluster.turn()
+    (reply,) = client.replies()
+    assert reply.startswith("NOTAPPLIED more than 65536 arguments")
+
+
+def slow_leader(level):
+    """Return a leader on whose clock each command of a script takes about a millisecond."""
+    ticks = iter(range(10**9))
+    clockwork = Clockwork(lambda: next(ticks), TimingConfig().script_timeout_ms, 150)
+    leader = Leader(Scripting(Limits(), clockwork))
+    leader.take((int(Opcode.SET_LEVEL), level))
+    return leader
+
+
+LOOP = "for i=1,ARGV[1] do redis.call('incr','n') end return 1"
+
+
+def test_a_script_gets_seconds_once_all_members_wait_for_a_busy_leader():
+    assert slow_leader(cluster_version.NEWEST).run(LOOP, 2500) == 1
+    assert "longer than 150 ms" in slow_leader(cluster_version.SAID).run(LOOP, 2500).message
+    error = slow_leader(cluster_version.NEWEST).run(LOOP, 3500)
+    assert "longer than 3000 ms (timing.script_timeout_ms)" in error.message
+
+
+def test_the_scripts_of_a_transaction_share_a_time_limit():
+    leader = slow_leader(cluster_version.NEWEST)
+    (error,) = leader.take(multi(*[command("EVAL", LOOP, 0, 2500)] * 6))
+    assert error.message.startswith("EXECABORT")
+    assert "timing.script_timeout_ms" in error.message
+    assert leader.get("n") is None
+
+
+def test_a_forward_outlasts_a_long_command_and_then_times_out():
+    follower = Cluster()["n2"]
+    client = follower.client()
+    client.ask("RAFT ROUTING proxy")
+    client.send("SET k v")
+    follower.replica.busy_ms += 5000
+    follower.wait(8000)
+    assert client.replies() == []
+    follower.wait(1100)
+    assert client.replies() == ["UNKNOWN timeout"]

@@ -1,0 +1,136 @@
+"""Every decision of the router, as a table."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import pytest
+
+from raftkv.config.schema import Config
+from raftkv.server.clients.session import Session, relayed_session
+from raftkv.server.commands.registry import standard_commands
+from raftkv.server.pipeline.router import Way, route
+from raftkv.types import Member
+from tests.unit.server.fake_replica import config_for, members
+
+MEMBERS = members([7001, 7002, 7003])
+CONFIG: Config = config_for(MEMBERS[0], MEMBERS)
+TABLE = standard_commands()
+
+
+@dataclass
+class FakeNode:
+    """How things are with a node."""
+
+    leads: bool = False
+    leader: Member | None = None
+    is_full: bool = False
+    can_read_by_index: bool = False
+    draining: bool = False
+
+    def leader_address(self, *, tls: bool) -> str:
+        """The other nodes have no port for TLS."""
+        return "" if tls or self.leader is None else self.leader.client
+
+
+@dataclass
+class FakeStream:
+    """What a stream waits for."""
+
+    session: Session = field(default_factory=lambda: Session(CONFIG))
+    has_watched: bool = False
+    awaits_answers: bool = False
+    awaits_writes: bool = False
+    is_patient: bool = True
+    is_late: bool = False
+
+
+LEADER = {"leads": True}
+FOLLOWER = {"leader": MEMBERS[1]}
+ALONE: dict[str, object] = {}
+
+# Request, node, what the client has set, what its stream waits for -> the way.
+DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], Way]] = [
+    # The server's own commands need nobody else.
+    ("PING", LEADER, "", {}, Way.HERE),
+    ("PING", ALONE, "", {"awaits_answers": True}, Way.HERE),
+    ("PUBLISH c m", LEADER, "", {}, Way.HERE),
+    ("PUBLISH c m", LEADER, "", {"awaits_answers": True}, Way.WAIT),
+    # On the leader, what is in no run.
+    ("BLPOP l 0", LEADER, "", {}, Way.PROPOSE),
+    ("SET a 1", LEADER, "", {}, Way.PROPOSE),
+    ("WATCH a", LEADER, "", {}, Way.READ),
+    ("KEYS *", LEADER, "", {}, Way.READ),
+    ("SCAN 0", LEADER, "", {}, Way.READ),
+    ("KEYS *", LEADER, "", {"awaits_answers": True}, Way.WAIT),
+    ("GET a", LEADER, "stale", {}, Way.LOOK),
+    ("GET a", LEADER, "stale", {"awaits_answers": True}, Way.WAIT),
+    ("GET a", LEADER, "stale", {"has_watched": True}, Way.READ),
+    ("GET a", LEADER, "readonly", {}, Way.READ),
+    ("WATCH a", LEADER, "stale", {}, Way.READ),
+    ("SET a 1", {**LEADER, "is_full": True}, "", {}, Way.REFUSE_GROWTH),
+    ("SET a 1", {**LEADER, "is_full": True}, "", {"awaits_answers": True}, Way.REFUSE_GROWTH),
+    (
+        "SET a 1",
+        {**LEADER, "is_full": True},
+        "",
+        {"awaits_answers": True, "awaits_writes": True},
+        Way.WAIT,
+    ),
+    ("DEL a", {**LEADER, "is_full": True}, "", {}, Way.PROPOSE),
+    # Another node leads.
+    ("GET a", FOLLOWER, "", {}, Way.REDIRECT),
+    ("SET a 1", FOLLOWER, "", {"awaits_answers": True}, Way.REDIRECT),
+    ("GET a", FOLLOWER, "readonly", {}, Way.LOOK),
+    ("GET a", FOLLOWER, "readonly", {"has_watched": True}, Way.REDIRECT),
+    ("GET a", FOLLOWER, "readonly", {"awaits_answers": True}, Way.WAIT),
+    ("KEYS *", FOLLOWER, "stale", {}, Way.LOOK),
+    ("SET a 1", FOLLOWER, "readonly", {}, Way.REDIRECT),
+    ("WATCH a", FOLLOWER, "stale", {}, Way.REDIRECT),
+    ("SET a 1", FOLLOWER, "proxy", {}, Way.FORWARD),
+    ("SET a 1", FOLLOWER, "proxy", {"awaits_answers": True}, Way.WAIT),
+    ("SET a 1", FOLLOWER, "proxy", {"is_late": True}, Way.REFUSE_LEADERLESS),
+    ("GET a", FOLLOWER, "proxy", {}, Way.FORWARD),
+    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Way.READ_BY_INDEX),
+    ("SET a 1", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Way.FORWARD),
+    ("KEYS *", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Way.FORWARD),
+    # A client that cannot connect to the leader.
+    ("SET a 1", FOLLOWER, "tls", {}, Way.FORWARD),
+    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "tls", {}, Way.READ_BY_INDEX),
+    # Nobody leads.
+    ("GET a", ALONE, "", {}, Way.HOLD),
+    ("SET a 1", ALONE, "proxy", {}, Way.HOLD),
+    ("SET a 1", ALONE, "", {"is_patient": False}, Way.REFUSE_LEADERLESS),
+    ("GET a", ALONE, "readonly", {"is_patient": False}, Way.LOOK),
+    ("SET a 1", {"draining": True}, "", {}, Way.REFUSE_DRAINING),
+    # Another node sent the request for a client of its own.
+    ("SET a 1", LEADER, "relayed", {}, Way.PROPOSE),
+    ("GET a", FOLLOWER, "relayed", {}, Way.REFUSE_RELAYED),
+    ("PING", LEADER, "relayed", {}, Way.REFUSE_LOCAL),
+]
+
+
+def session_of(setting: str) -> Session:
+    """Return the session of a client that has set one thing."""
+    if setting == "relayed":
+        return relayed_session(CONFIG, 2)
+    session = Session(CONFIG)
+    session.readonly = setting == "readonly"
+    session.proxied = setting == "proxy"
+    session.is_tls = setting == "tls"
+    if setting == "stale":
+        session.choose_reads("stale")
+    return session
+
+
+@pytest.mark.parametrize(("line", "node", "setting", "waits", "way"), DECISIONS)
+def test_decision(
+    line: str, node: dict[str, object], setting: str, waits: dict[str, bool], way: Way
+) -> None:
+    spec = TABLE.resolve(line.encode().split())
+    stream = FakeStream(session=session_of(setting), **waits)
+    assert route(spec, stream, FakeNode(**node)) is way  # type: ignore[arg-type]
+
+
+def test_every_way_is_in_the_table() -> None:
+    assert {way for *_, way in DECISIONS} == set(Way)

@@ -1,0 +1,364 @@
+"""CLIENT TRACKING: whoever keeps what it has read is told when to forget it."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import hiredis
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.seams import NOT_LEADER
+from raftkv.server.push.client_tracking import _KEY_BYTES, _READER_BYTES, Tracking
+from tests.cases import first_short
+from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
+
+
+def tracked(node: Node, options: str = "") -> Client:
+    """A client in RESP3 with tracking on."""
+    client = node.client()
+    client.ask("HELLO 3")
+    assert client.ask(f"CLIENT TRACKING ON {options}") == b"OK"
+    return client
+
+
+def told(client: Client) -> list[Any]:
+    """The keys of each invalidation since the last look; None for all keys."""
+    client.node.service.agenda.end_turn()
+    client.node.service.agenda.end_turn()
+    messages = client.replies()
+    assert all(message[0] == b"invalidate" for message in messages)
+    return [message[1] for message in messages]
+
+
+class TestWhatIsTold:
+    def test_a_key_that_was_read_is_told_once(self) -> None:
+        node = Node()
+        client, other = tracked(node), node.client()
+        client.ask("GET a")
+        client.ask("MGET b c")
+        other.ask("SET x 1")
+        assert told(client) == []
+        other.ask("SET a 1")
+        assert told(client) == [[b"a"]]
+        other.ask("SET a 2")
+        assert told(client) == []
+        other.ask("MSET b 1 c 1")
+        assert told(client) == [[b"b", b"c"]]
+
+    @pytest.mark.parametrize("how", ["DEL a", "EXPIRE a 0", "RENAME a z", "APPEND a x"])
+    def test_any_change_counts(self, how: str) -> None:
+        node = Node()
+        client, other = tracked(node), node.client()
+        other.ask("SET a 1")
+        client.ask("GET a")
+        other.ask(how)
+        assert told(client) == [[b"a"]]
+
+    def test_what_it_changes_itself_is_told_behind_the_reply(self) -> None:
+        client = tracked(Node())
+        client.ask("GET a")
+        client.send("SET a 1")
+        client.node.replica.turn()
+        client.node.service.agenda.end_turn()
+        assert client.replies() == [b"OK", [b"invalidate", [b"a"]]]
+
+    def test_a_flush_is_told_as_all_keys(self) -> None:
+        node = Node()
+        client = tracked(node)
+        client.ask("GET a")
+        node.client().ask("SET a 1")
+        assert told(client) == [[b"a"]]
+        node.client().ask("FLUSHALL")
+        assert told(client) == [None]
+
+    def test_reads_of_a_transaction_count(self) -> None:
+        node = Node()
+        client, other = tracked(node), node.client()
+        client.ask("MULTI")
+        client.ask("GET a")
+        other.ask("SET a 1")
+        assert told(client) == [[b"a"]]
+        assert client.ask("EXEC") == [b"1"]
+        other.ask("SET a 2")
+        assert told(client) == [[b"a"]]
+
+    def test_reads_behind_it_in_the_same_piece_count(self) -> None:
+        node = Node()
+        client = node.client()
+        client.ask("HELLO 3")
+        client.send(pipeline("CLIENT TRACKING ON", "GET a", "GET b"))
+        node.replica.turn()
+        node.replica.turn()
+        assert client.replies() == [b"OK", None, None]
+        node.client().ask("SET b 1")
+        assert told(client) == [[b"b"]]
+
+    def test_after_the_end_nothing_is_told(self) -> None:
+        node = Node()
+        client, other = tracked(node), node.client()
+        client.ask("GET a")
+        assert client.ask("CLIENT TRACKING OFF") == b"OK"
+        other.ask("SET a 1")
+        assert told(client) == []
+        assert node.service.watches.on_change is None
+        gone = tracked(node)
+        gone.ask("GET a")
+        gone.lose()
+        other.ask("SET a 2")
+        assert not node.service.tracking
+
+    def test_in_resp2_nothing_is_told(self) -> None:
+        node = Node()
+        client = node.client()
+        client.ask("CLIENT TRACKING ON")
+        client.ask("GET a")
+        node.client().ask("SET a 1")
+        assert told(client) == []
+
+
+class TestModes:
+    def test_prefixes(self) -> None:
+        node = Node()
+        client, other = tracked(node, "BCAST PREFIX u: PREFIX v:"), node.client()
+        other.ask("MSET u:1 1 w 1 v:1 1")
+        assert told(client) == [[b"u:1", b"v:1"]]
+        other.ask("SET u:1 2")
+        assert told(client) == [[b"u:1"]]
+        everything = tracked(node, "BCAST")
+        other.ask("SET w 2")
+        assert told(everything) == [[b"w"]]
+        assert told(client) == []
+        client.ask("CLIENT TRACKING OFF")
+        other.ask("SET u:1 3")
+        assert told(client) == []
+
+    def test_opting_in_and_out(self) -> None:
+        node = Node()
+        other = node.client()
+        client = tracked(node, "OPTIN")
+        client.ask("GET a")
+        client.send(pipeline("CLIENT CACHING YES", "GET b", "GET c"))
+        node.replica.turn()
+        client.replies()
+        other.ask("MSET a 1 b 1 c 1")
+        assert told(client) == [[b"b"]]
+        client = tracked(node, "OPTOUT")
+        client.ask("GET a")
+        client.send(pipeline("CLIENT CACHING NO", "MULTI", "GET b", "EXEC", "GET c"))
+        node.replica.turn()
+        node.replica.turn()
+        client.replies()
+        other.ask("MSET a 1 b 1 c 1")
+        assert told(client) == [[b"a", b"c"]]
+
+    def test_another_connection_is_told(self) -> None:
+        node = Node()
+        listener, client, other = node.client(), node.client(), node.client()
+        number = listener.ask("CLIENT ID")
+        listener.ask("SUBSCRIBE __redis__:invalidate")
+        client.ask(f"CLIENT TRACKING ON REDIRECT {number}")
+        assert client.ask("CLIENT GETREDIR") == number
+        client.ask("GET a")
+        other.ask("SET a 1")
+        node.service.agenda.end_turn()
+        assert listener.replies() == [[b"message", b"__redis__:invalidate", [b"a"]]]
+        client.ask("GET a")
+        other.ask("FLUSHALL")
+        node.service.agenda.end_turn()
+        assert listener.replies() == [[b"message", b"__redis__:invalidate", None]]
+        listener.lose()
+        client.ask("GET a")
+        other.ask("SET a 1")
+        assert b"broken_redirect" in client.ask("CLIENT TRACKINGINFO")[1]
+
+
+class TestWhenChangesMayBeMissing:
+    def test_everything_is_forgotten_without_a_leader(self) -> None:
+        cluster = Cluster(on_follower="proxy", level="stale")
+        client = tracked(cluster["n2"])
+        client.ask("GET a")
+        cluster.lead(None)
+        cluster["n2"].wait(50)
+        assert told(client) == [None]
+        cluster["n2"].wait(50)
+        assert told(client) == []
+        # What it reads meanwhile may be old, too.
+        client.send("GET a")
+        client.replies()
+        cluster["n2"].wait(50)
+        assert told(client) == [None]
+        cluster.lead("n1")
+        client.send("GET a")
+        client.replies()
+        cluster["n2"].wait(50)
+        assert told(client) == []
+
+    def test_everything_is_forgotten_on_a_node_that_is_behind(self) -> None:
+        node = Node()
+        client = tracked(node)
+        client.ask("GET a")
+        for stale_ms, expected in ((100, []), (60_000, [None]), (None, []), (0, [])):
+            node.replica.stale_ms = stale_ms
+            node.wait(50)
+            assert told(client) == expected
+
+    def test_a_read_that_has_to_find_another_way_loses_no_message(self) -> None:
+        node = Node()
+        client = tracked(node)
+        client.ask("GET a")
+        client.send("GET b")
+        node.shared.apply([(int(Opcode.SET), b"a", b"1")])
+        node.service.agenda.end_turn()
+        assert client.replies() == []
+        node.replica.fail_all(NOT_LEADER)
+        node.replica.turn()
+        assert client.replies() == [[b"invalidate", [b"a"]], None]
+
+    def test_keys_that_take_too_much_memory_are_told(self) -> None:
+        node = Node()
+        client = tracked(node)
+        node.service.tracking.bytes_max = 5000
+        forgotten = []
+        for number in range(100):
+            client.send(f"GET {number}")
+            node.replica.turn()
+            node.service.agenda.end_turn()
+            forgotten += [int(key) for message in client.replies() if message for key in message[1]]
+        assert forgotten == list(range(100 - 9))
+
+    def test_thousands_of_keys_at_once_are_told_as_all(self) -> None:
+        node = Node()
+        client = tracked(node, "BCAST")
+        words = [word for number in range(1001) for word in (str(number), "x")]
+        node.client().ask(encode("MSET", *words))
+        assert told(client) == [None]
+
+
+@pytest.mark.parametrize("line", ["ON PREFIX a", "ON BCAST OPTIN", "ON OPTIN OPTOUT", "x", "ON x"])
+def test_refusals_change_nothing(line: str) -> None:
+    client = Node().client()
+    assert client.ask(f"CLIENT TRACKING {line}").startswith("ERR ")
+    assert client.ask("CLIENT TRACKINGINFO")[1] == [b"off"]
+
+
+def test_a_defect_ends_the_connections_that_are_tracked_and_no_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    node = Node()
+    client, other = tracked(node), node.client()
+    client.ask("GET a")
+
+    def fail(*_: object) -> None:
+        raise KeyError("planted")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Tracking, "_tell", fail)
+        assert other.ask("SET a 1") == b"OK"
+    assert client.transport.aborted
+    client.lose()
+    event, fields = node.observer.events[0]
+    assert (event, fields["error"]) == ("tracking_failed", "KeyError('planted')")
+    assert fields["traceback"].endswith("KeyError")
+    again = tracked(node)
+    again.ask("GET a")
+    assert other.ask("SET a 2") == b"OK"
+    assert told(again) == [[b"a"]]
+
+
+def counted_bytes(tracking: Tracking) -> int:
+    """What the registered keys take, counted anew."""
+    return sum(
+        len(key) + _KEY_BYTES + _READER_BYTES * len(readers)
+        for key, readers in tracking._readers.items()
+    )
+
+
+class Keeper:
+    """A client that keeps every string that it has read, and follows what it is told."""
+
+    def __init__(self, node: Node) -> None:
+        self.client = tracked(node)
+        self.kept: dict[bytes, Any] = {}
+        self._asked: list[list[bytes] | None] = []
+        self._reader = hiredis.Reader(replyError=str)
+
+    def get(self, keys: list[bytes]) -> None:
+        """Ask for keys in one piece, some of them after a write."""
+        self.client.send(b"".join(encode("MGET", key, key) for key in keys))
+        self._asked += [[key] for key in keys]
+
+    def write(self, key: bytes, value: str) -> None:
+        """Change a key itself."""
+        self.client.send(encode("SET", key, value))
+        self._asked.append(None)
+
+    def take(self) -> None:
+        """Read what has come, in order."""
+        written = self.client.transport.written
+        self._reader.feed(bytes(written))
+        written.clear()
+        while (reply := self._reader.gets()) is not False:
+            if isinstance(reply, list) and reply[:1] == [b"invalidate"]:
+                for key in self.kept.copy() if reply[1] is None else reply[1]:
+                    self.kept.pop(key, None)
+            elif (keys := self._asked.pop(0)) is not None and isinstance(reply, list):
+                self.kept[keys[0]] = reply[0]
+
+
+def settle(cluster: Cluster) -> None:
+    """Let everything arrive that is on its way."""
+    for _ in range(30):
+        cluster.turn()
+        for node in cluster.nodes.values():
+            node.network.is_holding = False
+            node.network.flush()
+            node.wait(50)
+    for node in cluster.nodes.values():
+        assert node.service.tracking._bytes == counted_bytes(node.service.tracking)
+
+
+@pytest.mark.parametrize("seed", first_short(range(60), 10))
+def test_nothing_is_kept_that_has_changed(seed: int) -> None:
+    dice = random.Random(seed)
+    level = dice.choice(["linearizable", "linearizable", "stale"])
+    cluster = Cluster(on_follower="proxy", level=level, limits=Limits(history_revisions=1000))
+    keepers = [Keeper(cluster[name]) for name in ("n1", "n2", "n3")]
+    if seed % 3 == 0:
+        for node in cluster.nodes.values():
+            node.service.tracking.bytes_max = 1500
+    writer = cluster["n1"].client()
+    keys = [b"%d" % number for number in range(6)]
+    for step in range(300):
+        action = dice.random()
+        keeper = dice.choice(keepers)
+        if action < 0.3:
+            keeper.get(dice.sample(keys, dice.randint(1, 4)))
+        elif action < 0.4:
+            keeper.write(dice.choice(keys), f"own {step}")
+        elif action < 0.6:
+            writer.send(encode("SET", dice.choice(keys), str(step)))
+        elif action < 0.61:
+            writer.send("FLUSHALL")
+        elif action < 0.65:
+            cluster["n1"].replica.fail_all(NOT_LEADER)
+        elif action < 0.75:
+            network = dice.choice(list(cluster.nodes.values())).network
+            network.is_holding = not network.is_holding
+            network.flush()
+        elif action < 0.9:
+            dice.choice(list(cluster.nodes.values())).replica.turn()
+        else:
+            keeper.take()
+    settle(cluster)
+    for keeper in keepers:
+        keeper.take()
+        for key, value in keeper.kept.items():
+            assert value == writer_reads(cluster, key), (seed, key)
+
+
+def writer_reads(cluster: Cluster, key: bytes) -> Any:
+    """What the store holds."""
+    return cluster["n1"].client().ask(encode("GET", key))
