@@ -17,7 +17,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.tools import require_tool
+from tests.support.programs import require_tool
 
 # A shell that starts the tests in the background has them ignore Ctrl-C, and every
 # process that they start would inherit that, also those whose answer to it is tested.

@@ -14,7 +14,7 @@ From that follow the three proofs that are weaker than a read's own round:
   whose answer the leader had before this one began. No two clocks are compared.
 
 Source: Raft thesis, sections 6.4 and 6.4.1; docs/adr/0023-read-levels.md.
-Tests: tests/unit/engine/test_reads.py, tests/sim/read_levels.py.
+Tests: tests/unit/engine/test_reads.py, tests/support/sim/clients/read_levels.py.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
 * `nodes`: one member, whose process can be killed and frozen;
 * `wishes` and `node`: what its disk and its clock do, changed while it runs;
 * `links`: the directions between nodes, which can be cut and slowed; `proxies` does it
-  without privileges, tests/chaos/world.py to the packets themselves;
+  without privileges, tests/support/chaos/network.py to the packets themselves;
 * `faults`: each thing that can be done to these, until it is undone again.
 
 `cluster`, `load`, `scenarios`, `run`, `reasons` and `verdict` are the run of `raftkv lab`

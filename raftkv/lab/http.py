@@ -8,7 +8,7 @@ every page that it shows. Nodes have none of these paths.
     POST /api/lab    breaks or mends something, as `wishes` below
     /api/lab/run     the run so far, as one HTML file
 
-Users: cli.lab. Tests: tests/unit/lab/test_http.py, tests/integration/test_lab_page.py.
+Users: cli.lab. Tests: tests/unit/lab/test_http.py, tests/integration/page/test_lab_page.py.
 """
 
 from __future__ import annotations

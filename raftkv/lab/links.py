@@ -2,7 +2,7 @@
 
 Owns the names of the directions and how groups of them are chosen. How bytes are held
 back belongs to those who implement it: `raftkv.lab.proxies`, which needs no privileges,
-and tests/chaos/world.py, which drops packets.
+and tests/support/chaos/network.py, which drops packets.
 """
 
 from __future__ import annotations

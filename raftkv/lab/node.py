@@ -4,7 +4,7 @@
 
 Why a disk in Python, and not a patched kernel: it stands at the node's one door to the
 disk, needs no privileges, and the product has no switch that weakens it. Whoever wants
-another disk, as tests/chaos/platter.py does, puts it in place with `plant`.
+another disk, as tests/support/chaos/synced_state.py does, puts it in place with `plant`.
 
 Tests: tests/chaos/test_seams.py.
 """

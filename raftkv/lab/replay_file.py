@@ -4,7 +4,7 @@ Owns the recording and the form of the file: the scripts of the page, its style,
 message that it was sent, packed. The file loads nothing from anywhere, and its own policy
 forbids it to. Users: lab.picture records, lab.site hands the file out.
 
-Tests: tests/unit/lab/test_replay_file.py, tests/integration/test_lab_page.py.
+Tests: tests/unit/lab/test_replay_file.py, tests/integration/page/test_lab_page.py.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ first, on a clock read anew, and the read is executed at once. The store cannot 
 between, so however long the read takes, its result was right at the moment of the check.
 
 Base of replica.replica.Replica. Tests: tests/unit/replica/reads/test_read_levels.py,
-tests/sim/read_levels.py.
+tests/support/sim/clients/read_levels.py.
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ bytecodes. So a process that is idle, frozen or waiting for its disk announces n
 lock is needed. The handler acts only if it has interrupted code that could itself have sent a
 frame at that point: never the engine, the storage, a link or TLS.
 
-Who calls: node. Tests: tests/unit/replica/test_stall_timer.py, tests/integration/test_busy.py.
+Who calls: node. Tests: tests/unit/replica/test_stall_timer.py,
+tests/integration/faults/test_busy.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Only looks: nothing here changes what happens to a request. A turn calls it only while
 somebody is followed. It reads no clock; whoever is told a step notes the time.
 
-Owner: replica.replica. Tests: tests/integration/test_traces.py.
+Owner: replica.replica. Tests: tests/integration/page/test_traces.py.
 """
 
 from __future__ import annotations

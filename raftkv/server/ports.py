@@ -1,7 +1,7 @@
 """What the server needs from the replica, and what the replica tells the server.
 
 Types only. The real replica is in `raftkv.replica`, a fake one for tests and
-benchmarks in tests/unit/server/fake_replica.py. All calls happen on the thread
+benchmarks in tests/support/server/fake_replica.py. All calls happen on the thread
 that owns the state; a slot may be resolved or failed from within the call that
 took it or at any later time, exactly once.
 """

@@ -13,14 +13,15 @@ from typing import Any
 
 import pytest
 
-from tests.bench import large_cases, large_commands, loads, report, turns
-from tests.bench.contenders import RaftKv, RawSyncObj, Redis
-from tests.bench.fsyncs import verdict
-from tests.bench.goals import Goal, ratio_goals
-from tests.bench.loads import Measurement
-from tests.bench.report import Spread
-from tests.integration.cluster import ROOT
-from tests.tools import require_tool
+from tests.support.cluster.processes import ROOT
+from tests.support.programs import require_tool
+from tests.tools.bench import large_cases, large_commands, turns
+from tests.tools.bench.fsyncs import verdict
+from tests.tools.bench.goals import Goal, ratio_goals
+from tests.tools.bench.harness import loads, report
+from tests.tools.bench.harness.contenders import RaftKv, RawSyncObj, Redis
+from tests.tools.bench.harness.loads import Measurement
+from tests.tools.bench.harness.report import Spread
 
 LIMIT_S = 300
 
@@ -92,7 +93,7 @@ def run_bench(name: str, directory: Path, *options: str) -> Any:
 
 @pytest.mark.long
 def test_a_tree_is_compared_with_itself() -> None:
-    assert 0.2 < turns.ratio_of_pair(Path(turns.__file__).parents[2], 1) < 5
+    assert 0.2 < turns.ratio_of_pair(Path(turns.__file__).parents[3], 1) < 5
 
 
 def test_the_turns_of_a_batch_are_measured(tmp_path: Path) -> None:
@@ -150,7 +151,7 @@ def test_a_short_long_tail(tmp_path: Path) -> None:
 def test_a_short_crowd_of_watchers() -> None:
     options = ["--watchers", "40", "--idle", "40", "--rounds", "1", "--tellings", "3"]
     result = subprocess.run(
-        [sys.executable, "-m", "tests.bench.watchers", *options],
+        [sys.executable, "-m", "tests.tools.bench.watchers", *options],
         cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False,
     )  # fmt: skip
     assert [line.split()[0] for line in result.stdout.splitlines()] == ["alone", "crowd", "told"]

@@ -28,11 +28,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.chaos.asking import fill
-from tests.chaos.judgement import Witnesses, add_report_option
-from tests.chaos.script import Script
-from tests.integration.cluster import SMALL_SEGMENTS, Cluster, ClusterNode
-from tests.integration.damage import (
+from tests.support.chaos.retries import fill
+from tests.support.chaos.script import Script
+from tests.support.chaos.verdict import Witnesses, add_report_option
+from tests.support.cluster.damage import (
     Place,
     covered_by_sync,
     digest_of,
@@ -41,7 +40,8 @@ from tests.integration.damage import (
     snapshots,
     wait_for_snapshots,
 )
-from tests.integration.writers import Load
+from tests.support.cluster.processes import SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.writers import Load
 
 EXIT_DAMAGED = 3
 SAY_EVERY = 20

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.integration import nursery
+from tests.support.cluster import fork_server
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _nodes_from_a_nursery() -> Iterator[None]:
-    with nursery.in_use():
+    with fork_server.in_use():
         yield

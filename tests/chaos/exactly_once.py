@@ -23,8 +23,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv import Client, DefiniteError, IndefiniteError, RequestError
-from tests.chaos.script import Script
-from tests.integration.cluster import Cluster
+from tests.support.chaos.script import Script
+from tests.support.cluster.processes import Cluster
 
 DEADLINE_S = 30.0
 KEY = "counter"

@@ -28,11 +28,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.chaos import course
-from tests.chaos.judgement import add_report_option, judge, require_ok, write_course
-from tests.chaos.load import Load, now_us
-from tests.chaos.script import Script
-from tests.integration.cluster import Cluster
+from tests.support.chaos import timeline_page
+from tests.support.chaos.load import Load, now_us
+from tests.support.chaos.script import Script
+from tests.support.chaos.verdict import add_report_option, judge, require_ok, write_course
+from tests.support.cluster.processes import Cluster
 
 # Acknowledged writes before the kill and behind it that count as a steady flow.
 _FLOWING_WRITES = 50
@@ -56,7 +56,7 @@ def wait_for_writes(cluster: Cluster, load: Load) -> None:
     cluster.wait_until(flowing, "writes are acknowledged")
 
 
-def kill_leader(script: Script, cluster: Cluster, load: Load) -> tuple[float, course.Blow]:
+def kill_leader(script: Script, cluster: Cluster, load: Load) -> tuple[float, timeline_page.Blow]:
     """Kill the leader once; returns the gap in milliseconds, and what to draw."""
     leader = cluster.wait_for_leader()
     wait_for_writes(cluster, load)
@@ -70,7 +70,7 @@ def kill_leader(script: Script, cluster: Cluster, load: Load) -> tuple[float, co
     script.say(f"{leader.id} killed with {in_flight} operations in flight: {gap:.0f} ms")
     leader.start()
     cluster.wait_until_caught_up(leader)
-    return gap, course.Blow("kill -9", killed_us, end_us)
+    return gap, timeline_page.Blow("kill -9", killed_us, end_us)
 
 
 def run(script: Script) -> str:
@@ -82,7 +82,7 @@ def run(script: Script) -> str:
             cluster.addresses, clients=arguments.clients, dice=script.random,
             think_s=arguments.think_ms / 1000,
         )  # fmt: skip
-        kills: list[tuple[float, course.Blow]] = []
+        kills: list[tuple[float, timeline_page.Blow]] = []
         with load:
             while len(kills) < arguments.kills or not script.is_over:
                 kills.append(kill_leader(script, cluster, load))

@@ -24,10 +24,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.chaos.judgement import Witnesses, add_report_option
-from tests.chaos.script import Script
-from tests.integration.cluster import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
-from tests.integration.writers import Load
+from tests.support.chaos.script import Script
+from tests.support.chaos.verdict import Witnesses, add_report_option
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.writers import Load
 
 MODES = ("all at once", "majority", "leader", "in turn")
 # A round begins only when writes flow again, so that each one finds some in flight.

@@ -33,10 +33,10 @@ from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.chaos.script import Script
-from tests.integration.cluster import Cluster, node_environment
+from tests.support.chaos.script import Script
+from tests.support.cluster.processes import Cluster, node_environment
 
-HERE = Path(__file__).resolve().parent
+HELPERS = Path(__file__).resolve().parents[1] / "support" / "chaos"
 LOCK = "lock:chaos"
 TTL_S = 1.5
 
@@ -82,7 +82,7 @@ class Holders:
         log.touch()
         self._logs.append(log)
         words = [",".join(self._cluster.addresses), LOCK, str(TTL_S), str(self._resource), str(log)]
-        program = [sys.executable, str(HERE / "lock_holder.py"), *words]
+        program = [sys.executable, str(HELPERS / "lock_holder.py"), *words]
         return subprocess.Popen(program, env=node_environment())
 
     def _of_the_lock(self) -> int:
@@ -221,7 +221,7 @@ def writes_of(log: Path) -> list[Write]:
 def fenced_resource(directory: Path) -> Iterator[Path]:
     """Run the resource; gives its log."""
     log = directory / "resource.log"
-    program = [sys.executable, str(HERE / "fenced_resource.py")]
+    program = [sys.executable, str(HELPERS / "fenced_resource.py")]
     process = subprocess.Popen(
         [*program, str(directory / "resource.sock"), str(log)], stdout=subprocess.PIPE
     )

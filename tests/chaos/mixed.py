@@ -14,7 +14,7 @@ flight, and 200,000 acknowledged operations; a shorter one, proportionally less.
 its length, writes are acknowledged in 60 % of the seconds, and five clients write to a
 key, or all where there are fewer. All but the last can be set.
 
-Needs root or user namespaces (see tests/chaos/world.py).
+Needs root or user namespaces (see tests/support/chaos/network.py).
 
 Exit code 0: all promises held. 1: one was broken, or a lie was planted and found; data,
 logs, history and timeline are kept. 2: wrong options, or such a network cannot be made.
@@ -32,10 +32,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.chaos import world
-from tests.chaos.nemeses import NEMESES
-from tests.chaos.script import Script
-from tests.chaos.trial import WRITERS_A_KEY_MIN, Figures, Trial, add_options
+from tests.support.chaos import network
+from tests.support.chaos.nemeses import NEMESES
+from tests.support.chaos.script import Script
+from tests.support.chaos.trial import WRITERS_A_KEY_MIN, Figures, Trial, add_options
 
 # What a run of this length has to reach, or a longer one.
 FULL_DURATION_S = 1800.0
@@ -114,5 +114,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    world.enter()
+    network.enter()
     sys.exit(main())

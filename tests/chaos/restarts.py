@@ -9,7 +9,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.chaos.trial import run_script
+from tests.support.chaos.trial import run_script
 
 run_script(
     __doc__, "kill-one", "kill-majority", "kill-all", "restart-storm", "clean-restart",

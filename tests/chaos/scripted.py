@@ -28,8 +28,8 @@ from redis.backoff import NoBackoff
 from redis.exceptions import LockError, RedisError
 from redis.retry import Retry
 
-from tests.chaos.script import Script
-from tests.integration.cluster import Cluster
+from tests.support.chaos.script import Script
+from tests.support.cluster.processes import Cluster
 
 _PERMITS = 200
 _GRANT = """

@@ -25,11 +25,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.chaos.asking import fill
-from tests.chaos.judgement import Witnesses, add_report_option
-from tests.chaos.script import Script
-from tests.integration.cluster import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
-from tests.integration.writers import Load
+from tests.support.chaos.retries import fill
+from tests.support.chaos.script import Script
+from tests.support.chaos.verdict import Witnesses, add_report_option
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.writers import Load
 
 DISTURBANCES = ("nothing", "follower killed", "leader killed", "directory deleted")
 # So that a transfer takes several pieces and is caught in its middle.

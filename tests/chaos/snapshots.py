@@ -12,7 +12,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.chaos.trial import run_script
+from tests.support.chaos.trial import run_script
 
 run_script(
     __doc__, "interrupted-snapshot", "wiped-disk", "removed-member", "kill-one",

@@ -6,8 +6,8 @@ import io
 
 import pytest
 
-from tests.chaos.fenced_resource import FencedResource
 from tests.chaos.locks import Period, Write, judge
+from tests.support.chaos.fenced_resource import FencedResource
 
 PERIODS = [
     Period(1.0, 2.0, 10, "a"),

@@ -14,8 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos import failover, world
-from tests.chaos.load import PLANTS
+from tests.chaos import failover
+from tests.support.chaos import network
+from tests.support.chaos.load import PLANTS
 
 pytestmark = [pytest.mark.chaos, pytest.mark.slow, pytest.mark.long]
 DIRECTORY = Path(__file__).resolve().parent
@@ -24,7 +25,7 @@ LIMIT_S = 180
 
 @pytest.fixture(autouse=True)
 def _network() -> None:
-    problem = world.why_impossible()
+    problem = network.why_impossible()
     if problem:
         pytest.skip(problem)
 

@@ -12,10 +12,10 @@ from raftkv.errors import DiskFailedError
 from raftkv.lab.fault_flags import Wishes
 from raftkv.lab.node import FaultyClock
 from tests.chaos.failover import gap_ms
-from tests.chaos.load import Recorder, is_read, judge, now_us, request, result_of
-from tests.chaos.platter import SECTOR_BYTES, PlatterDisk, cut_power
-from tests.linearizability.checker import check
-from tests.linearizability.history import History, Outcome
+from tests.support.chaos.load import Recorder, is_read, judge, now_us, request, result_of
+from tests.support.chaos.synced_state import SECTOR_BYTES, PlatterDisk, cut_power
+from tests.support.linearizability.checker import check
+from tests.support.linearizability.history import History, Outcome
 
 
 class Machine:

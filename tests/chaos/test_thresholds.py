@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.chaos.mixed import in_proportion, shortcomings
-from tests.chaos.trial import Figures
+from tests.support.chaos.trial import Figures
 
 
 def asked(duration_s: float, **others: Any) -> argparse.Namespace:

@@ -24,12 +24,12 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv.kv.catalog import cluster_version
-from tests.chaos.asking import fill
-from tests.chaos.judgement import Witnesses, add_report_option
-from tests.chaos.script import Script
-from tests.chaos.script_writers import ScriptWriter, add_script_writers
-from tests.integration.cluster import ROOT, SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
-from tests.integration.writers import Load
+from tests.support.chaos.retries import fill
+from tests.support.chaos.script import Script
+from tests.support.chaos.script_writers import ScriptWriter, add_script_writers
+from tests.support.chaos.verdict import Witnesses, add_report_option
+from tests.support.cluster.processes import ROOT, SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.writers import Load
 
 # 0.2.0, 0.1.0, and the last commit whose log and images were of version 1.
 EARLIER = ("0f19fb9", "789b236", "18492b0")

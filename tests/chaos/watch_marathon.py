@@ -23,8 +23,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv import Change, Client, CompactedError, RequestError
-from tests.chaos.script import Script
-from tests.integration.cluster import SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.chaos.script import Script
+from tests.support.cluster.processes import SMALL_SEGMENTS, Cluster, ClusterNode
 
 HISTORY = ("limits.history_revisions=200000", "limits.history_bytes_max=268435456")
 PIPELINE = 50

@@ -22,9 +22,9 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv.lab.node import WISHES_VARIABLE
-from tests.chaos.script import Script
-from tests.integration.cluster import Cluster, ClusterNode
-from tests.integration.wire import call
+from tests.support.chaos.script import Script
+from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.wire import call
 
 WRONG_BY_MS = 30_000
 LEADERS = 10

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.differential.pair import Pair
-from tests.differential.redis_process import RedisConnection, running_redis
+from tests.support.differential.pair import Pair
+from tests.support.differential.redis_process import RedisConnection, running_redis
 
 
 @pytest.fixture(scope="session")

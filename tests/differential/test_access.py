@@ -1,11 +1,11 @@
-"""A short form of `python -m tests.differential.access`."""
+"""A short form of `python -m tests.support.differential.access`."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.differential.access import Access
-from tests.differential.redis_process import running_redis
+from tests.support.differential.access import Access
+from tests.support.differential.redis_process import running_redis
 
 
 @pytest.mark.parametrize(

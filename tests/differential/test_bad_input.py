@@ -11,11 +11,11 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.table import ROWS
-from tests.cases import first_short
-from tests.differential.pair import Pair, words
-from tests.differential.replies import Failed
-from tests.differential.store_under_test import StoreUnderTest
-from tests.unit.server.absent import is_newer
+from tests.support.cases import first_short
+from tests.support.differential.pair import Pair, words
+from tests.support.differential.replies import Failed
+from tests.support.differential.store_under_test import StoreUnderTest
+from tests.tools.absent_commands import is_newer
 from tests.unit.server.test_command_table import ALL, SINCE_7_2, request_for
 
 GROUPS = ("hash", "list", "set", "sorted-set", "bitmap")

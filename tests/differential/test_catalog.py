@@ -1,11 +1,11 @@
-"""A short form of `python -m tests.differential.run`, and that it knows every command."""
+"""A short form of `python -m tests.support.differential.run`, and that it knows every command."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.differential.catalog import CATALOG, NOT_DRAWN, PLACES
-from tests.differential.run import EVERYWHERE, both_protocols, compare
+from tests.support.differential.catalog import CATALOG, NOT_DRAWN, PLACES
+from tests.support.differential.run import EVERYWHERE, both_protocols, compare
 from tests.unit.server.test_command_table import TABLE
 
 

@@ -6,8 +6,8 @@ import socket
 import hiredis
 import pytest
 
-from tests.cases import first_short
-from tests.unit.server.harness import Node, encode
+from tests.support.cases import first_short
+from tests.support.server.harness import Node, encode
 
 # Each `k` becomes a key, and each `d` a database.
 FORMS = (

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from raftkv.kv.rdb.dump_restore import seal
-from tests.differential.pair import Pair
-from tests.differential.replies import Simple
-from tests.unit.kv.redis_payloads import PAYLOADS
+from tests.support.differential.pair import Pair
+from tests.support.differential.replies import Simple
+from tests.support.kv.redis_payloads import PAYLOADS
 
 Words = list[bytes]
 

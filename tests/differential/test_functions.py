@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.differential.redis_process import RedisConnection, running_redis
-from tests.differential.store_under_test import StoreUnderTest
+from tests.support.differential.redis_process import RedisConnection, running_redis
+from tests.support.differential.store_under_test import StoreUnderTest
 
 F = "redis.register_function('f', function(keys, args) return {keys, args} end)\n"
 SOURCES = [

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from lupa.lua51 import LuaRuntime
 
-from tests.differential.redis_process import RedisConnection
+from tests.support.differential.redis_process import RedisConnection
 
 LIBRARIES = ["cjson", "cmsgpack", "struct", "bit"]
 LOAD = """

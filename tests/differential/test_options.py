@@ -7,9 +7,9 @@ import re
 
 import pytest
 
-from tests.cases import first_short
-from tests.differential.pair import Pair, words
-from tests.differential.redis_process import Failed
+from tests.support.cases import first_short
+from tests.support.differential.pair import Pair, words
+from tests.support.differential.redis_process import Failed
 
 PAST, FUTURE = b"1000", b"99999999999"
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.differential.redis_process import RedisConnection, running_redis
-from tests.differential.store_under_test import StoreUnderTest
+from tests.support.differential.redis_process import RedisConnection, running_redis
+from tests.support.differential.store_under_test import StoreUnderTest
 
 # One script a line; those behind a blank line begin with an empty store.
 SCRIPTS = r"""

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.differential.pair import Pair
+from tests.support.differential.pair import Pair
 
 KEYS = [b"a", b"b", b"c"]
 

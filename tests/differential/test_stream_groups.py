@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from tests.cases import first_short
-from tests.differential.draw import Draw, Words
-from tests.differential.pair import Pair
-from tests.differential.replies import Failed
+from tests.support.cases import first_short
+from tests.support.differential.draw import Draw, Words
+from tests.support.differential.pair import Pair
+from tests.support.differential.replies import Failed
 
 KEYS = [b"a", b"b"]
 GROUPS = [b"g", b"h"]

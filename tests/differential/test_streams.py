@@ -12,8 +12,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cases import first_short
-from tests.differential.pair import Pair
+from tests.support.cases import first_short
+from tests.support.differential.pair import Pair
 
 STREAM_REQUESTS = 2500
 SEEDS = range(6)

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from tests.differential.pair import words
-from tests.differential.redis_process import RedisConnection
-from tests.differential.replies import read_reply
-from tests.unit.server.harness import Client, Node, encode
+from tests.support.differential.pair import words
+from tests.support.differential.redis_process import RedisConnection
+from tests.support.differential.replies import read_reply
+from tests.support.server.harness import Client, Node, encode
 
 # One test a line: what connections 1, 2, ... send, in order. Without a number it is 1.
 SCRIPTS = r"""

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.fuzz import guided
-from tests.fuzz.targets import TARGETS
+from tests.support.fuzz import guided
+from tests.support.fuzz.targets import TARGETS
 
 
 def test_without_atheris_it_skips_by_name(

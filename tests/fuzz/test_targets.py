@@ -1,6 +1,6 @@
 """Every fuzz target under hypothesis: its seeds, changed seeds, and anything.
 
-Coverage guidance finds more and takes longer: `python -m tests.fuzz.guided`.
+Coverage guidance finds more and takes longer: `python -m tests.support.fuzz.guided`.
 What it found stays here as examples in tests/fuzz/found.
 """
 
@@ -16,9 +16,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.engine.messages import Message
-from tests.fuzz.core_target import core_messages
-from tests.fuzz.targets import TARGETS
-from tests.fuzz.wire_targets import raft_messages
+from tests.support.fuzz.core_target import core_messages
+from tests.support.fuzz.targets import TARGETS
+from tests.support.fuzz.wire_targets import raft_messages
 
 FOUND = Path(__file__).with_name("found")
 # What any target may hold besides a multiple of its input; zlib packs 1000 to 1.

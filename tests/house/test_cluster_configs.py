@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.config.loader import SETTINGS, load_config
 from raftkv.deploy.cluster_files import write_cluster
-from tests.house.tree import ROOT
+from tests.support.repo import ROOT
 
 CONFIGS = ROOT / "cluster-configs"
 FILES = sorted(CONFIGS.rglob("*.toml"))

@@ -16,9 +16,9 @@ from raftkv.cli.main import command
 from raftkv.config.loader import SETTINGS
 from raftkv.engine import syncobj_library
 from raftkv.server.clients.fd_limit import RESERVED
-from tests.house.tree import PACKAGE, ROOT, project
-from tests.reference_pages import PAGES
-from tests.reference_tables import MARKED, TABLES
+from tests.support.repo import PACKAGE, ROOT, project
+from tests.tools.reference_pages import PAGES
+from tests.tools.reference_tables import MARKED, TABLES
 
 DOCS = ROOT / "docs"
 PAGES_OF_PROSE = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
@@ -70,7 +70,7 @@ def test_python_examples_compile(path: Path) -> None:
 @pytest.mark.parametrize("name", sorted(PAGES))
 def test_a_generated_page_is_up_to_date(name: str) -> None:
     stored = (DOCS / name).read_text(encoding="utf-8")
-    assert stored == PAGES[name](), "run: python -m tests.reference_pages"
+    assert stored == PAGES[name](), "run: python -m tests.tools.reference_pages"
 
 
 def test_every_generated_table_is_on_exactly_one_page() -> None:

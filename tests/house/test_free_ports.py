@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.free_ports import free_base_port, free_port
+from tests.support.free_ports import free_base_port, free_port
 
 # Linux gives outgoing connections the ports from here on; other systems begin higher.
 EPHEMERAL = 32768
@@ -18,7 +18,7 @@ def test_no_outgoing_connection_can_take_a_port():
 
 def test_another_process_gets_other_ports():
     own = {free_port() for _ in range(500)}
-    program = "from tests.free_ports import *; print(*(free_port() for _ in range(500)))"
+    program = "from tests.support.free_ports import *; print(*(free_port() for _ in range(500)))"
     said = subprocess.check_output([sys.executable, "-c", program], cwd=Path(__file__).parents[2])
     assert len(said.split()) == 500
     assert own.isdisjoint(map(int, said.split()))

@@ -6,7 +6,7 @@ from graphlib import CycleError, TopologicalSorter
 
 import pytest
 
-from tests.house.tree import imported_names, modules
+from tests.support.repo import imported_names, modules
 
 
 def test_no_import_goes_round_in_a_circle() -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.house.tree import imported_names, modules, project
+from tests.support.repo import imported_names, modules, project
 
 
 def contract(name: str) -> dict[str, Any]:

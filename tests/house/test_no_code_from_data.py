@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import re
 
-from tests.house.tree import imported_names, modules, parsed
+from tests.support.repo import imported_names, modules, parsed
 
 # These turn bytes into objects by calling what the bytes name.
 DANGEROUS = {"pickle", "_pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle", "yaml"}

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.kv.catalog import arguments
 from raftkv.kv.commands import scan
-from tests.golden.write_replies import replies
+from tests.tools.golden.write_replies import replies
 
 RELEASED = sorted((Path(__file__).parents[1] / "golden" / "surface").glob("replies-*.bin"))
 # Replies that were wrong, or could not tell something then; the changelog says so.

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from raftkv.config.loader import SETTINGS
-from tests.house.tree import modules
+from tests.support.repo import modules
 
 OWN = {
     "raftkv.config.schema",

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.house.surface import losses, surface, written
+from tests.tools.surface import losses, surface, written
 
 RELEASED = sorted((Path(__file__).parents[1] / "golden" / "surface").glob("*.json"))
 THEN = json.loads(RELEASED[0].read_text(encoding="utf-8"))

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import importlib.util
 
-from tests.sync_client import BY_HAND, SOURCE, TARGET, converted, modules
-from tests.tools import report_absence
+from tests.support.programs import report_absence
+from tests.tools.sync_client import BY_HAND, SOURCE, TARGET, converted, modules
 
 
 def test_the_blocking_client_is_the_asyncio_one_without_its_tasks() -> None:
     if importlib.util.find_spec("ruff") is None:
         report_absence("ruff")
     differing = [path.name for path, text in modules() if path.read_text("utf-8") != text]
-    assert not differing, "run: python -m tests.sync_client"
+    assert not differing, "run: python -m tests.tools.sync_client"
 
 
 def test_what_is_written_by_hand_exists_twice_and_nothing_else_is_there() -> None:

@@ -6,7 +6,7 @@ import ast
 import re
 from pathlib import Path
 
-from tests.house.tree import PACKAGE, ROOT, modules, parsed, tracked_files
+from tests.support.repo import PACKAGE, ROOT, modules, parsed, tracked_files
 
 TOP_LEVEL = {"LICENSE", "README.md", "cluster-configs", "docs", "pyproject.toml", "raftkv", "tests"}
 TEXT_SUFFIXES = {".cfg", ".js", ".json", ".md", ".py", ".sh", ".toml", ".txt", ".yaml", ".yml", ""}

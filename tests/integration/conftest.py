@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.integration import nursery
-from tests.integration.browser import DESK, QUIET, WAIT_MS, check_is_local
-from tests.integration.cluster import Cluster
-from tests.tools import report_absence, require_tool
+from tests.support.cluster import fork_server
+from tests.support.cluster.browser import DESK, QUIET, WAIT_MS, check_is_local
+from tests.support.cluster.processes import Cluster
+from tests.support.programs import report_absence, require_tool
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -38,7 +38,7 @@ def pytest_runtest_makereport(
 @pytest.fixture(scope="module", autouse=True)
 def _nodes_from_a_nursery() -> Iterator[None]:
     """Processes of nodes are forked, with everything imported."""
-    with nursery.in_use():
+    with fork_server.in_use():
         yield
 
 

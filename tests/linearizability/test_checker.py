@@ -9,11 +9,11 @@ import pytest
 from hypothesis import event, given
 from hypothesis import strategies as st
 
-from tests.linearizability.brute_force import is_linearizable, is_linearizable_on_grid
-from tests.linearizability.checker import CheckResult, Verdict, check
-from tests.linearizability.history import History, HistoryError, Operation, Outcome, Value
-from tests.linearizability.models import MODELS
-from tests.linearizability.reference import Faults, Workload, generate
+from tests.support.linearizability.brute_force import is_linearizable, is_linearizable_on_grid
+from tests.support.linearizability.checker import CheckResult, Verdict, check
+from tests.support.linearizability.history import History, HistoryError, Operation, Outcome, Value
+from tests.support.linearizability.models import MODELS
+from tests.support.linearizability.reference import Faults, Workload, generate
 
 MILLISECOND = 1000
 # A part may take 10 s; a slow machine visits 100,000 configurations in one.

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.linearizability.brute_force import is_linearizable
-from tests.linearizability.check import main
-from tests.linearizability.checker import Verdict, check
-from tests.linearizability.history import History, Outcome
-from tests.linearizability.models import MODELS
-from tests.linearizability.reference import Workload, generate
-from tests.linearizability.timeline import Timeline
+from tests.support.linearizability.brute_force import is_linearizable
+from tests.support.linearizability.check import main
+from tests.support.linearizability.checker import Verdict, check
+from tests.support.linearizability.history import History, Outcome
+from tests.support.linearizability.models import MODELS
+from tests.support.linearizability.reference import Workload, generate
+from tests.support.linearizability.timeline import Timeline
 
 GOLDEN = Path(__file__).parent / "golden"
 NAMES = sorted(path.stem for path in GOLDEN.glob("*.jsonl"))
@@ -147,7 +147,7 @@ def test_the_command_names_the_line_that_is_wrong(
 
 @pytest.mark.slow
 def test_the_command_runs_as_a_module() -> None:
-    command = [sys.executable, "-m", "tests.linearizability.check"]
+    command = [sys.executable, "-m", "tests.support.linearizability.check"]
     ended = subprocess.run(
         [*command, str(GOLDEN / "good-sequential.jsonl")],
         cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False,

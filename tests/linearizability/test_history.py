@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.linearizability.history import (
+from tests.support.linearizability.history import (
     HistoryError,
     Operation,
     Outcome,
@@ -12,7 +12,7 @@ from tests.linearizability.history import (
     value_of,
     value_text,
 )
-from tests.linearizability.retirement import KeyRetirement
+from tests.support.linearizability.retirement import KeyRetirement
 
 
 def test_what_was_begun_and_never_ended_is_unknown() -> None:

@@ -14,11 +14,11 @@ from itertools import pairwise
 
 import pytest
 
-from tests.cases import first_short
-from tests.linearizability.brute_force import is_linearizable
-from tests.linearizability.checker import Verdict, check
-from tests.linearizability.history import History, Operation, Outcome
-from tests.linearizability.reference import Faults, Workload, generate
+from tests.support.cases import first_short
+from tests.support.linearizability.brute_force import is_linearizable
+from tests.support.linearizability.checker import Verdict, check
+from tests.support.linearizability.history import History, Operation, Outcome
+from tests.support.linearizability.reference import Faults, Workload, generate
 
 SEEDS = range(3)
 REGISTER = Workload(kinds=("get", "set"))

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.linearizability.checker import Verdict, check
-from tests.linearizability.history import History, HistoryError, Operation, Value
-from tests.linearizability.lease_rules import NO_LEASE
-from tests.linearizability.string_rules import NO_SUCH_KEY
+from tests.support.linearizability.checker import Verdict, check
+from tests.support.linearizability.history import History, HistoryError, Operation, Value
+from tests.support.linearizability.rules.leases import NO_LEASE
+from tests.support.linearizability.rules.strings import NO_SUCH_KEY
 
 Told = tuple[str, tuple[Value, ...], Value]
 

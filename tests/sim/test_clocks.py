@@ -8,9 +8,9 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode, SetFlag
 from raftkv.replica.clock.time_keeper import TimeKeeper
-from tests.sim.cluster import Cluster
-from tests.sim.healthy_cluster import leader_of
-from tests.sim.node import SimSlot
+from tests.support.sim.cluster import Cluster
+from tests.support.sim.healthy_cluster import leader_of
+from tests.support.sim.node import SimSlot
 
 HOUR_MS = 3_600_000
 WRONG = [0, HOUR_MS, 0, -HOUR_MS, 0]

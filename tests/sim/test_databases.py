@@ -14,10 +14,10 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.server.commands.registry import standard_commands
-from tests.cases import first_short
-from tests.sim.cluster import Cluster, SimSlot
-from tests.sim.mix import draw
-from tests.sim.nemesis import Nemesis
+from tests.support.cases import first_short
+from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.faults.nemesis import Nemesis
+from tests.support.sim.mix import draw
 
 LIBRARY = b"""#!lua name=counters
 redis.register_function('count', function()

@@ -20,9 +20,9 @@ from raftkv.errors import DamagedDataError
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import strings
 from raftkv.kv.state.keyspace import Keyspace, bucket_of
-from tests.sim.cluster import Cluster, SimNode, SimSlot
-from tests.sim.healthy_cluster import follower_of, healthy, leader_of
-from tests.sim.workload import LIMIT
+from tests.support.sim.clients.workload import LIMIT
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of
 
 Handler = Callable[[Keyspace, Command], object]
 

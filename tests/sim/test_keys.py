@@ -4,14 +4,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.sim import keys
+from tests.support.sim.faults import encryption_keys
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
 def test_a_borrowed_key_is_kept_after_a_crash_but_not_after_a_refusal(monkeypatch, is_refused):
     used = {}
-    monkeypatch.setattr(keys, "keys_in_use", lambda _disk: used)
-    keeper, disk = keys.KeyKeeper(1, "n1", lambda _kind: None), SimpleNamespace()
+    monkeypatch.setattr(encryption_keys, "keys_in_use", lambda _disk: used)
+    keeper, disk = encryption_keys.KeyKeeper(1, "n1", lambda _kind: None), SimpleNamespace()
     while not keeper.is_mixed_up:
         keeper.hand_out(disk)
     borrowed = disk.keys.newest_id

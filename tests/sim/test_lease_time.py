@@ -8,9 +8,9 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.clock.log_time import LogTime
 from raftkv.types import Term
-from tests.sim.cluster import Violation
-from tests.sim.lease_time import LeaseTimeWatch
-from tests.sim.run import run_seed
+from tests.support.sim.checks.lease_time import LeaseTimeWatch
+from tests.support.sim.cluster import Violation
+from tests.support.sim.run import run_seed
 
 # Which of them show a fault changes with each new step of the workload.
 SEEDS = range(1, 11)

@@ -12,11 +12,11 @@ from raftkv.errors import DiskFailedError
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import PEER_RAFT
 from raftkv.types import NodeId
-from tests.sim.cluster import SimNode, SimSlot, Violation
-from tests.sim.disk import SECTOR_BYTES, TORN_BY_SECTORS, TORN_WRITE, SimDisk
-from tests.sim.hardware import _choose_place
-from tests.sim.healthy_cluster import follower_of, healthy, leader_of, write
-from tests.sim.world import SimClock, World
+from tests.support.sim.cluster import SimNode, SimSlot, Violation
+from tests.support.sim.disk import SECTOR_BYTES, TORN_BY_SECTORS, TORN_WRITE, SimDisk
+from tests.support.sim.faults.hardware import _choose_place
+from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
+from tests.support.sim.world import SimClock, World
 
 # --------------------------------------------------------------------- answers
 

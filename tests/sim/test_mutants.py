@@ -1,4 +1,4 @@
-"""The simulator finds planted bugs: the quickest ones here, all by `python -m tests.sim.mutants`.
+"""The simulator finds planted bugs: the quickest here, all with `tests.tools.sim.mutants`.
 
 Each runs under the default mix, from the first seed on which it was found. With another
 order of random choices another seed finds it, so a few more are tried.
@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.mutants import PAGE, first_finding
-from tests.sim.planted import MUTANTS
-from tests.sim.short_hunt import finders, first_failure
+from tests.support.sim.planted.consensus import MUTANTS
+from tests.tools.sim.mutants import PAGE, first_finding
+from tests.tools.sim.short_hunt import finders, first_failure
 
 # Name and the seed that found it first.
 QUICK = {
@@ -70,7 +70,9 @@ def test_a_planted_bug_is_found(name: str) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_planted_bug_fails_a_short_test(name: str) -> None:
-    assert first_failure(name, [finders()[name]]), "run python -m tests.sim.short_hunt --write"
+    assert first_failure(name, [finders()[name]]), (
+        "run python -m tests.tools.sim.short_hunt --write"
+    )
 
 
 def test_every_name_is_a_mutant() -> None:

@@ -4,9 +4,9 @@ import pytest
 
 from raftkv.kv import store
 from raftkv.kv.catalog.opcodes import Opcode
-from tests.sim.cluster import Violation
-from tests.sim.odd_requests import takes_part
-from tests.sim.run import run_seed
+from tests.support.sim.clients.odd_requests import takes_part
+from tests.support.sim.cluster import Violation
+from tests.support.sim.run import run_seed
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

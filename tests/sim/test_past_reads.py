@@ -6,11 +6,11 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from tests.cases import first_short
-from tests.sim.cluster import Cluster, SimSlot
-from tests.sim.past_reads import PastReaders
-from tests.sim.past_record import PastRecord
-from tests.sim.workload import Workload
+from tests.support.cases import first_short
+from tests.support.sim.checks.past_record import PastRecord
+from tests.support.sim.clients.past_reads import PastReaders
+from tests.support.sim.clients.workload import Workload
+from tests.support.sim.cluster import Cluster, SimSlot
 
 
 def _started(limits: Limits | None = None) -> tuple[Cluster, PastReaders]:

@@ -11,28 +11,28 @@ from dataclasses import replace
 import pytest
 
 from raftkv.engine.core import RaftCore
-from tests.sim import schemes
-from tests.sim.cluster import Cluster, Violation
-from tests.sim.mix import draw
-from tests.sim.nemesis import Nemesis
-from tests.sim.planted import MUTANTS
-from tests.sim.read_levels import Readers
+from tests.support.sim.clients.read_levels import Readers
+from tests.support.sim.cluster import Cluster, Violation
+from tests.support.sim.faults import scenarios
+from tests.support.sim.faults.nemesis import Nemesis
+from tests.support.sim.mix import draw
+from tests.support.sim.planted.consensus import MUTANTS
 
 Scheme = Callable[[Nemesis], Iterator[float]]
 ROUNDS = 6
 AIMED_AT = {
-    "lease transfer": schemes.unheard_successor,
-    "lease restart": schemes.restart_in_lease,
-    "lease arrival": schemes.answers_after_the_end,
-    "lease unproven": schemes.answers_after_the_end,
-    "index without round": schemes.reads_in_a_minority,
-    "fresh unproven": schemes.reads_in_a_minority,
+    "lease transfer": scenarios.unheard_successor,
+    "lease restart": scenarios.restart_in_lease,
+    "lease arrival": scenarios.answers_after_the_end,
+    "lease unproven": scenarios.answers_after_the_end,
+    "index without round": scenarios.reads_in_a_minority,
+    "fresh unproven": scenarios.reads_in_a_minority,
 }
 
 
 def play(seed: int, scheme: Scheme, core_class: type[RaftCore] = RaftCore) -> None:
     """Let a scheme happen several times to an otherwise healthy cluster."""
-    size = 5 if scheme is schemes.reads_in_a_minority else 3
+    size = 5 if scheme is scenarios.reads_in_a_minority else 3
     cluster = Cluster(seed, size=size, core_class=core_class)
     mix = replace(draw(seed), pause_ms=(1e9, 1e9), delay_ms=(0.1, 1.0))
     cluster.start()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.cluster import Cluster
+from tests.support.sim.cluster import Cluster
 
 ROOT = Path(__file__).parents[2]
 # The newest first, so that what is left out for want of time is the oldest.
@@ -19,7 +19,7 @@ VERSIONS = tuple(f"3.{minor}" for minor in range(19, 10, -1))
 SEEDS = (1, 4)
 PROGRAM = """
 import sys
-from tests.sim.run import run_seed
+from tests.support.sim.run import run_seed
 for seed in map(int, sys.argv[1:]):
     report = run_seed(seed, duration_ms=8000)
     print(report.trace_hash, report.steps, report.operations, report.crashes)

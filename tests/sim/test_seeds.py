@@ -6,10 +6,10 @@ import os
 
 import pytest
 
-from tests.cases import first_short
-from tests.sim.run import fault_kinds
-from tests.sim.sweep import Goals, Totals, sweep
-from tests.sim.workload import command_names
+from tests.support.cases import first_short
+from tests.support.sim.clients.workload import command_names
+from tests.support.sim.run import fault_kinds
+from tests.tools.sim.sweep import Goals, Totals, sweep
 
 # In pieces, so that none takes so long that it looks like one that hangs.
 QUICK = range(1)

@@ -9,9 +9,9 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.runtime.stalls import APPLY_MS_MAX, HOLD_MS_MAX, OTHER_MS_MAX
 from raftkv.seams import TIMEOUT
-from tests.sim.cluster import Cluster, SimNode, SimSlot
-from tests.sim.healthy_cluster import healthy, leader_of, write
-from tests.sim.stalls import stall
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.faults.stalls import stall
+from tests.support.sim.healthy_cluster import healthy, leader_of, write
 
 # The longest election timeout, and the messages of an election.
 ELECTION_MS = 600 + 50

@@ -16,19 +16,19 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.stream_groups import NO_STREAM
 from raftkv.kv.commands.streams import ID_IS_SMALL, SETID_IS_SMALL
 from raftkv.kv.store import KvStore
-from tests.cases import first_short
-from tests.linearizability.checker import check
-from tests.linearizability.history import History, Operation
-from tests.linearizability.lease_rules import NO_LEASE
-from tests.sim.commands import Asker, Step
-from tests.sim.workload import FAMILIES, NOT_ASKED
-from tests.sim.world import WALL_START_MS, World
-from tests.unit.kv.driver import apply_scripts, scripting
+from tests.support.cases import first_short
+from tests.support.kv.driver import apply_scripts, scripting
+from tests.support.linearizability.checker import check
+from tests.support.linearizability.history import History, Operation
+from tests.support.linearizability.rules.leases import NO_LEASE
+from tests.support.sim.clients.workload import FAMILIES, NOT_ASKED
+from tests.support.sim.steps.commands import Asker, Step
+from tests.support.sim.world import WALL_START_MS, World
 
 KEY = "k:1:0"
 # Not every run shows a fault, and each new step changes which ones do: seeds are tried in turn.
 SEEDS = range(20)
-# Asked by `tests.sim.workload` itself: they concern all keys.
+# Asked by `tests.support.sim.clients.workload` itself: they concern all keys.
 OF_ALL_KEYS = {
     Opcode.KEYS, Opcode.SCAN, Opcode.RANDOMKEY, Opcode.DBSIZE, Opcode.FLUSH,
     Opcode.COUNTKEYSINSLOT,

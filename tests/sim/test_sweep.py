@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from collections import Counter
 
-from tests.sim.processes import spread
-from tests.sim.run import fault_kinds
-from tests.sim.sweep import Broken, Goals, Totals, rows_of, text_table
+from tests.support.sim.processes import spread
+from tests.support.sim.run import fault_kinds
+from tests.tools.sim.sweep import Broken, Goals, Totals, rows_of, text_table
 
 
 def totals() -> Totals:

@@ -10,10 +10,10 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.errors import DiskFailedError
 from raftkv.kv.catalog.opcodes import Opcode
-from tests.sim.cluster import SimNode, SimSlot
-from tests.sim.disk import SimDisk
-from tests.sim.healthy_cluster import follower_of, healthy, leader_of, write
-from tests.sim.world import World
+from tests.support.sim.cluster import SimNode, SimSlot
+from tests.support.sim.disk import SimDisk
+from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
+from tests.support.sim.world import World
 
 
 def use_loop(node: SimNode, share: float) -> None:

@@ -10,8 +10,8 @@ from raftkv.kv import store
 from raftkv.kv.apply import transactions
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.keyspace import Keyspace
-from tests.sim.cluster import Violation
 from tests.sim.test_workload import run
+from tests.support.sim.cluster import Violation
 
 DURATION_MS = 60_000
 

@@ -9,9 +9,9 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.messages import Append, Message
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.types import NodeId
-from tests.sim.cluster import Cluster, SimNode, SimSlot, Violation
-from tests.sim.planted import MUTANTS
-from tests.sim.watches import Watchers
+from tests.support.sim.clients.watches import Watchers
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.planted.consensus import MUTANTS
 
 # So little that each entry is sent by itself to a node that is behind.
 ENTRY_BYTES = 64

@@ -11,8 +11,8 @@ from raftkv.kv.snapshot_writer import Image
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import EXIT_INTERNAL
 from raftkv.storage.wal import Wal
-from tests.sim.cluster import Cluster, SimNode, SimSlot
-from tests.sim.healthy_cluster import follower_of, healthy, leader_of, write
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
 
 
 def no_memory(*_: object, **__: object) -> NoReturn:

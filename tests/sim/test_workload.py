@@ -9,11 +9,11 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.store import KvStore
-from tests.linearizability.checker import check
-from tests.linearizability.history import History, Outcome
-from tests.sim.cluster import Cluster, Violation
-from tests.sim.run import run_seed
-from tests.sim.workload import Workload
+from tests.support.linearizability.checker import check
+from tests.support.linearizability.history import History, Outcome
+from tests.support.sim.clients.workload import Workload
+from tests.support.sim.cluster import Cluster, Violation
+from tests.support.sim.run import run_seed
 
 # Of the log: one entry in so many goes wrong.
 EVERY = 23

@@ -6,14 +6,14 @@ import pytest
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.table import ROWS, Opcode
-from tests.differential.replies import Failed, Simple, read_reply
-from tests.differential.store_under_test import StoreUnderTest
-from tests.sweep.cases import NOT_UTF8, PREFIXED, Case, cases_of
-from tests.sweep.client import Outcome
-from tests.sweep.contexts import PLAIN, Context
-from tests.sweep.examples import FIXTURES, examples
-from tests.sweep.judge import faults
-from tests.unit.kv.driver import apply
+from tests.support.differential.replies import Failed, Simple, read_reply
+from tests.support.differential.store_under_test import StoreUnderTest
+from tests.support.kv.driver import apply
+from tests.support.sweep.cases import NOT_UTF8, PREFIXED, Case, cases_of
+from tests.support.sweep.checker import faults
+from tests.support.sweep.client import Outcome
+from tests.support.sweep.contexts import PLAIN, Context
+from tests.support.sweep.examples import FIXTURES, examples
 
 ON_KEYS = [row for row in ROWS if row.group in (*FIXTURES, "bitmap", "generic")]
 GET = next(row for row in ROWS if row.name == "GET")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.sweep.differences import ACCEPTED
-from tests.sweep.plans import full_plan, short_plan
-from tests.sweep.run import running_sweep
+from tests.support.sweep.differences import ACCEPTED
+from tests.support.sweep.plans import full_plan, short_plan
+from tests.support.sweep.run import running_sweep
 
 pytestmark = pytest.mark.slow
 

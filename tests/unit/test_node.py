@@ -21,8 +21,8 @@ from raftkv.deploy.cluster_files import write_cluster
 from raftkv.observe.event_log import Journal
 from raftkv.observe.logs import LogObserver
 from raftkv.seams import PEER_RAFT
-from tests.free_ports import free_base_port
-from tests.tools import require_tool
+from tests.support.free_ports import free_base_port
+from tests.support.programs import require_tool
 
 ROOT = Path(__file__).resolve().parents[2]
 

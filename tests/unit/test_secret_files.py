@@ -12,10 +12,10 @@ from raftkv.secret_files import SecretFile, older_passwords_of, password_of, pas
 from raftkv.server.auth.initial_password import read_password_file
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from raftkv.transport.peer_secret import load_secrets, sign
-from tests.cases import first_short
-from tests.free_ports import free_port
-from tests.unit.cli.runner import run_command
-from tests.unit.transport.wiring import HELLO, SECRET, Cluster, Node, run, until
+from tests.support.cases import first_short
+from tests.support.cli.runner import run_command
+from tests.support.free_ports import free_port
+from tests.support.transport.wiring import HELLO, SECRET, Cluster, Node, run, until
 
 COMMENT = b"# managed by the configuration system, do not edit"
 FORMS = {

@@ -1,4 +1,4 @@
-# Made from client/_async/client.py by `python -m tests.sync_client`: change it there.
+# Made from client/_async/client.py by `python -m tests.tools.sync_client`: change it there.
 """The blocking client: the methods that are more than one command.
 
 What is sent where, and what is sent again, is decided by client.policy; what a command

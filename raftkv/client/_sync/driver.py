@@ -1,4 +1,4 @@
-# Made from client/_async/driver.py by `python -m tests.sync_client`: change it there.
+# Made from client/_async/driver.py by `python -m tests.tools.sync_client`: change it there.
 """What leases and recipes know of a client, and how it carries out their conversations.
 
 `Asker` is all that they ask of one, so that neither has to know the other.

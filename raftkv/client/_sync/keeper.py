@@ -1,4 +1,4 @@
-# Made from client/_async/keeper.py by `python -m tests.sync_client`: change it there.
+# Made from client/_async/keeper.py by `python -m tests.tools.sync_client`: change it there.
 """What keeps the session of a blocking client alive and ends what its callers gave up.
 
 Works beside the calls while the client has a session, and ends with the client: by `stop`,

@@ -1,4 +1,4 @@
-# Made from client/_async/lease.py by `python -m tests.sync_client`: change it there.
+# Made from client/_async/lease.py by `python -m tests.tools.sync_client`: change it there.
 """A lease of the blocking client: renewed beside the calls, in a thread of its own.
 
 Owns the thread and the event; what may be believed when is decided by client.leases.

@@ -1,4 +1,4 @@
-# Made from client/_async/methods.py by `python -m tests.sync_client`: change it there.
+# Made from client/_async/methods.py by `python -m tests.tools.sync_client`: change it there.
 """The methods of the blocking client for single commands, one line each.
 
 Owns only the wiring: a builder of client.commands becomes a method with its

@@ -1,4 +1,4 @@
-# Made from client/_async/pool.py by `python -m tests.sync_client`: change it there.
+# Made from client/_async/pool.py by `python -m tests.tools.sync_client`: change it there.
 """The connections of a blocking client, and what its conversations have done over them.
 
 Owns who may send at this moment and which connections are idle. What is sent where is

@@ -1,4 +1,4 @@
-# Made from client/_async/recipes.py by `python -m tests.sync_client`: change it there.
+# Made from client/_async/recipes.py by `python -m tests.tools.sync_client`: change it there.
 """The recipes of the blocking client, one class each; what they do is in the pure modules.
 
 A recipe object is one holder: use one for each thread that wants to hold something. What it

@@ -1,4 +1,4 @@
-# Made from client/_async/watch.py by `python -m tests.sync_client`: change it there.
+# Made from client/_async/watch.py by `python -m tests.tools.sync_client`: change it there.
 """A watch for threads: an iterator over the changes, on a connection of its own.
 
 Owns the connection. What is asked, and when another node is, is decided by

@@ -2,7 +2,8 @@
 
 The skip is a part of the directory's identity, and nodes link only if they skip the same entries
 (`transport.handshake`). The WAL is not changed. Blocks. Who calls: cli.wal.
-Tests: tests/integration/test_defects.py. Design: docs/adr/0055-a-defect-costs-one-command.md.
+Tests: tests/integration/faults/test_defects.py. Design:
+docs/adr/0055-a-defect-costs-one-command.md.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ An entry that fails on every node stops the whole cluster, at every start. The o
 have it skipped (`raftkv wal skip`): it stays in the log, and counts like a no-op.
 
 Who calls: replica.replica, replica.recovery, replica.salvage.
-Tests: tests/integration/test_defects.py. Docs: docs/howto/operate.md.
+Tests: tests/integration/faults/test_defects.py. Docs: docs/howto/operate.md.
 """
 
 from __future__ import annotations

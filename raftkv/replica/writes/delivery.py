@@ -1,6 +1,6 @@
 """Delivers results to clients, so that a defect there closes one connection, not the node.
 
-Tests: tests/integration/test_defects.py.
+Tests: tests/integration/faults/test_defects.py.
 """
 
 from __future__ import annotations

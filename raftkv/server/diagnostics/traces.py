@@ -4,7 +4,7 @@ A client traces only its own requests, and a step never holds a key or a value. 
 begins with the first bytes that find the stream idle, and ends when it is idle again, so a
 pipeline is traced as a whole. The steps inside the replica come from `replica.tracing`.
 
-Owner: the connection. Tests: tests/integration/test_traces.py.
+Owner: the connection. Tests: tests/integration/page/test_traces.py.
 """
 
 from __future__ import annotations

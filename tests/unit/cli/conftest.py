@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from tests.unit.cli.runner import run_command
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.support.cli.runner import run_command
+from tests.support.client.fake_cluster import FakeCluster
 
 Run = Callable[..., Result]
 

@@ -10,8 +10,8 @@ import click
 import pytest
 
 from raftkv.cli import main
-from tests.unit.cli.runner import run_command
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.support.cli.runner import run_command
+from tests.support.client.fake_cluster import FakeCluster
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "cli.md"
 TEXT = PAGE.read_text(encoding="utf-8")

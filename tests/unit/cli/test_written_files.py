@@ -8,7 +8,7 @@ import pytest
 from raftkv.cli.commands import export_import
 from raftkv.deploy.cluster_files import ensure_peer_secret
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys, write_plain
-from tests.unit.cli.runner import run_command
+from tests.support.cli.runner import run_command
 
 
 @pytest.fixture(autouse=True)

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.unit.client import drives
-from tests.unit.client.fake_cluster import FakeCluster
-from tests.unit.client.paused_time import PausedTime
+from tests.support.client import drives
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.paused_time import PausedTime
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv import AsyncClient
 from raftkv.errors import ConnectFailedError, ConnectionLostError
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.support.client.fake_cluster import FakeCluster
 
 pytestmark = pytest.mark.asyncio
 

@@ -24,8 +24,8 @@ from raftkv.errors import (
     OutcomeUnknownError,
     ProtocolError,
 )
-from tests.unit.client.fake_cluster import Failing, FakeCluster
-from tests.unit.client.paused_time import PausedTime
+from tests.support.client.fake_cluster import Failing, FakeCluster
+from tests.support.client.paused_time import PausedTime
 
 Connect = Callable[..., Any]
 

@@ -18,8 +18,8 @@ import pytest
 
 import raftkv
 from raftkv.client.replies import decoded
-from tests.unit.client.drives import BlockingAsync
-from tests.unit.server.serving import serving
+from tests.support.client.drives import BlockingAsync
+from tests.support.server.serving import serving
 
 
 class Row(NamedTuple):

@@ -27,7 +27,7 @@ from raftkv.errors import (
 )
 from raftkv.server.command_table import Kind
 from raftkv.server.commands.registry import standard_commands
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.support.client.fake_cluster import FakeCluster
 
 Connect = Callable[..., Any]
 

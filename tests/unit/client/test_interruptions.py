@@ -19,9 +19,9 @@ import pytest
 
 import raftkv.client
 from raftkv import Client, Watch
-from tests.unit.client.interrupted import Interrupted
+from tests.support.client.interrupted import Interrupted
+from tests.support.server.serving import serving
 from tests.unit.client.test_watching import accepted, events, progress, watching
-from tests.unit.server.serving import serving
 
 CLIENT = str(Path(raftkv.client.__file__).parent)
 REVISIONS = [2, 3, 5]

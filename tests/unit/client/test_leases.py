@@ -15,7 +15,7 @@ from raftkv.errors import (
     OutcomeUnknownError,
 )
 from raftkv.kv.commands.leases import LEASE_EXISTS, TOO_MANY_LEASES
-from tests.unit.client.store_driver import World
+from tests.support.client.store_driver import World
 
 
 def granted(world: World, ttl_s: float = 3.0) -> Tenure:

@@ -11,7 +11,7 @@ import pytest
 
 import raftkv
 from raftkv import Client
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.support.client.fake_cluster import FakeCluster
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "python-api.md"
 TEXT = PAGE.read_text(encoding="utf-8")

@@ -20,7 +20,7 @@ import redis.exceptions
 
 from raftkv import AsyncClient, Client, ConnectionLostError, LeaseLostError, LockTimeoutError
 from raftkv.client.calls import Call
-from tests.unit.server.serving import serving
+from tests.support.server.serving import serving
 
 WAIT_S = 20.0
 # Such a lease outlives a stall of a second, also one that begins when a renewal is due.

@@ -12,8 +12,8 @@ from raftkv.client.recipes.barriers import until_gone, until_held_anew
 from raftkv.client.recipes.locks import MARK_BYTES, Claim, read_holding, unmarked
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.errors import CommandError
-from tests.cases import first_short
-from tests.unit.client.store_driver import World
+from tests.support.cases import first_short
+from tests.support.client.store_driver import World
 
 TTL_S = 2.0
 

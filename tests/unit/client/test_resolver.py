@@ -13,7 +13,7 @@ import pytest
 from raftkv.client import resolver
 from raftkv.client.resolver import Names
 from raftkv.errors import ConnectFailedError
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.support.client.fake_cluster import FakeCluster
 
 WAIT_S = 20.0
 Found = list[tuple[Any, ...]]

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cases import first_short
-from tests.unit.server.serving import serving
+from tests.support.cases import first_short
+from tests.support.server.serving import serving
 
 ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 120.0
@@ -20,7 +20,7 @@ WAIT_S = 120.0
 @pytest.mark.parametrize("seconds", first_short([1, 3]))
 def test_a_signal_handler_may_do_anything(handler: str, seconds: int) -> None:
     with serving() as address:
-        program = [sys.executable, "-m", "tests.unit.client.interrupted"]
+        program = [sys.executable, "-m", "tests.support.client.interrupted"]
         done = subprocess.run(
             [*program, address, handler, str(seconds)],
             cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S, check=False,

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.errors import ConnectFailedError, ConnectionLostError
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.support.client.fake_cluster import FakeCluster
 
 
 def test_threads_share_a_client(cluster: FakeCluster) -> None:

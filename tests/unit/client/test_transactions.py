@@ -17,7 +17,7 @@ from raftkv.errors import (
     OutcomeUnknownError,
     ProtocolError,
 )
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.support.client.fake_cluster import FakeCluster
 
 Connect = Callable[..., Any]
 

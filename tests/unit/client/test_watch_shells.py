@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv import AsyncClient, Client, ConnectFailedError, Watch
-from tests.unit.server.serving import serving
+from tests.support.server.serving import serving
 
 WAIT_S = 20.0
 

@@ -8,7 +8,7 @@ from raftkv.engine.messages import Append, Heartbeat
 from raftkv.engine.ready import KIND_NOOP, DiskSpace, SnapshotReceived
 from raftkv.engine.syncobj_apply import APPLY_OVERHEAD_BYTES
 from raftkv.types import NodeId
-from tests.unit.engine.harness import SETTINGS, Cluster, named, snapshot_meta
+from tests.support.engine.harness import SETTINGS, Cluster, named, snapshot_meta
 
 NOOP = bytes((KIND_NOOP,))
 

@@ -112,7 +112,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
     "S": (
         ["test_s_a_stranger_runs_code_reads_writes_and_adds_a_member"],
         [
-            "tests/integration/test_peer_port.py::test_pickles_run_nothing_on_any_path",
+            "tests/integration/security/test_peer_port.py::test_pickles_run_nothing_on_any_path",
             f"{_TRANSPORT}/test_link.py::test_pickles_are_junk",
             f"{_TRANSPORT}/test_handshake.py::test_no_words_without_the_secret_get_in",
             f"{_ENGINE}/test_no_unpickling.py::test_a_message_form_of_the_library_is_refused",
@@ -127,7 +127,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
             "test_t_an_idle_link_loses_the_first_request_for_votes",
         ],
         [
-            "tests/integration/test_peer_port.py::test_forged_hellos_are_refused",
+            "tests/integration/security/test_peer_port.py::test_forged_hellos_are_refused",
             f"{_TRANSPORT}/test_link.py::test_an_unproven_claim_of_a_linked_id_changes_nothing",
             f"{_TRANSPORT}/test_frames.py::test_oversized_frame_is_refused_by_its_header",
             f"{_TRANSPORT}/test_link.py"
@@ -170,7 +170,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
 def play(scenario: str) -> dict[str, Any]:
     """Play a scenario in a process where the library is what it was."""
     done = subprocess.run(
-        [sys.executable, "-m", "tests.unit.engine.bare_library", scenario],
+        [sys.executable, "-m", "tests.support.engine.bare_library", scenario],
         cwd=ROOT, capture_output=True, text=True, check=False, timeout=120,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr

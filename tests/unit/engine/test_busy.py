@@ -8,7 +8,7 @@ from raftkv.engine import messages
 from raftkv.engine.peer_silence import EXCUSED_MAX
 from raftkv.engine.ready import PeerBusy, PeerMessage
 from raftkv.types import Index, NodeId
-from tests.unit.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, Cluster
 
 SHORTEST_MS = SETTINGS.election_timeout_min_ms
 # The dice of the harness always choose this one.

@@ -8,7 +8,7 @@ from raftkv.engine.core import join_log
 from raftkv.engine.messages import Append, encode
 from raftkv.engine.ready import KIND_NOOP, PeerMessage
 from raftkv.types import NodeId, Role
-from tests.unit.engine.harness import SETTINGS, Cluster, core, named, recovered, snapshot_meta
+from tests.support.engine.harness import SETTINGS, Cluster, core, named, recovered, snapshot_meta
 
 NOOP = bytes((KIND_NOOP,))
 TEN = [(NOOP, 1)] + [(b"\0%d" % number, 1) for number in range(9)]

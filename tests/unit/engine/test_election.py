@@ -9,7 +9,7 @@ from raftkv.engine.ready import PeerMessage, Proposal
 from raftkv.engine.syncobj_library import CANDIDATE
 from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.types import NodeId, Role
-from tests.unit.engine.harness import SETTINGS, Cluster, core, named, recovered
+from tests.support.engine.harness import SETTINGS, Cluster, core, named, recovered
 
 MAX_MS = SETTINGS.election_timeout_max_ms
 MIN_MS = SETTINGS.election_timeout_min_ms

@@ -25,7 +25,7 @@ from raftkv.engine.syncobj_library import CANDIDATE
 from raftkv.engine.syncobj_snapshot import SnapshotMends
 from raftkv.engine.syncobj_state import PeerState, SafetyViolationError
 from raftkv.types import Index, NodeId, SnapshotMeta
-from tests.unit.engine.harness import (
+from tests.support.engine.harness import (
     SETTINGS,
     Cluster,
     core,

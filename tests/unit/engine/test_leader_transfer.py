@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.engine.messages import TimeoutNow
 from raftkv.types import NodeId, Term
-from tests.unit.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, Cluster
 
 
 def hand_over(cluster: Cluster, target: str | None, *, settles: bool = True) -> str:

@@ -16,7 +16,7 @@ from raftkv.engine.log import APPEND_ENTRIES_MAX
 from raftkv.engine.messages import Append
 from raftkv.engine.ready import DiskSpace, EntriesRead, EntryRecord, PeerUp, SnapshotTaken
 from raftkv.types import Index, NodeId
-from tests.unit.engine.harness import SETTINGS, Cluster, named, snapshot_meta
+from tests.support.engine.harness import SETTINGS, Cluster, named, snapshot_meta
 
 FORGETFUL = replace(SETTINGS, log_memory_bytes_max=0)
 B, C = NodeId("B"), NodeId("C")

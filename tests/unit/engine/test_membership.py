@@ -9,7 +9,7 @@ from raftkv.engine.ready import KIND_CONFIGURATION, KIND_NOOP, PeerHello, PeerMe
 from raftkv.engine.syncobj_snapshot import SnapshotMends
 from raftkv.engine.syncobj_state import PeerState
 from raftkv.types import NodeId, Role
-from tests.unit.engine.harness import CLUSTER_ID, Cluster, core, named, recovered
+from tests.support.engine.harness import CLUSTER_ID, Cluster, core, named, recovered
 
 NOOP = bytes((KIND_NOOP,))
 BLANK = PeerHello(disk_id="disk-B", term=0, last_index=0, founding=True, admitted=False)

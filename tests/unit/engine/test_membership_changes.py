@@ -27,7 +27,7 @@ from raftkv.types import (
     NodeId,
     Role,
 )
-from tests.unit.engine.harness import (
+from tests.support.engine.harness import (
     CLUSTER_ID,
     SETTINGS,
     Cluster,

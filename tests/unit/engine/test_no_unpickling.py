@@ -31,9 +31,9 @@ from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal
 from raftkv.types import NodeId
-from tests.sim.disk import SimDisk
-from tests.sim.world import World
-from tests.unit.engine.harness import core, recovered
+from tests.support.engine.harness import core, recovered
+from tests.support.sim.disk import SimDisk
+from tests.support.sim.world import World
 
 _LOOKED_UP: list[tuple[Any, ...]] = []
 _HOOKED = False

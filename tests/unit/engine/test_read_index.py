@@ -8,7 +8,7 @@ from raftkv.engine.messages import AppendReply, Heartbeat, RoundReply
 from raftkv.engine.read_index import ReadIndex
 from raftkv.engine.ready import PeerDown, ReadsReady
 from raftkv.types import Index, NodeId
-from tests.unit.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, Cluster
 
 
 def test_a_round_begun_before_the_read_does_not_confirm_it() -> None:

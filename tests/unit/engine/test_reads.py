@@ -7,7 +7,7 @@ from raftkv.engine.messages import Freshness, ReadIndexReply, ReadIndexRequest, 
 from raftkv.engine.ready import PeerHello, PeerUp, ReadsReady, Ready
 from raftkv.engine.syncobj_reads import REFUSAL_MS
 from raftkv.types import Index, NodeId
-from tests.unit.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, Cluster
 
 LEASE_MS = REFUSAL_MS * 9 // 10
 

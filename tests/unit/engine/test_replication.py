@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv.engine.messages import Append, AppendReply, Freshness, Heartbeat, RoundReply, decode
 from raftkv.engine.ready import DiskSpace, PeerMessage, Proposal, SnapshotTaken, Synced
 from raftkv.types import Index, NodeId, WriteSequence
-from tests.unit.engine.harness import SETTINGS, Cluster, named, snapshot_meta
+from tests.support.engine.harness import SETTINGS, Cluster, named, snapshot_meta
 
 
 def append(round_: int = 50, **changes: object) -> Append:

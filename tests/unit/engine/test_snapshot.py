@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv.engine.messages import AppendReply
 from raftkv.engine.ready import SnapshotReceived, SnapshotRecord, SnapshotTaken
 from raftkv.types import Index, NodeId
-from tests.unit.engine.harness import Cluster, named, snapshot_meta
+from tests.support.engine.harness import Cluster, named, snapshot_meta
 
 
 def busy(names: str = "ABC", entries: int = 8) -> Cluster:

@@ -18,7 +18,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands import acl
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply
+from tests.support.kv.driver import apply
 
 SALT = bytes(16)
 

@@ -1,7 +1,7 @@
 """No piece of work on a million keys may stop the loop for long.
 
 Compares the longest piece with the whole work in the same run: the machine's
-speed does not matter. `python -m tests.bench.kv_slices` prints the figures.
+speed does not matter. `python -m tests.tools.bench.kv_slices` prints the figures.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply
+from tests.support.kv.driver import apply
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 KEYS = 1_000_000

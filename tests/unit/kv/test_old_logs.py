@@ -17,8 +17,8 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
-from tests.cases import first_short
-from tests.unit.kv.driver import reload
+from tests.support.cases import first_short
+from tests.support.kv.driver import reload
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "kv"
 RELEASED = [cluster_version.WITHOUT_HISTORY, cluster_version.WITH_HISTORY, cluster_version.SAID]
@@ -62,7 +62,7 @@ def test_an_image_keeps_the_level(level):
     assert reload(store).level == cluster_version.NEWEST
 
 
-# Written by tests/golden/write_command_logs.py.
+# Written by tests/tools/golden/write_command_logs.py.
 COMMAND_LOGS = logs("3-commands")
 # The last one has large collections.
 NAMES = first_short(COMMAND_LOGS, len(COMMAND_LOGS) - 1)

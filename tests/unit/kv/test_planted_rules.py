@@ -15,7 +15,7 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.store import KvStore
 from raftkv.replica.offline import skip_entry
 from raftkv.transport import handshake
-from tests.unit.kv.driver import apply
+from tests.support.kv.driver import apply
 from tests.unit.kv.lua.test_scripting import command
 from tests.unit.kv.state import test_entry_memory as memory
 from tests.unit.replica.offline import test_skip_entry

@@ -15,7 +15,7 @@ from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OK, Command, ErrorReply, O
 from raftkv.kv.commands.strings import TOO_MUCH_COPIED
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.store import ALARMS_MAX, EXPIRE_SLICE_KEYS, KvStore
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, reload
 
 SET, GET, DEL = int(Opcode.SET), int(Opcode.GET), int(Opcode.DEL)
 

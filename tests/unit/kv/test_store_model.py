@@ -18,7 +18,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import OK, Command, ErrorReply, Opcode, SetFlag
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import check_invariants, reload
+from tests.support.kv.driver import check_invariants, reload
 
 # The last two are in the bucket of `a`.
 NAMES = [b"a", b"b", b"c", b"", b"\x00\xff", b"1619", b"2683"]

@@ -15,8 +15,8 @@ from raftkv.lab.checker import (
     key_problems,
     register_problems,
 )
-from tests.linearizability import history
-from tests.linearizability.brute_force import is_linearizable
+from tests.support.linearizability import history
+from tests.support.linearizability.brute_force import is_linearizable
 
 TOLD = {
     Outcome.ACKNOWLEDGED: history.Outcome.OK,

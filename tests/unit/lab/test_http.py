@@ -12,7 +12,7 @@ import pytest
 from raftkv.lab.http import LabSite, is_here, may_act
 from raftkv.lab.manual_faults import RefusedError
 from raftkv.lab.replay_file import Recording
-from tests.free_ports import free_port
+from tests.support.free_ports import free_port
 
 
 class FakePicture:

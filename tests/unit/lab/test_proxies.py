@@ -12,7 +12,7 @@ from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header, encode_fra
 from raftkv.lab.proxies import Doorway, ProxiedLinks
 from raftkv.transport.handshake import Handshake, LocalHello, LocalIdentity, claimed_sender
 from raftkv.types import NodeId
-from tests.free_ports import free_port
+from tests.support.free_ports import free_port
 
 HELLO = LocalHello(cluster_id="", disk_id="", term=0, last_index=0, founding=True, admitted=False)
 WAIT_S = 10.0

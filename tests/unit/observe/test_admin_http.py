@@ -19,8 +19,8 @@ from raftkv.observe.admin_http import (
     unready_reasons,
 )
 from raftkv.types import NodeId, Role, Status
-from tests.free_ports import free_port
-from tests.unit.observe.statuses import LEADER, status
+from tests.support.free_ports import free_port
+from tests.support.observe.statuses import LEADER, status
 
 
 class RecordingObserver:

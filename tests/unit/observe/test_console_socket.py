@@ -15,8 +15,8 @@ from raftkv.observe.admin_http import CONNECTIONS_MAX, AdminServer
 from raftkv.observe.console_socket import CHANNELS_MAX, Channels
 from raftkv.observe.socket_transport import FRAME_BYTES_MAX, SocketTransport
 from raftkv.server.net import websocket_connection
-from tests.free_ports import free_port
-from tests.unit.observe.statuses import LEADER
+from tests.support.free_ports import free_port
+from tests.support.observe.statuses import LEADER
 
 ELSEWHERE = {"X-Forwarded-For": "10.0.0.9"}
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from raftkv.observe.feed import FORMAT, SILENT_S, Feed
 from raftkv.types import Index
-from tests.unit.observe.exchanges import Network
+from tests.support.observe.exchanges import Network
 
 
 class Watched:

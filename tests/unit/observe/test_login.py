@@ -11,8 +11,8 @@ import pytest
 from raftkv.observe import login as visitors
 from raftkv.observe import pages
 from raftkv.server.auth import logins
-from tests.unit.server.admin_port import AdminPort, hear, run
-from tests.unit.server.harness import Node
+from tests.support.server.admin_port import AdminPort, hear, run
+from tests.support.server.harness import Node
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

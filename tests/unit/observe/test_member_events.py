@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.observe.member_events import member_events
 from raftkv.types import Configuration
-from tests.unit.observe.statuses import MEMBERS
+from tests.support.observe.statuses import MEMBERS
 
 NOW = Configuration("c" * 32, MEMBERS)
 

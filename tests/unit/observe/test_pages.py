@@ -19,9 +19,9 @@ from raftkv.observe.admin_http import CONNECTIONS_MAX, AdminServer
 from raftkv.observe.feed import Feed
 from raftkv.observe.pages import LivePages
 from raftkv.types import NodeId
-from tests.free_ports import free_port
-from tests.unit.observe.exchanges import Network
-from tests.unit.observe.statuses import LEADER
+from tests.support.free_ports import free_port
+from tests.support.observe.exchanges import Network
+from tests.support.observe.statuses import LEADER
 from tests.unit.observe.test_admin_http import raw_reply
 
 HTML = {"Accept": "text/html,*/*"}

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.observe.peer_reports import EVENTS_MAX, ORIGINS_MAX, PATIENCE_S
 from raftkv.types import NodeId, Role
-from tests.unit.observe.exchanges import Network
+from tests.support.observe.exchanges import Network
 
 N2, N3 = NodeId("n2"), NodeId("n3")
 

@@ -18,7 +18,7 @@ from raftkv.observe.prometheus_metrics import (
 from raftkv.transport.credential_reload import TLS_METRICS
 from raftkv.transport.statistics import PEER_METRICS
 from raftkv.types import Role
-from tests.unit.observe.statuses import LEADER, status
+from tests.support.observe.statuses import LEADER, status
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 

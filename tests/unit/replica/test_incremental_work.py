@@ -9,7 +9,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.store import KvStore
 from raftkv.replica.incremental_work import Slices
 from raftkv.seams import SHUTTING_DOWN
-from tests.unit.replica.fakes import TestSlot
+from tests.support.replica.fakes import TestSlot
 
 
 def counting(slices: int, result: object) -> Generator[None, None, object]:

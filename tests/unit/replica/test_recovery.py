@@ -14,8 +14,8 @@ from raftkv.errors import DamagedDataError, IdentityRefusedError
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.recovery import Recovered, engine_settings, recover
 from raftkv.storage.identity import load_identity
-from tests.sim.cluster import Cluster, SimNode, SimSlot
-from tests.unit.replica.fakes import FakeClock, FakeObserver
+from tests.support.replica.fakes import FakeClock, FakeObserver
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 
 LIMIT = 1 << 20
 

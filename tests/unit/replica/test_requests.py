@@ -7,8 +7,8 @@ import pytest
 from raftkv.kv.apply.registry import SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import Failure
-from tests.sim.cluster import Cluster
-from tests.unit.replica.fakes import TestSlot
+from tests.support.replica.fakes import TestSlot
+from tests.support.sim.cluster import Cluster
 
 SLICED = {
     Opcode.KEYS: (b"*",),

@@ -13,9 +13,9 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import is_sliced, is_write
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.commands.registry import HANDLERS, PARSERS, standard_commands
-from tests.differential.redis_process import Failed, RedisConnection, running_redis
-from tests.unit.server.absent import is_newer, names
-from tests.unit.server.harness import Node, encode
+from tests.support.differential.redis_process import Failed, RedisConnection, running_redis
+from tests.support.server.harness import Node, encode
+from tests.tools.absent_commands import is_newer, names
 
 TABLE = standard_commands()
 ALL = {spec.name: spec for spec in TABLE.all()}

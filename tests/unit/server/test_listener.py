@@ -30,8 +30,8 @@ from raftkv import Client
 from raftkv.config.schema import Limits, TimingConfig, WritesConfig
 from raftkv.server.listener import ClientListener
 from raftkv.types import Configuration, NodeId
-from tests.free_ports import free_port
-from tests.unit.server.fake_replica import (
+from tests.support.free_ports import free_port
+from tests.support.server.fake_replica import (
     FakeClock,
     FakeNetwork,
     FakeObserver,
@@ -40,7 +40,7 @@ from tests.unit.server.fake_replica import (
     config_for,
     members,
 )
-from tests.unit.server.harness import encode
+from tests.support.server.harness import encode
 
 WAIT_S = 10.0
 

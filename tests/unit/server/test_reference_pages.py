@@ -11,8 +11,8 @@ from raftkv import seams
 from raftkv.resp import parser
 from raftkv.server.clients import memory_budget, reply_queue
 from raftkv.server.pipeline import dispatch, forwarding, request_pipeline
-from tests.reference_pages import DOCS
-from tests.unit.server.reference_pages import TITLES
+from tests.tools.commands_page import TITLES
+from tests.tools.reference_pages import DOCS
 from tests.unit.server.test_command_table import TABLE
 
 ERRORS = (DOCS / "reference" / "errors.md").read_text()

@@ -19,8 +19,8 @@ from raftkv.errors import (
 from raftkv.storage import disk as disk_module
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.wal import Wal
-from tests.unit.storage.crashing_disk import EventList
-from tests.unit.storage.wal_steps import append_entries, indexes, recover, sync
+from tests.support.storage.crashing_disk import EventList
+from tests.support.storage.wal_steps import append_entries, indexes, recover, sync
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from raftkv.errors import DiskFullError
 from raftkv.storage.disk_reserve import FREE_SHARE, STEP_BYTES, DiskReserve
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import SnapshotMeta
-from tests.unit.storage.crashing_disk import CrashingDisk
+from tests.support.storage.crashing_disk import CrashingDisk
 from tests.unit.storage.test_snapshots import meta_at
 
 MIB = 1 << 20

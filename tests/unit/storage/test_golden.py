@@ -17,8 +17,8 @@ from raftkv.storage.encryption_keys import DataKeys
 from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal
-from tests.golden import write_storage as golden
-from tests.unit.storage.crashing_disk import EventList
+from tests.support.storage.crashing_disk import EventList
+from tests.tools.golden import write_storage as golden
 
 CONTENT_ID = "9a2f61c8fd1a5a44d4d3e76330986afa"
 VERSION_1 = Path(golden.__file__).parent / "storage-v1"

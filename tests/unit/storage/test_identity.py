@@ -10,7 +10,7 @@ import pytest
 from raftkv.encoding.framing import encode_frame
 from raftkv.errors import DamagedDataError, DiskFullError, IdentityRefusedError
 from raftkv.storage.identity import KIND_IDENTITY, Identity, load_identity, save_identity
-from tests.unit.storage.crashing_disk import CrashingDisk, PowerCutError
+from tests.support.storage.crashing_disk import CrashingDisk, PowerCutError
 
 IDENTITY = Identity(
     cluster_id="c" * 32, node_id="n1", disk_id="d" * 32, admitted=True, wal_created=False

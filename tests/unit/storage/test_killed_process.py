@@ -11,14 +11,14 @@ import pytest
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.snapshots import SnapshotStore, snapshot_name
 from raftkv.types import Index
-from tests.unit.storage.crashing_disk import EventList
+from tests.support.storage.crashing_disk import EventList
+from tests.support.storage.wal_steps import append_entries, entry, recover, sync
 from tests.unit.storage.test_snapshots import WHOLE_META, meta_at, pieces_of
-from tests.unit.storage.wal_steps import append_entries, entry, recover, sync
 
 WRITER = """
 import sys
 from raftkv.storage.disk import RealDisk
-from tests.unit.storage.wal_steps import append_entries, recover, sync
+from tests.support.storage.wal_steps import append_entries, recover, sync
 
 disk = RealDisk(sys.argv[1])
 disk.lock()

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from raftkv.storage.encrypted_file import BLOCK_BYTES, SealedFile, begin_file, open_file, read_label
 from raftkv.storage.encryption_keys import DataKeys, make_key
 from raftkv.storage.snapshot_format import SnapshotFormatError
-from tests.unit.storage.crashing_disk import CrashingDisk
+from tests.support.storage.crashing_disk import CrashingDisk
 
 KEYS = DataKeys([make_key(b"k" * 32)])
 NAME = "snapshots/one"

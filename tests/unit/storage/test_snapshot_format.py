@@ -25,7 +25,7 @@ from raftkv.storage.snapshot_format import (
     walk,
 )
 from raftkv.types import Configuration, Index, Member, NodeId, SnapshotMeta, Term
-from tests.unit.storage.crashing_disk import CrashingDisk, CrashingFile
+from tests.support.storage.crashing_disk import CrashingDisk, CrashingFile
 
 U64 = st.integers(0, 2**64 - 1)
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=30)

@@ -13,9 +13,9 @@ from raftkv.errors import DamagedDataError, DiskFailedError, DiskFullError, Prot
 from raftkv.storage.incremental_sync import UNSYNCED_BYTES_MAX
 from raftkv.storage.snapshots import SnapshotStore, snapshot_name
 from raftkv.types import Configuration, Index, Member, NodeId, SnapshotMeta, Term
-from tests.sim.disk import SimDisk
-from tests.sim.world import World
-from tests.unit.storage.crashing_disk import CrashingDisk, PowerCutError
+from tests.support.sim.disk import SimDisk
+from tests.support.sim.world import World
+from tests.support.storage.crashing_disk import CrashingDisk, PowerCutError
 
 MEMBERS = (
     Member(id=NodeId("n1"), client="127.0.0.1:7001", peer="127.0.0.1:7101", disk_id="a" * 32),

@@ -7,7 +7,7 @@ import pytest
 from raftkv.errors import DiskFullError
 from raftkv.storage import incremental_sync
 from raftkv.storage.incremental_sync import UNSYNCED_BYTES_MAX, SpreadSyncs, take_space
-from tests.unit.storage.crashing_disk import CrashingDisk, CrashingFile
+from tests.support.storage.crashing_disk import CrashingDisk, CrashingFile
 
 
 def opened(disk: CrashingDisk) -> CrashingFile:

@@ -9,8 +9,8 @@ from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.storage.wal import RESERVE_BYTES, SEGMENT_BYTES_MIN, Wal
 from raftkv.storage.wal_format import MARK_SIZE, SEGMENT_HEADER_SIZE_MAX, segment_name
 from raftkv.types import HardState, Index, Term, WriteSequence
-from tests.unit.storage.crashing_disk import CrashingDisk, EventList
-from tests.unit.storage.wal_steps import (
+from tests.support.storage.crashing_disk import CrashingDisk, EventList
+from tests.support.storage.wal_steps import (
     SEGMENT_BYTES,
     append,
     append_entries,

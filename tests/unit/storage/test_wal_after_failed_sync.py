@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from raftkv.errors import DiskFailedError
-from tests.sim.disk import SimDisk
-from tests.sim.world import World
-from tests.unit.storage.wal_steps import append_entries, recover, sync
+from tests.support.sim.disk import SimDisk
+from tests.support.sim.world import World
+from tests.support.storage.wal_steps import append_entries, recover, sync
 
 
 @pytest.mark.parametrize("seed", range(12))

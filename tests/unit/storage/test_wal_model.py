@@ -34,7 +34,7 @@ from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_segments import SyncJob
 from raftkv.types import HardState, Index, NodeId, Term, WriteSequence
-from tests.unit.storage.crashing_disk import (
+from tests.support.storage.crashing_disk import (
     CrashingDisk,
     EventList,
     NameChooser,

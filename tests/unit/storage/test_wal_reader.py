@@ -9,8 +9,8 @@ from raftkv.errors import DamagedDataError
 from raftkv.storage.wal_format import segment_name
 from raftkv.storage.wal_reader import SAMPLE_BYTES, EntryIndex
 from raftkv.types import Index, Term
-from tests.unit.storage.crashing_disk import CrashingDisk
-from tests.unit.storage.wal_steps import append, append_entries, entry, hard_state, recover, sync
+from tests.support.storage.crashing_disk import CrashingDisk
+from tests.support.storage.wal_steps import append, append_entries, entry, hard_state, recover, sync
 
 ENDS = {1: 10 * SAMPLE_BYTES, 2: 9_000}
 TAGS = {1: b"tag-one.", 2: b"tag-two."}

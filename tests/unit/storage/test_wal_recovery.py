@@ -22,14 +22,14 @@ from raftkv.storage.wal_format import (
 )
 from raftkv.storage.wal_segments import write_taken
 from raftkv.types import HardState, Index, Term
-from tests.unit.storage.crashing_disk import (
+from tests.support.storage.crashing_disk import (
     Content,
     CrashingDisk,
     CrashingFile,
     EventList,
     PowerCutError,
 )
-from tests.unit.storage.wal_steps import (
+from tests.support.storage.wal_steps import (
     CLUSTER_ID,
     DISK_ID,
     SEGMENT_BYTES,

@@ -10,8 +10,8 @@ from raftkv.errors import DamagedDataError
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import segment_name
 from raftkv.types import Index, WriteSequence
-from tests.unit.storage.crashing_disk import CrashingDisk, EventList
-from tests.unit.storage.wal_steps import (
+from tests.support.storage.crashing_disk import CrashingDisk, EventList
+from tests.support.storage.wal_steps import (
     CLUSTER_ID,
     DISK_ID,
     SEGMENT_BYTES,

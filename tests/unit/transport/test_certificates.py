@@ -12,7 +12,7 @@ from raftkv.deploy.ca import write_certificates
 from raftkv.errors import ConfigError
 from raftkv.transport.tls_certificates import client_address, common_name, read_certificates
 from raftkv.types import Member, NodeId
-from tests.tools import require_tool
+from tests.support.programs import require_tool
 
 NOW = datetime.now(UTC)
 

@@ -14,8 +14,8 @@ from raftkv.transport.dialer import Backoff
 from raftkv.transport.handshake import RefusalReason
 from raftkv.transport.resolver import KnownName
 from raftkv.types import NodeId
-from tests.free_ports import free_port
-from tests.unit.transport.wiring import (
+from tests.support.free_ports import free_port
+from tests.support.transport.wiring import (
     TIMING,
     Cluster,
     Node,

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from raftkv.encoding.framing import HEADER_SIZE, MAGIC, encode_frame
 from raftkv.transport.frames import Frame, FrameDecoder
-from tests.costs import assert_cheaper
+from tests.support.costs import assert_cheaper
 
 LIMIT = 4096
 

@@ -28,9 +28,9 @@ from raftkv.transport.handshake import (
 )
 from raftkv.transport.link import KIND_PING, KIND_PONG
 from raftkv.transport.mesh import UNPROVEN_LINKS_MAX, MeshTiming, TlsContexts
-from tests.free_ports import free_port
-from tests.tools import require_tool
-from tests.unit.transport.wiring import (
+from tests.support.free_ports import free_port
+from tests.support.programs import require_tool
+from tests.support.transport.wiring import (
     TIMING,
     Cluster,
     Node,

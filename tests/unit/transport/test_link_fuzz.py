@@ -13,7 +13,7 @@ from raftkv.transport.handshake import Handshake, LocalIdentity
 from raftkv.transport.link import KIND_LINK_FIRST, PeerLink
 from raftkv.transport.mesh import MeshTiming
 from raftkv.types import NodeId
-from tests.unit.transport.wiring import HELLO, SECRET
+from tests.support.transport.wiring import HELLO, SECRET
 
 
 class FakeTransport(asyncio.Transport):

@@ -14,8 +14,8 @@ import pytest
 
 from raftkv.deploy.ca import write_certificates
 from raftkv.transport.listener import HANDSHAKES_MAX, Listener
-from tests.free_ports import free_port
-from tests.unit.transport.wiring import RawPeer, RecordingObserver, run, until
+from tests.support.free_ports import free_port
+from tests.support.transport.wiring import RawPeer, RecordingObserver, run, until
 
 
 class Greeter(asyncio.Protocol):

@@ -11,8 +11,8 @@ from raftkv.config.schema import Limits
 from raftkv.errors import ConfigError
 from raftkv.transport.handshake import RefusalReason
 from raftkv.transport.mesh import MeshTiming
-from tests.free_ports import free_port
-from tests.unit.transport.wiring import (
+from tests.support.free_ports import free_port
+from tests.support.transport.wiring import (
     HELLO,
     TIMING,
     BlackHole,

@@ -13,8 +13,8 @@ from raftkv.deploy.ca import write_certificates
 from raftkv.transport.credential_reload import TLS_METRICS, Renewal
 from raftkv.transport.peer_secret import PeerSecrets
 from raftkv.types import Member, NodeId
-from tests.free_ports import free_port
-from tests.unit.transport.wiring import (
+from tests.support.free_ports import free_port
+from tests.support.transport.wiring import (
     SECRET,
     Cluster,
     Node,

@@ -15,9 +15,9 @@ from raftkv.transport.handshake import Handshake, HandshakeState
 from raftkv.transport.link import PeerLink
 from raftkv.transport.mesh import TlsContexts
 from raftkv.transport.peer_secret import PeerSecrets
-from tests.free_ports import free_port
-from tests.integration.encrypted import make_certificates
-from tests.unit.transport.wiring import (
+from tests.support.cluster.tls import make_certificates
+from tests.support.free_ports import free_port
+from tests.support.transport.wiring import (
     DEADLINE_S,
     TIMING,
     Cluster,
@@ -90,7 +90,7 @@ def dialing_a_side_link(monkeypatch: pytest.MonkeyPatch) -> None:
     def handshake(*arguments, **named) -> Handshake:
         return Handshake(*arguments, **named, is_side_link=True)
 
-    monkeypatch.setattr("tests.unit.transport.wiring.Handshake", handshake)
+    monkeypatch.setattr("tests.support.transport.wiring.Handshake", handshake)
 
 
 @pytest.mark.parametrize("differs", ["no link", "incarnation", "secret"])

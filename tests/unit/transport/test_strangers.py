@@ -7,7 +7,7 @@ import dataclasses
 from raftkv.engine.ready import PeerHello
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Member
-from tests.unit.transport.wiring import TIMING, Cluster, Node, make_nodes, run, until
+from tests.support.transport.wiring import TIMING, Cluster, Node, make_nodes, run, until
 
 KNOCKING = dataclasses.replace(TIMING, tick_s=0.02, knock_ticks=5)
 

@@ -1,4 +1,4 @@
-"""`raftkv acl reset`, as far as it needs no node; tests/integration/test_users.py has the rest."""
+"""The parts of `raftkv acl reset` that need no node."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.deploy.cluster_files import write_cluster
-from tests.free_ports import free_port
+from tests.support.free_ports import free_port
 from tests.unit.cli.conftest import Run
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.storage.identity import save_identity
-from tests.golden import write_storage as golden
+from tests.tools.golden import write_storage as golden
 from tests.unit.cli.conftest import Run
 
 

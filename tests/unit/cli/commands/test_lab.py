@@ -19,7 +19,7 @@ from raftkv.lab.checker import Check
 from raftkv.lab.load import LabLoad
 from raftkv.lab.run import LabRun, Result
 from raftkv.lab.scenarios import SCENARIOS
-from tests.unit.cli.runner import run_command
+from tests.support.cli.runner import run_command
 
 PAGE = Path(__file__).resolve().parents[4] / "docs" / "howto" / "lab.md"
 RESULT = Result("kill-leader", 0.5, 700, 2, 1, (1, 2))

@@ -16,8 +16,8 @@ import pytest
 from click.testing import Result
 
 from raftkv import Client, Lock
-from tests.unit.cli.runner import run_command
-from tests.unit.server.serving import serving
+from tests.support.cli.runner import run_command
+from tests.support.server.serving import serving
 
 ENDING = [signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGUSR1]
 

@@ -19,8 +19,8 @@ from raftkv.cli.shell.command_help import CommandBook, load_book
 from raftkv.cli.shell.evaluator import Shell
 from raftkv.cli.shell.prompt import CommandCompleter, open_history, prompt_loop
 from raftkv.errors import CommandError
+from tests.support.client.fake_cluster import Failing, FakeCluster
 from tests.unit.cli.conftest import Run
-from tests.unit.client.fake_cluster import Failing, FakeCluster
 
 
 def test_commands_from_a_pipe_answer_raw(run: Run, cluster: FakeCluster) -> None:

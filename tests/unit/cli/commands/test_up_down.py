@@ -13,7 +13,7 @@ from rich.console import Console
 from raftkv.cli.commands.local_cluster import LocalCluster, LocalNode
 from raftkv.cli.commands.up_down import _hints, _panel, _show_lines, _View
 from raftkv.cli.terminal import cell_text
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.support.client.fake_cluster import FakeCluster
 
 
 def ended_process(code: int) -> subprocess.Popen[bytes]:

@@ -10,9 +10,9 @@ import pytest
 from raftkv import Client
 from raftkv.cli.migrate.jsonl import Part, encode_command, line_of, replay_commands
 from raftkv.kv.catalog.databases import MARK, prefix_of
-from tests.unit.cli.rdb import database, entry, file_of, string
-from tests.unit.cli.runner import run_command
-from tests.unit.server.serving import serving
+from tests.support.cli.rdb import database, entry, file_of, string
+from tests.support.cli.runner import run_command
+from tests.support.server.serving import serving
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

@@ -21,8 +21,8 @@ from raftkv.cli.migrate import etcd_consul
 from raftkv.cli.migrate.etcd_consul import DumpFile, Maker
 from raftkv.cli.migrate.redis_records import Record
 from raftkv.errors import RaftKvError
-from tests.unit.cli.runner import run_command
-from tests.unit.server.serving import serving
+from tests.support.cli.runner import run_command
+from tests.support.server.serving import serving
 
 KEYS = {b"/a": b"1", b"\xff\x00\r\n": b"\xfe" * 300, "/ü/\u2028".encode(): b"", b"/z": b"{}]"}
 HEADER = {"cluster_id": 14841639068965178418, "member_id": 1, "revision": 9, "raft_term": 2}

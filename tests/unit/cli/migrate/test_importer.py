@@ -12,8 +12,8 @@ from click.testing import Result
 from raftkv import Client
 from raftkv.cli.migrate.jsonl import encode_command
 from raftkv.config.schema import Limits
-from tests.unit.cli.runner import run_command
-from tests.unit.server.serving import serving
+from tests.support.cli.runner import run_command
+from tests.support.server.serving import serving
 
 KEY_BYTES_MAX = Limits().key_bytes_max
 

@@ -11,7 +11,7 @@ from raftkv.cli.migrate.rdb_file import RdbFile
 from raftkv.cli.migrate.redis_chunks import parts_of
 from raftkv.cli.migrate.redis_records import Record
 from raftkv.errors import RaftKvError
-from tests.unit.cli.rdb import (
+from tests.support.cli.rdb import (
     DEADLINE_MS,
     EVERYTHING,
     LIBRARY,
@@ -22,7 +22,7 @@ from tests.unit.cli.rdb import (
     file_of,
     string,
 )
-from tests.unit.kv.redis_payloads import PAYLOADS
+from tests.support.kv.redis_payloads import PAYLOADS
 
 
 def read(data: bytes, *, offset: int = 0, number: int | None = 0) -> tuple[RdbFile, list[Record]]:

@@ -16,7 +16,7 @@ from click.testing import Result
 from raftkv import Client
 from raftkv.cli.migrate import rdb_file, redis_importer
 from raftkv.cli.migrate.jsonl import encode_command
-from tests.unit.cli.rdb import (
+from tests.support.cli.rdb import (
     DEADLINE_MS,
     EVERYTHING,
     FUNCTION,
@@ -26,9 +26,9 @@ from tests.unit.cli.rdb import (
     file_of,
     string,
 )
-from tests.unit.cli.runner import run_command
-from tests.unit.kv.redis_payloads import PAYLOADS
-from tests.unit.server.serving import serving
+from tests.support.cli.runner import run_command
+from tests.support.kv.redis_payloads import PAYLOADS
+from tests.support.server.serving import serving
 
 
 @pytest.fixture(scope="module")

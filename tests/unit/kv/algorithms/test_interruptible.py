@@ -13,7 +13,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.algorithms import interruptible, persistent_map
 from raftkv.kv.algorithms.hyperloglog import REGISTERS, merged, sketch_of
 from raftkv.kv.apply.registry import PARSERS
-from tests.bench.large_commands import BareStore, run_cases
+from tests.tools.bench.large_commands import BareStore, run_cases
 
 RUN = 16
 

@@ -11,7 +11,7 @@ import pytest
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.algorithms.legacy_persistent_list import updated_in_runs, updated_singly
 from raftkv.kv.algorithms.persistent_list import FAN_MAX, LEAF_MAX, Branch
-from tests.cases import first_short
+from tests.support.cases import first_short
 
 
 def build(elements: list[Any]) -> persistent_list.Node:

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.kv.algorithms import persistent_map
-from tests.cases import first_short
+from tests.support.cases import first_short
 
 
 def build(entries: dict[bytes, int]) -> persistent_map.Node:

@@ -12,7 +12,7 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.chunked_commands import KEPT_MAX, KEPT_MS, TOO_LATE, cut, whole_with
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import reload
+from tests.support.kv.driver import reload
 
 WORDS = st.one_of(st.integers(0, 1 << 40), st.none(), st.binary(max_size=40))
 

@@ -34,7 +34,7 @@ from raftkv.kv.state import sessions
 from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, WINDOW_NUMBERS_MAX
 from raftkv.kv.store import KvStore
 from raftkv.types import NoList, Pairs
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, reload
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "kv"
 EXPIRED = ErrorReply("UNKNOWN session expired")

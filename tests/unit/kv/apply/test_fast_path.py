@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import check_invariants
+from tests.support.kv.driver import check_invariants
 
 # The last three share a bucket, which is the first of all.
 KEYS = [b"a", b"b", b"", b"c" * 40, b"axh", b"ccg", b"d4s"]

@@ -12,7 +12,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import MAY_NOT_REVOKE
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply, reload
+from tests.support.kv.driver import apply, reload
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "kv"
 INCR = (Opcode.INCRBY, b"n", 1)

@@ -23,7 +23,7 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NoList, Pairs
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, reload
 
 SET, GET, INCRBY, DEL = Opcode.SET, Opcode.GET, Opcode.INCRBY, Opcode.DEL
 

@@ -10,7 +10,7 @@ from raftkv.kv.catalog.databases import client_name, database_of, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX, size_of
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply, apply_scripts, check_invariants, reload, scripting
+from tests.support.kv.driver import apply, apply_scripts, check_invariants, reload, scripting
 
 CLAIM = "XAUTOCLAIM NAME g c 0 0"
 # The commands whose errors quote an argument. NAME is that argument.

@@ -11,7 +11,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, reload
 
 KEY, OTHER = b"key", b"other"
 LIMIT = 1 << 20

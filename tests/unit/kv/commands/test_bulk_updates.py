@@ -10,7 +10,7 @@ from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, reload
 
 SIZE = 2000
 CHANGED = 200

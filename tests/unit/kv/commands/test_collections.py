@@ -19,7 +19,7 @@ from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.snapshot_writer import CONTINUED, TYPE_STRING
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, WRONG_TYPE, parts_of
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, reload
 
 ROOT = Path(__file__).parents[4]
 FORMATS = (ROOT / "docs" / "reference" / "store-formats.md").read_text()

@@ -19,8 +19,8 @@ from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply, check_invariants, reload
-from tests.unit.kv.redis_payloads import PAYLOADS
+from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.kv.redis_payloads import PAYLOADS
 
 # Lower than the default, so that payloads which exceed it are small.
 LIMITS = Limits(request_arguments_max=65_536)

@@ -10,7 +10,7 @@ from raftkv.kv.apply import registry
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from tests.unit.kv.driver import words
+from tests.support.kv.driver import words
 
 LIMITS = Limits(key_bytes_max=10, value_bytes_max=20)
 KEY_TOO_LONG = "ERR key exceeds limits.key_bytes_max (10 bytes)"

@@ -15,8 +15,8 @@ from raftkv.kv.commands.hash_expire_value import MortalHash
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.state.history import EXPIRE, PUT
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
-from tests.cases import first_short
-from tests.unit.kv.driver import apply, check_invariants, reload, words
+from tests.support.cases import first_short
+from tests.support.kv.driver import apply, check_invariants, reload, words
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "kv" / "image-3-fields.bin"
 MISSING = "ERR Mandatory argument FIELDS is missing or not at the right position"

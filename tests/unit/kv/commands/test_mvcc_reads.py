@@ -8,7 +8,7 @@ from raftkv.kv.catalog.opcodes import OK, Command, ErrorReply, Opcode
 from raftkv.kv.commands.mvcc_reads import SLICE_CHANGES
 from raftkv.kv.store import KvStore
 from raftkv.types import Couples, Members, NoList, Pairs
-from tests.unit.kv.driver import apply, reload
+from tests.support.kv.driver import apply, reload
 
 SET = int(Opcode.SET)
 DEL = int(Opcode.DEL)

@@ -10,8 +10,8 @@ import pytest
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.commands import key_order, ranges
 from raftkv.kv.store import KvStore
-from tests.cases import first_short
-from tests.unit.kv.driver import apply, check_invariants
+from tests.support.cases import first_short
+from tests.support.kv.driver import apply, check_invariants
 
 SET = int(Opcode.SET)
 RANGE = int(Opcode.KV_RANGE)

@@ -13,8 +13,8 @@ from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.scan import SCAN_HASHED_KEYS_MAX, SCAN_KEYS_MAX, SCAN_ORDERS_MAX
 from raftkv.kv.state.keyspace import bucket_of
 from raftkv.kv.store import KvStore
-from tests.cases import first_short
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support.cases import first_short
+from tests.support.kv.driver import apply, check_invariants, reload
 
 SET, DEL, SCAN = int(Opcode.SET), int(Opcode.DEL), int(Opcode.SCAN)
 

@@ -11,7 +11,7 @@ from raftkv.kv.commands.sort import NOT_A_SCORE, look_up
 from raftkv.kv.state.collection import TOO_MUCH_ASKED, WRONG_TYPE
 from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
-from tests.unit.kv.driver import apply, check_invariants, reload, words
+from tests.support.kv.driver import apply, check_invariants, reload, words
 
 TABLE = standard_commands()
 

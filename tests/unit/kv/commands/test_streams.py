@@ -14,9 +14,9 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.stream_value import Stream
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, parts_of
 from raftkv.kv.store import KvStore
-from tests.differential.draw import Draw
 from tests.differential.test_stream_groups import drawn
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support.differential.draw import Draw
+from tests.support.kv.driver import apply, check_invariants, reload
 
 
 def parsed(line: str) -> tuple:

@@ -12,7 +12,7 @@ from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.apply.fast_path import RUN_PARSERS
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from tests.unit.kv.driver import words
+from tests.support.kv.driver import words
 
 LIMITS = Limits(key_bytes_max=10, value_bytes_max=20)
 TOO_LONG = "ERR string exceeds maximum allowed size (limits.value_bytes_max)"

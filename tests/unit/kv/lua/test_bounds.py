@@ -16,7 +16,7 @@ from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.effects import Clockwork, Scripting
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply_scripts, scripting
+from tests.support.kv.driver import apply_scripts, scripting
 
 LOOKS_MAX = 12
 LONG = "local s = string.rep('1', 1.1e6) "

@@ -11,7 +11,7 @@ from raftkv.kv.commands.leases import LEASE_EXISTS
 from raftkv.kv.lua.effects import Clockwork, Scripting
 from raftkv.kv.state import keyspace, sessions
 from raftkv.kv.store import EXPIRE_SLICE_KEYS
-from tests.unit.kv.driver import apply, rehearsed
+from tests.support.kv.driver import apply, rehearsed
 from tests.unit.kv.lua.test_scripting import LIMITS, Leader, command, image
 from tests.unit.kv.state.test_entry_memory import leader_at, multi
 from tests.unit.kv.state.test_leases import grant, leased_set

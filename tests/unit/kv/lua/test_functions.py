@@ -12,7 +12,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.effects import Clockwork, Scripting
 from raftkv.kv.state import collection, script_cache
 from raftkv.kv.state.script_cache import digest_of
-from tests.unit.kv.driver import rehearsed, reload, scripting
+from tests.support.kv.driver import rehearsed, reload, scripting
 from tests.unit.kv.lua.test_scripting import LIMITS, Leader, command
 
 COUNTER = """#!lua name=counter

@@ -17,7 +17,7 @@ from raftkv.kv.lua.effects import Clockwork, Scripting
 from raftkv.kv.state.script_cache import PASSING_MAX, digest_of
 from raftkv.kv.store import KvStore
 from raftkv.types import Members, Pairs
-from tests.unit.kv.driver import apply_scripts, check_invariants, rehearsed, reload, scripting
+from tests.support.kv.driver import apply_scripts, check_invariants, rehearsed, reload, scripting
 
 LIMITS = Limits()
 

@@ -26,8 +26,8 @@ from raftkv.kv.state.history import Change, History
 from raftkv.kv.state.keyspace import Keyspace, bucket_of
 from raftkv.kv.state.sessions import Sessions
 from raftkv.kv.store import KvStore
-from tests.cases import first_short
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support.cases import first_short
+from tests.support.kv.driver import apply, check_invariants, reload
 
 SET = int(Opcode.SET)
 HSET = int(Opcode.HSET)

@@ -20,7 +20,7 @@ from raftkv.kv.commands.sorted_sets import SortedSet
 from raftkv.kv.commands.stream_value import Delivery, Stream
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
 from raftkv.kv.state.collection import Collection, parts_of
-from tests.costs import assert_cheaper
+from tests.support.costs import assert_cheaper
 
 SIZE = 1000
 GROWTH = 16

@@ -9,7 +9,7 @@ from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state import database_counts, database_index
 from raftkv.kv.store import KvStore
-from tests.unit.kv.driver import apply, check_invariants, rehearsed, reload, scripting
+from tests.support.kv.driver import apply, check_invariants, rehearsed, reload, scripting
 
 SET, WHOLE = int(Opcode.SET), int(Opcode.WHOLE)
 KEY = prefix_of(1) + b"k"

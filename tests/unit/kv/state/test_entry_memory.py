@@ -11,7 +11,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
 from raftkv.kv.state import history
 from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED
-from tests.unit.kv.driver import apply, check_invariants, rehearsed
+from tests.support.kv.driver import apply, check_invariants, rehearsed
 from tests.unit.kv.lua.test_scripting import Leader, command, image
 
 MIB = 1 << 20

@@ -23,7 +23,7 @@ from raftkv.kv.state.history import (
     History,
 )
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
-from tests.unit.kv.driver import apply, check_invariants
+from tests.support.kv.driver import apply, check_invariants
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "kv"
 SET = int(Opcode.SET)

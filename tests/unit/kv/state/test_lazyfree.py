@@ -9,8 +9,8 @@ from raftkv.kv.state import history, lazyfree
 from raftkv.kv.state.history import CHUNK_CHANGES
 from raftkv.kv.state.keyspace import bucket_of
 from raftkv.kv.store import KvStore
-from tests.cases import first_short
-from tests.unit.kv.driver import apply, check_invariants
+from tests.support.cases import first_short
+from tests.support.kv.driver import apply, check_invariants
 
 SET = int(Opcode.SET)
 HSET = int(Opcode.HSET)

@@ -33,9 +33,9 @@ from raftkv.kv.state.keyspace import bucket_of
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NoList
-from tests import costs
-from tests.cases import first_short
-from tests.unit.kv.driver import apply, check_invariants, reload
+from tests.support import costs
+from tests.support.cases import first_short
+from tests.support.kv.driver import apply, check_invariants, reload
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "kv" / "image-2-leases.bin"
 LEASES_MAX, KEYS_MAX = 1000, 2000

@@ -10,9 +10,9 @@ from raftkv.errors import IdentityRefusedError
 from raftkv.replica.cluster.admission import Standing
 from raftkv.storage.identity import Identity, load_identity
 from raftkv.types import Configuration, Member, NodeId, WriteSequence
-from tests.sim.cluster import Cluster
-from tests.sim.disk import SimDisk
-from tests.sim.world import World
+from tests.support.sim.cluster import Cluster
+from tests.support.sim.disk import SimDisk
+from tests.support.sim.world import World
 
 MINE = Identity(cluster_id="", node_id="n1", disk_id="d1")
 

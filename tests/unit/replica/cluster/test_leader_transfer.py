@@ -5,8 +5,8 @@ from __future__ import annotations
 from raftkv.replica.cluster.leader_transfer import Handover
 from raftkv.seams import SHUTTING_DOWN
 from raftkv.types import NodeId
-from tests.unit.engine.harness import SETTINGS, Cluster
-from tests.unit.replica.fakes import TestSlot
+from tests.support.engine.harness import SETTINGS, Cluster
+from tests.support.replica.fakes import TestSlot
 
 PATIENCE_MS = 1000
 

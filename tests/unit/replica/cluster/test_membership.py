@@ -11,7 +11,7 @@ from raftkv.replica.cluster.membership import Membership, PendingChange
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, SHUTTING_DOWN, TIMEOUT, Failure
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import ChangeKind, Configuration, Member, MembershipChange, NodeId
-from tests.unit.replica.fakes import TestSlot
+from tests.support.replica.fakes import TestSlot
 
 UNKNOWN = RefusalReason.UNKNOWN_NODE
 OTHER = RefusalReason.OTHER_CLUSTER

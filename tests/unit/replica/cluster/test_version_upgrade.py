@@ -11,7 +11,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.cluster.version_upgrade import LevelSwitch
 from raftkv.seams import NOT_LEADER
 from raftkv.types import Configuration, Member, NodeId
-from tests.unit.replica.fakes import FakeObserver
+from tests.support.replica.fakes import FakeObserver
 
 A, B, C = map(NodeId, "abc")
 OLD, NEW = cluster_version.WITH_HISTORY, cluster_version.NEWEST

@@ -8,7 +8,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.store import KvStore
 from raftkv.replica.log.disk_reserve import INTERVAL_MS, ReserveSize
-from tests.unit.kv.driver import apply
+from tests.support.kv.driver import apply
 
 LIMITS = Limits(wal_segment_bytes=1 << 20)
 EMPTY_BYTES = ReserveSize(LIMITS).wanted_bytes(KvStore(), 0)

@@ -22,7 +22,7 @@ from raftkv.engine.messages import (
 from raftkv.engine.ready import OutgoingMessage
 from raftkv.replica.log.outbox import Outbox
 from raftkv.types import NodeId, WriteSequence
-from tests.unit.replica.fakes import FakeNetwork
+from tests.support.replica.fakes import FakeNetwork
 
 
 def reply(index: int, round_: int = 1, *, full: bool = False) -> AppendReply:

@@ -14,11 +14,11 @@ from raftkv.replica.log.reader import LogReader
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import segment_name
 from raftkv.types import Index
-from tests.sim.cluster import Cluster
-from tests.sim.node import SimNode, SimSlot
-from tests.unit.replica.fakes import StepWorker
-from tests.unit.storage.crashing_disk import CrashingDisk
-from tests.unit.storage.wal_steps import append_entries, mark, recover, sync
+from tests.support.replica.fakes import StepWorker
+from tests.support.sim.cluster import Cluster
+from tests.support.sim.node import SimNode, SimSlot
+from tests.support.storage.crashing_disk import CrashingDisk
+from tests.support.storage.wal_steps import append_entries, mark, recover, sync
 
 LIMIT = 1 << 20
 NOTHING_IN_MEMORY = Limits(

@@ -7,7 +7,7 @@ from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
 from raftkv.replica.reads.linearizable import Read
 from raftkv.seams import NOT_LEADER, READ_TIMEOUT, SHUTTING_DOWN
 from raftkv.types import Index, WriteSequence
-from tests.unit.replica.fakes import TestSlot
+from tests.support.replica.fakes import TestSlot
 
 
 def ready(**fields: object) -> Ready:

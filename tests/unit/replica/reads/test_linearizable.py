@@ -8,8 +8,8 @@ from raftkv.engine.ready import ReadsReady
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.replica.reads.linearizable import Read, Reads
 from raftkv.types import Index
-from tests.sim.cluster import Cluster, SimSlot
-from tests.unit.replica.fakes import TestSlot
+from tests.support.replica.fakes import TestSlot
+from tests.support.sim.cluster import Cluster, SimSlot
 
 
 def reads_with(count: int) -> tuple[Reads, list[TestSlot], list[Read]]:

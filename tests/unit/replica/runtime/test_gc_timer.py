@@ -13,7 +13,7 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.replica import BULK_BYTES_MIN
 from raftkv.replica.runtime.gc_timer import SECOND_LOOK_PASSES, CollectorTimer
-from tests.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import Cluster, SimSlot
 
 
 class FakeHandle:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.replica.runtime.guarded_worker import GuardedWorker
-from tests.unit.replica.fakes import StepWorker
+from tests.support.replica.fakes import StepWorker
 
 
 def guarded() -> tuple[GuardedWorker, StepWorker, list[BaseException]]:

@@ -18,8 +18,8 @@ from raftkv.replica.runtime.stalls import (
     encode_busy,
 )
 from raftkv.seams import PEER_BUSY, PEER_RAFT
-from tests.unit.engine.harness import Cluster
-from tests.unit.replica.fakes import FakeClock, FakeNetwork, FakeObserver
+from tests.support.engine.harness import Cluster
+from tests.support.replica.fakes import FakeClock, FakeNetwork, FakeObserver
 
 TIMEOUT_MS = 300
 GOLDEN = Path(__file__).parents[3] / "golden" / "peer-busy-v5.txt"

@@ -14,8 +14,8 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.snapshots.checkpoints import SLICE_PAUSE_MS, Checkpoints
 from raftkv.replica.snapshots.corruption_check import Agreement, Verdict
 from raftkv.replica.snapshots.snapshotter import CHECKPOINT_WAIT_MS, Compactor
-from tests.sim.cluster import Cluster, SimNode, SimSlot
-from tests.unit.kv.driver import apply
+from tests.support.kv.driver import apply
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 
 LIMIT = 1 << 20
 

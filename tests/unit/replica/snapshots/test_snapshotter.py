@@ -18,7 +18,7 @@ from raftkv.storage.encryption_keys import DataKeys, make_key
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index
-from tests.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 
 LIMIT = 1 << 20
 

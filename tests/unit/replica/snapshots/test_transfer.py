@@ -23,9 +23,9 @@ from raftkv.replica.snapshots.transfer import (
 )
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Configuration, Index, NodeId, SnapshotMeta, Term
-from tests.sim.disk import SimDisk, SimFile
-from tests.sim.world import World
-from tests.unit.replica.fakes import FakeNetwork, FakeObserver, StepWorker
+from tests.support.replica.fakes import FakeNetwork, FakeObserver, StepWorker
+from tests.support.sim.disk import SimDisk, SimFile
+from tests.support.sim.world import World
 
 A, B = NodeId("A"), NodeId("B")
 CHUNK = 1024

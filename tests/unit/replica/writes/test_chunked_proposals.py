@@ -11,8 +11,8 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
 from raftkv.replica.writes.chunked_proposals import LargeRuns
 from raftkv.seams import NOT_LEADER, Failure
-from tests.sim.cluster import Cluster, SimSlot
-from tests.sim.healthy_cluster import healthy, leader_of
+from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.healthy_cluster import healthy, leader_of
 
 LIMITS = Limits(
     batch_bytes_max=4096, append_bytes_max=4096, wal_segment_bytes=1 << 20, disk_reserve_bytes_max=0

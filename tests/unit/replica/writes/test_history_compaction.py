@@ -11,7 +11,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.history import BYTES_KEPT, CHANGE_BYTES, PUT, REVISIONS_KEPT, History
 from raftkv.replica.writes.history_compaction import SLACK_REVISIONS, HistoryBounds
 from raftkv.types import Configuration
-from tests.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 
 COMPACT = int(Opcode.COMPACT)
 

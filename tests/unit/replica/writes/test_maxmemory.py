@@ -6,7 +6,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.maxmemory import DatasetLimit
 from raftkv.types import Configuration
-from tests.unit.kv.driver import apply
+from tests.support.kv.driver import apply
 
 
 def proposed(bytes_max: int, store: KvStore) -> Command | None:

@@ -13,8 +13,8 @@ from raftkv.engine.ready import Outcome, Ready
 from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
 from raftkv.types import WriteSequence
-from tests.sim.healthy_cluster import healthy, leader_of
-from tests.unit.replica.fakes import TestSlot
+from tests.support.replica.fakes import TestSlot
+from tests.support.sim.healthy_cluster import healthy, leader_of
 
 LIMITS = Limits(batch_commands_max=4, batch_bytes_max=40)
 

@@ -12,10 +12,10 @@ from raftkv.kv.apply.forward_markers import NOT_KEPT
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode, ScriptKind
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.proposals import SCRIPTS_MS, Batches
-from tests.sim.cluster import Cluster, SimSlot
-from tests.sim.healthy_cluster import healthy, leader_of
-from tests.unit.kv.driver import scripting
-from tests.unit.replica.fakes import TestSlot
+from tests.support.kv.driver import scripting
+from tests.support.replica.fakes import TestSlot
+from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.healthy_cluster import healthy, leader_of
 
 INCR = b"return redis.call('INCR', KEYS[1])"
 

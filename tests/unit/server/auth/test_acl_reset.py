@@ -6,8 +6,8 @@ import pytest
 
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.transport.peer_secret import sign, text_of_reset
-from tests.unit.server.fake_replica import PEER_SECRET
-from tests.unit.server.harness import Client, Cluster, encode
+from tests.support.server.fake_replica import PEER_SECRET
+from tests.support.server.harness import Client, Cluster, encode
 
 NOAUTH = "NOAUTH Authentication required."
 

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.seams import NOT_LEADER
 from raftkv.server.commands.registry import standard_commands
-from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 
 def lines(node: Node) -> list[tuple[Any, ...]]:

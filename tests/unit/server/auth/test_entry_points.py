@@ -14,8 +14,8 @@ from raftkv.kv.acl.key_flags import key_uses
 from raftkv.kv.acl.requests import CHANNELS, WITHOUT_LOGIN, wide_reads
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.server.command_table import CommandSpec, Kind
-from tests.unit.server.admin_port import ELSEWHERE, AdminPort, run
-from tests.unit.server.harness import Cluster, Node, encode
+from tests.support.server.admin_port import ELSEWHERE, AdminPort, run
+from tests.support.server.harness import Cluster, Node, encode
 from tests.unit.server.test_command_table import TABLE, request_for
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")

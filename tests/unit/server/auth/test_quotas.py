@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.server.net.websocket_connection import PageClient
-from tests.unit.server.harness import Client, Cluster, FakeTransport, Node, encode, pipeline
+from tests.support.server.harness import Client, Cluster, FakeTransport, Node, encode, pipeline
 
 GREEDY = "10.0.0.9"
 

@@ -1,6 +1,6 @@
 """Requests wait for formats that are about to begin, but not for ever."""
 
-from tests.unit.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import Cluster, Node, pipeline
 
 
 def test_select_waits_with_all_that_follows_it():

@@ -17,8 +17,8 @@ from raftkv.server.auth.logins import WRONG_PASSWORD
 from raftkv.server.net.connection import ClientConnection
 from raftkv.server.pipeline.forwarding import PEER_FORWARD
 from raftkv.types import NodeId
-from tests.unit.server.fake_replica import FakeClock, SharedStore
-from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.fake_replica import FakeClock, SharedStore
+from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.seams import LEADERSHIP_LOST, OVERLOADED, TIMEOUT
-from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from tests.support.server.harness import Cluster, Node
 from tests.unit.server.blocking.test_blocking import ask, settle, wait
-from tests.unit.server.harness import Cluster, Node
 
 NEW = [[b"s", [[b"2-0", [b"f", b"new"]]]]]
 

@@ -9,7 +9,7 @@ from raftkv.server.clients import client_eviction
 from raftkv.server.clients.client_eviction import clients_memory_possible
 from raftkv.server.clients.registry import READ_BYTES_A_PASS
 from raftkv.server.net.connection import LARGE_READ_BYTES
-from tests.unit.server.harness import Client, Node, encode
+from tests.support.server.harness import Client, Node, encode
 
 BOUND = 1_000_000
 

@@ -10,7 +10,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import MARK, RESERVED_NAME, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import SLICE_ELEMENTS
-from tests.unit.server.harness import Cluster, Node, encode
+from tests.support.server.harness import Cluster, Node, encode
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.unit.server.harness import Node
+from tests.support.server.harness import Node
 
 
 def test_the_elements_of_a_long_reply_are_joined(monkeypatch):

@@ -2,10 +2,10 @@
 
 import pytest
 
+from tests.support.server.harness import Node, encode, pipeline
 from tests.unit.server.auth.test_audit import lines
 from tests.unit.server.auth.test_users import logged_in
 from tests.unit.server.diagnostics.test_slowlog import take
-from tests.unit.server.harness import Node, encode, pipeline
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

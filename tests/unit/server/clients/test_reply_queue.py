@@ -8,7 +8,7 @@ from raftkv.seams import DISK_FULL, LEADERSHIP_LOST, NO_LEADER, NOT_LEADER
 from raftkv.server.clients.reply_queue import Replies
 from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.clients.session import Session
-from tests.unit.server.fake_replica import FakeClock, config_for, members
+from tests.support.server.fake_replica import FakeClock, config_for, members
 
 MEMBERS = members([7001])
 CONFIG: Config = config_for(MEMBERS[0], MEMBERS)

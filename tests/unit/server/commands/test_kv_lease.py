@@ -12,8 +12,8 @@ from valkey.lock import Lock as ValkeyLock
 
 from raftkv.config.schema import Limits
 from raftkv.kv.scripts.eval import NO_SCRIPT
-from tests.differential.redis_process import Failed, RedisConnection, running_redis
-from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.differential.redis_process import Failed, RedisConnection, running_redis
+from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 ID_RANGE = "ERR the id of a lease is a number from 1 to 9007199254740991"
 TTL_RANGE = "ERR a lease lives for 100 to 31536000000 milliseconds"

@@ -13,9 +13,9 @@ from raftkv.kv.store import KvStore
 from raftkv.seams import DISCARDED, NOT_LEADER, TIMEOUT
 from raftkv.server.command_table import Kind
 from raftkv.server.commands.registry import standard_commands
-from tests.cases import first_short
-from tests.unit.kv.driver import reload
-from tests.unit.server.harness import Cluster, Node, encode, pipeline
+from tests.support.cases import first_short
+from tests.support.kv.driver import reload
+from tests.support.server.harness import Cluster, Node, encode, pipeline
 
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 NOT_ONCE = "ERR Command cannot be executed once"

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.server.cluster.topology import cluster_node_id, split_host_port
 from raftkv.types import Index, Saving
-from tests.unit.server.harness import Cluster, Node, encode, pipeline
+from tests.support.server.harness import Cluster, Node, encode, pipeline
 
 
 def lines(text: bytes) -> dict[str, str]:

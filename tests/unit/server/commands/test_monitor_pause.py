@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.server.clients.request_hooks import StagedParser
-from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 
 def told(monitor: Client) -> list[str]:

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.differential.redis_process import Failed, RedisConnection, running_redis
-from tests.differential.replies import read_reply
-from tests.unit.server.harness import Client, Node, encode
+from tests.support.differential.redis_process import Failed, RedisConnection, running_redis
+from tests.support.differential.replies import read_reply
+from tests.support.server.harness import Client, Node, encode
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.seams import LEADERSHIP_LOST
-from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 
 def take(client: Client, data: bytes | str, taken_ms: int) -> Any:

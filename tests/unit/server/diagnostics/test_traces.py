@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.server.diagnostics.traces import STEPS_MAX
-from tests.unit.server.harness import Node, pipeline
+from tests.support.server.harness import Node, pipeline
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any, cast
 
 from raftkv.server.net.tls_connection import EncryptedConnection
-from tests.unit.server.harness import Cluster, FakeTransport, Node, encode
+from tests.support.server.harness import Cluster, FakeTransport, Node, encode
 
 
 class EncryptedTransport(FakeTransport):

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER
-from tests.unit.server.harness import Client, Node, encode, pipeline
+from tests.support.server.harness import Client, Node, encode, pipeline
 
 CLUSTERDOWN = "CLUSTERDOWN no leader elected"
 

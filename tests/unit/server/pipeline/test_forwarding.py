@@ -16,7 +16,7 @@ from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
 from raftkv.server.pipeline.forwarding import PEER_FORWARD, PEER_FORWARD_REPLY, RelayedClient
 from raftkv.server.pipeline.request_pipeline import RequestStream
 from raftkv.types import NodeId
-from tests.unit.server.harness import Cluster, encode, pipeline
+from tests.support.server.harness import Cluster, encode, pipeline
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 

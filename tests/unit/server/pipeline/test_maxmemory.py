@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Opcode
-from tests.unit.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import Cluster, Node, pipeline
 
 
 def full_node(**options: Any) -> Node:

@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftkv.config.schema import Limits
-from tests.unit.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 LINES = st.sampled_from(
     [

@@ -10,7 +10,7 @@ from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import MAY_NOT_REVOKE
 from raftkv.types import NodeId
-from tests.unit.kv.driver import check_invariants
+from tests.support.kv.driver import check_invariants
 from tests.unit.server.clients.test_database_isolation import Session, cluster_at
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")

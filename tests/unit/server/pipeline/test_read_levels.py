@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.seams import NOT_LEADER, Failure, Slot
 from raftkv.server.pipeline.forwarding import FORWARD_COMMANDS_MAX
-from tests.unit.server.harness import Cluster, Node, encode, pipeline
+from tests.support.server.harness import Cluster, Node, encode, pipeline
 
 
 class TestLevels:

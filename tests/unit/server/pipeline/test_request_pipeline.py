@@ -28,7 +28,7 @@ from raftkv.server.net.connection import STALLED_MS, ClientConnection
 from raftkv.server.pipeline.request_pipeline import RequestStream
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.statistics import MEANINGS
-from tests.unit.server.harness import Client, Node, encode, pipeline
+from tests.support.server.harness import Client, Node, encode, pipeline
 
 
 def wait(node: Node, duration_ms: int) -> None:

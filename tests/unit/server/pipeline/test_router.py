@@ -11,7 +11,7 @@ from raftkv.server.clients.session import Session, relayed_session
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.pipeline.router import Way, route
 from raftkv.types import Member
-from tests.unit.server.fake_replica import config_for, members
+from tests.support.server.fake_replica import config_for, members
 
 MEMBERS = members([7001, 7002, 7003])
 CONFIG: Config = config_for(MEMBERS[0], MEMBERS)

@@ -12,8 +12,8 @@ from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import NOT_LEADER
 from raftkv.server.push.client_tracking import _KEY_BYTES, _READER_BYTES, Tracking
-from tests.cases import first_short
-from tests.unit.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.cases import first_short
+from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 
 def tracked(node: Node, options: str = "") -> Client:

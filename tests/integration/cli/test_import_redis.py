@@ -1,0 +1,187 @@
+"""`raftkv import redis://...`: a running Redis is copied, and left as it was."""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+from click.testing import Result
+
+from raftkv.cli.migrate import redis_source
+from raftkv.cli.migrate.redis_source import RedisSource, parse_address
+from raftkv.errors import RaftKvError
+from tests.differential.test_dumps import stream, value
+from tests.support.cli.rdb import LIBRARY
+from tests.support.cli.runner import run_command
+from tests.support.cluster.wire import Wire
+from tests.support.differential.compare import restored
+from tests.support.differential.redis_process import RedisConnection, running_redis
+from tests.support.free_ports import free_port
+from tests.support.server.serving import serving
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+PASSWORD = "p@ss:word/1"
+KINDS = ("string", "list", "set", "hash", "zset")
+
+
+@pytest.fixture(scope="module")
+def port() -> int:
+    return free_port()
+
+
+@pytest.fixture(scope="module")
+def redis(redis_server: str, port: int) -> Iterator[RedisConnection]:
+    with running_redis(redis_server, "--port", str(port), "--bind", "127.0.0.1") as connection:
+        yield connection
+
+
+@pytest.fixture(scope="module")
+def address() -> Iterator[str]:
+    with serving() as given:
+        yield given
+
+
+@pytest.fixture
+def ours(address: str) -> Iterator[Wire]:
+    with Wire(address) as wire:
+        wire.call("FLUSHALL")
+        yield wire
+
+
+@pytest.fixture
+def filled(redis: RedisConnection) -> RedisConnection:
+    """Keys of every type and of many sizes in database 0, and one in database 5."""
+    redis.call(b"FLUSHALL")
+    redis.call(b"CONFIG", b"SET", b"requirepass", b"")
+    source = random.Random(4)
+    for number in range(40):
+        kind = KINDS[number % len(KINDS)]
+        requests = stream(source) if number % 9 == 8 else value(source, kind)
+        key = b"key %d" % number
+        redis.call_all([[key if word == b"k" else word for word in one] for one in requests])
+        if number % 3 == 0:
+            redis.call(b"PEXPIRE", key, b"90000000")
+    redis.call_all([[b"SET", b"small %d" % number, b"v"] for number in range(1500)])
+    redis.call_all([[b"SELECT", b"5"], [b"SET", b"other", b"x"], [b"SELECT", b"0"]])
+    return redis
+
+
+def run_import(port: int, address: str, *words: str, path: str = "", **options: Any) -> Result:
+    target = f"redis://127.0.0.1:{port}{path}"
+    return run_command(["import", target, "-n", address, *words], **options)
+
+
+def check_copy(redis: RedisConnection, ours: Wire) -> None:
+    keys = redis.call(b"KEYS", b"*")
+    assert sorted(ours.call("KEYS", "*")) == sorted(keys)
+    for key in keys:
+        assert restored(ours.call("DUMP", key)) == restored(redis.call(b"DUMP", key)), key
+        deadlines = ours.call("PEXPIRETIME", key), redis.call(b"PEXPIRETIME", key)
+        assert abs(deadlines[0] - deadlines[1]) < 2000
+
+
+def test_all_keys_are_copied(filled: RedisConnection, port: int, address: str, ours: Wire) -> None:
+    result = run_import(port, address)
+    assert result.exit_code == 0, result.stderr
+    assert re.match(
+        r"imported 1,541 keys \(string 1,5\d\d, .*\) in \S+ s, \S+ a second", result.stdout
+    )
+    check_copy(filled, ours)
+    kept = run_import(port, address, "--keep-existing")
+    assert (kept.stdout, kept.stderr) == ("imported 0 keys, 1,541 kept\n", "")
+    ours.call("SELECT", "5")
+    assert ours.call("GET", "other") == b"x"
+
+
+def test_functions_come_with_all_databases(
+    filled: RedisConnection, port: int, address: str, ours: Wire
+) -> None:
+    filled.call(b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY)
+    try:
+        ours.call("FUNCTION", "FLUSH")
+        told = run_import(port, address, "--db", "5").stderr
+        assert "libraries of functions: 1; an import without --db takes them" in told
+        assert run_import(port, address).stdout.endswith(", libraries of functions: 1\n")
+        assert ours.call("FCALL", "one", "0") == 1
+    finally:
+        filled.call(b"FUNCTION", b"FLUSH")
+
+
+def test_one_database_is_taken(
+    filled: RedisConnection, port: int, address: str, ours: Wire
+) -> None:
+    for words, path in ((["--db", "5"], ""), ([], "/5"), (["--db", "5"], "/5")):
+        ours.call("FLUSHALL")
+        result = run_import(port, address, "--into", "0", *words, path=path)
+        assert result.stdout.startswith("imported 1 key (")
+        assert "database 0 with 1540 keys; --db 0 takes it" in result.stderr
+        assert ours.call("KEYS", "*") == [b"other"]
+    result = run_import(port, address, "--db", "4", path="/5")
+    assert (result.exit_code, "--db 4, or /5" in result.stderr) == (2, True)
+    result = run_import(port, address, "--db", "99", "--into", "0")
+    assert (result.exit_code, "SELECT: ERR DB index is out of range" in result.stderr) == (1, True)
+
+
+def test_a_password_comes_with_the_address_or_from_the_environment(
+    filled: RedisConnection, port: int, address: str, ours: Wire
+) -> None:
+    filled.call(b"CONFIG", b"SET", b"requirepass", PASSWORD.encode())
+    try:
+        quoted = quote(PASSWORD, safe="")
+        for entry in (f":{quoted}@", f"default:{quoted}@"):
+            source = f"redis://{entry}127.0.0.1:{port}/5"
+            assert run_command(["import", source, "-n", address]).exit_code == 0
+        given = {"REDISCLI_AUTH": PASSWORD}
+        assert run_import(port, address, path="/5", env=given).exit_code == 0
+        assert "NOAUTH" in run_import(port, address).stderr
+        wrong = run_command(["import", f"redis://:no-{quoted}@127.0.0.1:{port}", "-n", address])
+        assert (wrong.exit_code, "WRONGPASS" in wrong.stderr) == (1, True)
+        assert "no-" not in wrong.output
+    finally:
+        filled.call(b"CONFIG", b"SET", b"requirepass", b"")
+
+
+def keys_from(
+    port: int, offset: int, most: int, database: int | None
+) -> tuple[int, set[tuple[int, bytes]]]:
+    """Read some groups; return the place behind them, and the keys with their databases."""
+    source = RedisSource(
+        parse_address(f"redis://127.0.0.1:{port}"), offset=offset, database=database
+    )
+    groups = list(islice(source.groups(), most))
+    source.close()
+    return groups[-1][0], {(record.database, record.key) for _, group in groups for record in group}
+
+
+@pytest.mark.parametrize("database", [None, 0])
+def test_an_interrupted_copy_goes_on(
+    filled: RedisConnection,
+    port: int,
+    address: str,
+    monkeypatch: pytest.MonkeyPatch,
+    database: int | None,
+) -> None:
+    monkeypatch.setattr(redis_source, "TOGETHER_KEYS", 100)
+    _, every = keys_from(port, 0, 10_000, database)
+    assert len(every) == (1541 if database is None else 1540)
+    for most in (1, 5, 20, 40):
+        place, first = keys_from(port, 0, most, database)
+        _, rest = keys_from(port, place, 10_000, database)
+        assert first | rest == every
+        assert len(rest) < len(every) or not place
+    with pytest.raises(RaftKvError, match="was restarted, or is another one"):
+        keys_from(port, place ^ 1, 1, database)
+    assert run_import(port, address, "--offset", str(place)).exit_code == 0
+
+
+def test_a_redis_that_is_not_there_is_named(port: int, address: str) -> None:
+    result = run_command(["import", "redis://127.0.0.1:1", "-n", address])
+    assert (result.exit_code, "127.0.0.1:1: Connection refused" in result.stderr) == (1, True)
+    for wrong in ("redis://", "rediss://h?x=1", "redis://h/x", "redis://h?db=1", "redis://h:99999"):
+        assert run_command(["import", wrong, "-n", address]).exit_code == 2, wrong

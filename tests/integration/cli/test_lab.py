@@ -1,0 +1,252 @@
+"""`raftkv lab` as a user runs it: what it says, and that nothing is left behind."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv import AsyncClient
+from raftkv.deploy.processes import load_record
+from raftkv.errors import RaftKvError
+from raftkv.lab import faults
+from raftkv.lab.cluster import LabCluster, LabNode
+from tests.support.free_ports import free_port
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+ROOT = Path(__file__).resolve().parents[3]
+LIMIT_S = 120
+
+
+class Lab:
+    """A running lab and its events."""
+
+    def __init__(self, directory: Path, *arguments: str, limit_s: float = LIMIT_S) -> None:
+        environment = {
+            **os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(directory),
+            # Neither an address nor a setting of a real cluster may matter.
+            "RAFTKV_NODES": "127.0.0.1:1", "RAFTKV_NODE_DATA_DIR": str(directory / "precious"),
+        }  # fmt: skip
+        self.directory = directory
+        self.errors = (directory / "errors.txt").open("w+")
+        self.process = subprocess.Popen(
+            [sys.executable, "-u", "-m", "raftkv", "lab", "--json", *arguments],
+            stdout=subprocess.PIPE, stderr=self.errors, text=True, env=environment,
+        )  # fmt: skip
+        self._watchdog = threading.Timer(limit_s, self.process.kill)
+        self._watchdog.start()
+
+    def events(self) -> Iterator[dict[str, Any]]:
+        assert self.process.stdout is not None
+        for line in self.process.stdout:
+            yield json.loads(line)
+
+    def wait_for(self, event: str) -> dict[str, Any]:
+        """Return the next event of a kind."""
+        found = next((one for one in self.events() if one["event"] == event), None)
+        assert found is not None, f"no {event}"
+        return found
+
+    def end(self) -> tuple[int, list[dict[str, Any]]]:
+        """Wait for the end; return the exit code and the events that were left."""
+        left = list(self.events())
+        return self.process.wait(), left
+
+    @property
+    def directories(self) -> list[Path]:
+        return list(self.directory.glob("raftkv-lab-*"))
+
+    def records(self) -> list[Path]:
+        return [path for one in self.directories for path in one.glob("n*.pid")]
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.wait()
+        self._watchdog.cancel()
+        self.errors.close()
+        assert self.process.stdout is not None
+        self.process.stdout.close()
+        for path in self.records():
+            record = load_record(path)
+            if record is not None:
+                record.kill()
+
+
+@contextlib.contextmanager
+def a_lab(directory: Path, *arguments: str, limit_s: float = LIMIT_S) -> Iterator[Lab]:
+    lab = Lab(directory, *arguments, limit_s=limit_s)
+    try:
+        yield lab
+    finally:
+        lab.close()
+
+
+def test_a_leader_is_killed_and_every_promise_is_kept(tmp_path: Path) -> None:
+    with a_lab(tmp_path, "kill-leader", "partition", "--hold", "0.5", "--seed", "1") as lab:
+        code, events = lab.end()
+        assert code == 0, (events[-5:], (tmp_path / "errors.txt").read_text())
+        kinds = [one["event"] for one in events]
+        assert kinds.count("leader") >= 3
+        results = [one for one in events if one["event"] == "result"]
+        assert [one["scenario"] for one in results] == ["kill-leader", "partition"]
+        for one in results:
+            assert one["acknowledged"] > 0
+            assert one["terms"][1] > one["terms"][0]
+        promises = [one for one in events if one["event"] == "promise"]
+        assert len(promises) == 4
+        assert all(one["kept"] for one in promises)
+        assert events[-1]["ok"] is True
+        assert not lab.directories
+        assert not (tmp_path / "precious").exists()
+
+
+def test_a_node_that_ends_by_itself_fails_the_lab_and_keeps_its_data(tmp_path: Path) -> None:
+    with a_lab(tmp_path, "slow-links", "--hold", "30") as lab:
+        lab.wait_for("scenario")
+        record = load_record(lab.records()[0])
+        assert record is not None
+        record.kill()
+        code, events = lab.end()
+        assert code == 1
+        assert "ended by itself with exit code -9" in events[-1]["text"]
+        assert str(lab.directories[0]) in events[-1]["text"]
+        assert all(not load_record(path).is_alive() for path in lab.records())  # type: ignore[union-attr]
+
+
+def test_ctrl_c_heals_and_judges(tmp_path: Path) -> None:
+    with a_lab(tmp_path, "partition", "--hold", "60") as lab:
+        lab.wait_for("flow")
+        lab.process.send_signal(signal.SIGINT)
+        code, events = lab.end()
+        assert code == 0, events[-5:]
+        assert len([one for one in events if one["event"] == "promise"]) == 4
+        assert not lab.directories
+
+
+def test_sigterm_ends_it_at_once_and_leaves_nothing(tmp_path: Path) -> None:
+    with a_lab(tmp_path, "slow-links", "--hold", "60") as lab:
+        lab.wait_for("load")
+        records = [load_record(path) for path in lab.records()]
+        lab.process.terminate()
+        code, _ = lab.end()
+        assert code == 1
+        assert not lab.directories
+        assert not any(one.is_alive() for one in records if one is not None)
+        assert (tmp_path / "errors.txt").read_text() == ""
+
+
+def test_what_a_killed_lab_leaves_the_next_one_cleans_up(tmp_path: Path) -> None:
+    with a_lab(tmp_path, "slow-links", "--hold", "60") as lab:
+        lab.wait_for("start")
+        lab.wait_for("start")
+        records = [load_record(path) for path in lab.records()]
+        (left,) = lab.directories
+        lab.process.kill()
+        lab.process.wait()
+        assert any(one.is_alive() for one in records if one is not None)
+        with a_lab(tmp_path, "flood") as following:
+            following.wait_for("start")
+            assert not left.exists()
+            assert not any(one.is_alive() for one in records if one is not None)
+            following.process.terminate()
+            following.end()
+
+
+def wish(url: str, **wish: object) -> None:
+    """Send a wish until the lab is free to carry it out."""
+    end_s = time.monotonic() + LIMIT_S
+    while True:
+        try:
+            with urllib.request.urlopen(f"{url}api/lab", json.dumps(wish).encode()) as answer:
+                assert answer.status == 204
+                return
+        except urllib.error.HTTPError as error:
+            assert error.code == 409
+            assert time.monotonic() < end_s
+            time.sleep(0.05)
+
+
+def test_a_lab_that_ends_while_its_page_holds_faults_leaves_nothing(tmp_path: Path) -> None:
+    saved = tmp_path / "run.html"
+    with a_lab(tmp_path, "--web", "--save", str(saved)) as lab:
+        url = lab.wait_for("page")["text"].split()[1]
+        lab.wait_for("load")
+        wish(url, wish="fault", kind="kill", node="n1", broken=True)
+        wish(url, wish="fault", kind="freeze", node="n2", broken=True)
+        wish(url, wish="cable", between=["n1", "n3"], broken=True)
+        records = [load_record(path) for path in lab.records()]
+        lab.process.terminate()
+        code, _ = lab.end()
+        assert code == 1
+        assert not lab.directories
+        assert not any(one.is_alive() for one in records if one is not None)
+        assert (tmp_path / "errors.txt").read_text() == ""
+        assert 'id="run"' in saved.read_text()
+
+
+def test_a_page_without_a_port_leaves_nothing(tmp_path: Path) -> None:
+    base_port = free_port(40)
+    page_port = base_port + 9
+    with (
+        socket.create_server(("127.0.0.1", page_port)),
+        a_lab(tmp_path, "--web", "--base-port", str(base_port)) as lab,
+    ):
+        code, events = lab.end()
+        assert code == 4
+        assert str(page_port) in (tmp_path / "errors.txt").read_text() + str(events)
+        assert not lab.directories
+
+
+def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What a page could do, for as long as a visitor likes: each thing reaches the nodes."""
+    monkeypatch.delenv("RAFTKV_NODES", raising=False)
+
+    async def until(condition: Callable[[], object]) -> None:
+        async with asyncio.timeout(LIMIT_S):
+            while not condition():
+                await asyncio.sleep(0.05)
+
+    async def told(node: LabNode, name: str) -> int:
+        (status,) = [one for one in await cluster.ask_everybody() if one.address == node.client]
+        return int(status.fields.get(name) or 0)
+
+    cluster = LabCluster(3)
+
+    async def body() -> None:
+        async with cluster:
+            await until(lambda: cluster.is_whole)
+            leader = cluster.leader
+            assert leader is not None
+            with faults.wrong_clocks({leader: 3_600_000}):
+                async with asyncio.timeout(LIMIT_S):
+                    while await told(leader, "clock_error_ms") < 1_000_000:
+                        await asyncio.sleep(0.05)
+            client = AsyncClient(cluster.clients, deadline_s=1.0)
+            with faults.full_disks(cluster.nodes):
+                async with asyncio.timeout(LIMIT_S):
+                    while not await told(cluster.leader or leader, "disk_full"):
+                        with contextlib.suppress(RaftKvError):
+                            await client.set("large", "x" * 1_000_000)
+            with faults.cut(cluster.links, cluster.links.of(leader.id)):
+                await until(lambda: cluster.leader not in (None, leader))
+            await until(lambda: cluster.is_whole)
+            await client.close()
+            async with AsyncClient(cluster.clients, deadline_s=LIMIT_S) as patient:
+                assert await patient.set("key", "value")
+
+    asyncio.run(body())

@@ -1,0 +1,53 @@
+"""A watch begins after everything that its client has seen acknowledged, at whichever node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv import AsyncClient, Client
+from tests.support.cluster.processes import Cluster
+
+pytestmark = pytest.mark.slow
+ROUNDS = 60
+WAIT_S = 20.0
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    directory: Path = tmp_path_factory.mktemp("watches")
+    with Cluster(directory) as started:
+        started.start()
+        yield started
+
+
+@pytest.mark.parametrize("flushes", [False, True])
+def test_a_watch_is_not_told_the_past(cluster: Cluster, flushes: bool) -> None:
+    with Client(cluster.addresses) as client:
+        for number in range(ROUNDS):
+            client.set("x", f"old {number}")
+            if flushes:
+                client.flushall()
+            with client.watch("x") as watch:
+                client.set("x", f"new {number}")
+                change = watch.next_change(timeout_s=WAIT_S)
+                assert change is not None
+                assert [event.value for event in change.events] == [f"new {number}".encode()]
+
+
+@pytest.mark.long
+def test_an_asynchronous_watch_is_not_told_the_past(cluster: Cluster) -> None:
+    async def work() -> None:
+        async with AsyncClient(cluster.addresses, decode=True) as client:
+            for number in range(ROUNDS):
+                await client.set("x", f"old {number}")
+                async with await client.watch(prefix="x") as watch:
+                    await client.set("x", f"new {number}")
+                    change = await watch.next_change(timeout_s=WAIT_S)
+                    assert change is not None
+                    assert [event.value for event in change.events] == [f"new {number}"]
+
+    asyncio.run(work())

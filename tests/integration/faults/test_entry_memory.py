@@ -1,0 +1,103 @@
+"""With 1 GB of address space and `maxmemory` of 100 MB, no request exhausts a node's memory."""
+
+import sys
+
+import pytest
+
+from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.wire import Wire
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="other systems ignore the limit"),
+]
+
+MB = 1_000_000
+BITMAP = ("SETBIT", "b", 8 * MB, 1)
+SETBITS = [("SETBIT", "b", position, 1) for position in range(1000)]
+PAIRS = [one for write in SETBITS for one in (write, ("GET", "b"))]
+FAR = [("SETBIT", f"far{number}", 8 * 30 * MB, 1) for number in range(100)]
+LONG = "local long = redis.call('get','long') local t = {} "
+SET_LONG = ("SETRANGE", "long", 10 * MB, "x")
+MEMBERS = ("SADD", "s", *range(20_000))
+
+
+def multi(requests):
+    return [("MULTI",), *requests, ("EXEC",)]
+
+
+def script(text, command="EVAL"):
+    return [(command, text, 0)]
+
+
+CASES = {
+    "APPEND": [BITMAP, *[("APPEND", "b", "x")] * 1000],
+    "SETRANGE in database 3": [("SELECT", 3), BITMAP, *[("SETRANGE", "b", 5, "x")] * 1000],
+    "SETBIT and GET": [BITMAP, *PAIRS],
+    "SETBIT and GETDEL": [BITMAP, ("GETDEL", "b")] * 1000,
+    "SETBIT and FLUSHALL": [FAR[0], ("FLUSHALL",)] * 36,
+    "SETBIT and FLUSHDB": [("SET", "k", "v"), ("SELECT", 3), *[FAR[0], ("FLUSHDB",)] * 36],
+    "SETBIT and DEL": [FAR[0], ("DEL", "far0")] * 36,
+    "far SETBITs": FAR,
+    "transaction": [BITMAP, *multi(SETBITS)],
+    "transaction with results": [BITMAP, *multi(PAIRS)],
+    "transaction that grows": multi(FAR),
+    "transaction with flushes": multi([("SET", "k", "v"), ("FLUSHALL",)] * 20_000),
+    "script": [BITMAP, *script("for i=1,1000 do redis.call('setbit','b',i,1) end")],
+    "script that grows": script(f"for i=1,100 do redis.call('setbit',i,{8 * 30 * MB},1) end"),
+    "reply": [SET_LONG, *script(LONG + "for i=1,100 do t[i]=long end return t", "EVAL_RO")],
+    "replies": [SET_LONG, *script(LONG + "return long", "EVAL_RO") * 100],
+    "replies of writes": [SET_LONG, *script(LONG + "return long") * 100],
+    "arguments": [
+        SET_LONG,
+        *script(LONG + "for i=1,100 do t[i]=long end redis.call('rpush','l',unpack(t))"),
+    ],
+    "messages": [SET_LONG, *script(LONG + "for i=1,100 do redis.call('publish','c',long) end")],
+    "MGET": [("SET", "k", "x" * 2000), ("MGET", *["k"] * 600_000)],
+    "MGET in a transaction": [("SET", "k", "x" * 2000), *multi([("MGET", *["k"] * 600_000)])],
+    "SRANDMEMBER": [("SADD", "s", "x" * 2000), ("SRANDMEMBER", "s", -600_000)],
+    "SORT GET": [MEMBERS, ("SORT", "s", "BY", "nosort", *("GET", "#") * 10_000)],
+    "MGET in a script": [
+        ("SET", "k", "x" * MB),
+        *script("local t={} for i=1,5000 do t[i]='k' end return redis.call('mget',unpack(t))"),
+    ],
+    "DUMP": [SET_LONG, *multi([("DUMP", "long")] * 200)],
+}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    overrides = (*PATIENT, f"limits.maxmemory={100 * MB}")
+    with Cluster(tmp_path_factory.mktemp("memory"), overrides=overrides) as cluster:
+        for node in cluster.nodes:
+            node.module = "tests.support.cluster.node_with_limits"
+            node.environment = {"ADDRESS_BYTES": str(1 << 30)}
+        cluster.start()
+        cluster.wait_until_upgraded()
+        yield cluster
+
+
+def test_the_nodes_replay_a_pipeline_of_setbits(cluster):
+    with Wire(cluster.wait_for_leader().client, timeout_s=120) as wire:
+        assert wire.pipeline([BITMAP, *SETBITS]) == [0] * 1001
+    for node in cluster.nodes:
+        node.kill()
+    cluster.start()
+    cluster.wait_until_converged(120)
+    cluster.check_hashes()
+    assert cluster.wait_for_leader().call("BITCOUNT", "b") == 1001
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_no_node_stops(cluster, name):
+    cluster.heal()
+    leader = cluster.wait_for_leader()
+    with Wire(leader.client, timeout_s=120) as wire:
+        assert wire.call("FLUSHALL") == b"OK"
+        replies = wire.pipeline(CASES[name])
+    assert not [one for one in replies if isinstance(one, Exception) and "internal" in str(one)]
+    del replies
+    assert cluster.wait_for_leader().call("DEL", "b") in (0, 1)
+    assert len(cluster.running) == 3, cluster.log_tails()
+    cluster.wait_until_converged(120)

@@ -1,0 +1,126 @@
+"""The live page of a real cluster in a real browser."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.support.cluster.browser import check_every_view, headline
+from tests.support.cluster.processes import Cluster
+from tests.support.cluster.stalls import STEADY
+from tests.support.cluster.writers import fill
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Page
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+SILENT = r"had been silent for [\d,]+ ms"
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("page"), overrides=STEADY) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize("opened_at", ["the leader", "a follower"])
+def test_the_death_of_a_leader_is_seen_without_a_reload(
+    cluster: Cluster, page: Page, opened_at: str
+) -> None:
+    leader = cluster.wait_for_leader()
+    opened = leader if opened_at == "the leader" else cluster.others(leader)[0]
+    page.goto(f"http://{opened.admin}/")
+    headline(page, "All is well")
+    page.evaluate("window.isTheSame = true")
+
+    leader.kill()
+    successor = cluster.wait_for_leader(other_than=leader)
+    headline(page, "The cluster works, but not everything is well")
+    verdict = page.get_by_role("region", name="The cluster works")
+    reason = rf"{successor.id} has led since \S+, because {leader.id} {SILENT}"
+    verdict.get_by_text(re.compile(reason)).wait_for()
+    verdict.get_by_text(f"{leader.id} cannot be reached").wait_for()
+    if opened is leader:
+        page.get_by_text(f"{leader.id} stopped answering this page").wait_for()
+
+    leader.start()
+    headline(page, "All is well")
+    assert page.evaluate("window.isTheSame") is True
+
+
+def test_a_foreign_page_reads_nothing(cluster: Cluster, page: Page) -> None:
+    """Any other server on this machine is another origin; here the client port of nobody."""
+    own, other = cluster.nodes[0], cluster.nodes[1]
+    page.route("http://127.0.0.1:9/", lambda route: route.fulfill(body="<p>foreign</p>"))
+    page.goto("http://127.0.0.1:9/")
+    for node in (own, other):
+        assert page.evaluate(CONNECT, f"ws://{node.admin}/api/live") == "closed"
+    page.goto(f"http://{own.admin}/")
+    assert page.evaluate(CONNECT, f"ws://{own.admin}/api/live") == "told"
+
+
+CONNECT = """address => new Promise(resolve => {
+    const socket = new WebSocket(address);
+    socket.onmessage = () => resolve("told");
+    socket.onclose = () => resolve("closed");
+})"""
+
+
+def test_the_timeline_tells_why_and_can_be_read_by_keyboard(cluster: Cluster, page: Page) -> None:
+    leader = cluster.wait_for_leader()
+    page.goto(f"http://{cluster.others(leader)[0].admin}/")
+    headline(page, "All is well")
+    page.get_by_role("link", name="Timeline").press("Enter")
+    page.get_by_role("button", name="Elections").press("Space")
+    story = page.get_by_role("list").filter(has_text="became leader")
+    leader.kill()
+    successor = cluster.wait_for_leader(other_than=leader)
+    reason = rf"{successor.id} became leader of term \d+: {leader.id} {SILENT}"
+    story.get_by_text(re.compile(reason)).first.wait_for()
+
+
+def test_load_is_shown_as_it_comes(cluster: Cluster, page: Page) -> None:
+    leader = cluster.wait_for_leader()
+    page.goto(f"http://{cluster.others(leader)[0].admin}/#now")
+    writes = page.get_by_role("figure").filter(has_text="Time of a write").get_by_role("definition")
+    writes.first.get_by_text("–").wait_for()
+
+    def is_shown() -> bool:
+        fill(leader.client, prefix="load", count=20, value_bytes=10)
+        return " ms" in writes.first.inner_text()
+
+    cluster.wait_until(is_shown, "a time of writes on the page")
+
+
+@pytest.mark.parametrize(("title", "word"), [("Time of a read", "GET"), ("Time of a sync", "INCR")])
+def test_reads_and_syncs_are_timed(cluster: Cluster, page: Page, title: str, word: str) -> None:
+    leader = cluster.wait_for_leader()
+    page.goto(f"http://{cluster.others(leader)[0].admin}/#now")
+    time = page.get_by_role("figure").filter(has_text=title).get_by_role("definition").first
+
+    def is_shown() -> bool:
+        leader.call(word, "timed")
+        return "ms" in time.inner_text()
+
+    cluster.wait_until(is_shown, "the chart has a time")
+
+
+def test_the_logs_lie_side_by_side(cluster: Cluster, page: Page) -> None:
+    leader = cluster.wait_for_leader()
+    page.goto(f"http://{leader.admin}/#replication")
+    fill(leader.client, prefix="logged", count=3, value_bytes=10)
+    last = cluster.wait_until_converged()["last_index"]
+    applied = page.get_by_role("img", name=re.compile(rf"^Entry {last:,}, term \d+: applied"))
+    cluster.wait_until(lambda: applied.count() == 3, "the last entry in each log")
+
+
+def test_every_view_can_be_used_by_everybody(cluster: Cluster, page: Page) -> None:
+    leader = cluster.wait_for_leader()
+    fill(leader.client, prefix="seen", count=3, value_bytes=10)
+    page.goto(f"http://{leader.admin}/")
+    headline(page, "All is well")
+    check_every_view(page, ["Cluster", "Timeline", "Now", "Replication"])

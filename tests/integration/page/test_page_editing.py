@@ -1,0 +1,451 @@
+"""The views Data and Operate of the live page, in a real browser at a real cluster."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.support.cluster.browser import check_every_view, headline
+from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
+from tests.support.cluster.wire import Wire
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Page
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+HURT = "<img src=x onerror='window.isHurt = 1'>"
+BINARY = bytes(range(256))
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("work"), overrides=PATIENT) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def leader(cluster: Cluster) -> ClusterNode:
+    """The leader of a cluster without keys."""
+    leader = cluster.wait_for_leader()
+    leader.call("FLUSHALL")
+    return leader
+
+
+def open_at(page: Page, node: ClusterNode, place: str) -> None:
+    page.goto(f"http://{node.admin}/#{place}")
+
+
+def enter(page: Page, line: str) -> None:
+    """Send a line of the console."""
+    page.get_by_label("Command").fill(line)
+    page.get_by_label("Command").press("Enter")
+
+
+def test_a_request_is_followed_at_the_leader(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    open_at(page, cluster.others(leader)[0], "replication")
+    card = page.get_by_role("region", name="Follow a request")
+    for line, shown in (
+        ("FLUSHALL", "Not sent. It deletes every key"),
+        ("GET followed", "a majority says yes"),
+        ("INCR followed", f"{leader.id} has carried it out"),
+    ):
+        card.get_by_label("Request", exact=True).fill(line)
+        card.get_by_role("button", name=f"Send to {leader.id}").click()
+        card.get_by_text(shown).wait_for()
+    assert leader.call("GET", "followed") == b"1"
+    check_every_view(page, ["Replication"])
+
+
+def test_keys_are_found_and_shown_by_their_types(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    for number in range(1, 4):
+        leader.call("HSET", f"user:{number}", "name", f"name {number}")
+    leader.call("SET", b"blob:\xff", BINARY)
+    leader.call("SET", HURT, HURT)
+    leader.call("RPUSH", "list", *(f"element {number}" for number in range(250)))
+    leader.call("ZADD", "scores", "1.5", "ann")
+    leader.call("XADD", "stream", "*", "kind", "login")
+    open_at(page, cluster.others(leader)[0], "data")
+
+    tree = page.get_by_role("tree", name="Keys")
+    tree.get_by_role("treeitem", name="user: 3").press("ArrowRight")
+    tree.get_by_role("treeitem", name="2", exact=True).press("Enter")
+    key = page.get_by_role("region", name="user:2")
+    key.get_by_role("row", name="name name 2").wait_for()
+
+    tree.get_by_role("treeitem", name=r"blob:\xff").click()
+    page.get_by_text("00 01 02 03 04 05").wait_for()
+    tree.get_by_role("treeitem", name=HURT).click()
+    page.get_by_label("Value", exact=True).get_by_text(HURT).wait_for()
+    tree.get_by_role("treeitem", name="list").click()
+    page.get_by_text("100 of 250 elements").wait_for()
+    page.get_by_role("button", name="Show more").click()
+    page.get_by_role("row", name="element 249").wait_for()
+    tree.get_by_role("treeitem", name="scores").click()
+    page.get_by_role("row", name="ann 1.5").wait_for()
+    tree.get_by_role("treeitem", name="stream").click()
+    page.get_by_role("row", name="login").wait_for()
+
+    page.get_by_label("Search for keys").fill("ser:*")
+    page.get_by_text("No key matches.").wait_for()
+    page.get_by_label("Search for keys").fill("ser:")
+    page.get_by_text("3 keys found.").wait_for()
+    assert page.evaluate("window.isHurt") is None
+
+
+def test_an_edit_hides_nothing_that_somebody_else_has_written(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    leader.call("SET", "greeting", "first", "EX", "1000")
+    open_at(page, cluster.others(leader)[0], "data/greeting")
+    value = page.get_by_label("Value", exact=True)
+    value.get_by_text("first").wait_for()
+    leader.call("SET", "greeting", "second", "KEEPTTL")
+    value.get_by_text("second").wait_for()
+
+    page.get_by_role("button", name="Edit").click()
+    text = page.get_by_label("New content of the value")
+    text.fill("mine")
+    leader.call("SET", "greeting", "theirs", "KEEPTTL")
+    page.get_by_role("alert").get_by_text("theirs", exact=True).wait_for()
+    text.press("Control+Enter")
+    assert leader.call("GET", "greeting") == b"theirs"
+    page.get_by_role("button", name="Replace theirs with mine").click()
+    value.get_by_text("mine").wait_for()
+    assert leader.call("GET", "greeting") == b"mine"
+    assert leader.call("TTL", "greeting") > 0
+
+    page.get_by_text("What it was before").click()
+    page.get_by_role("listitem").filter(has_text="first").get_by_role("button").click()
+    page.get_by_role("dialog").get_by_role("button", name="Put back").click()
+    value.get_by_text("first").wait_for()
+
+    page.get_by_role("button", name="Set when it ends").click()
+    page.get_by_role("button", name="Never").click()
+    page.get_by_text("never", exact=True).wait_for()
+    page.get_by_role("button", name="Delete").click()
+    page.get_by_role("dialog").get_by_role("button", name="Delete").click()
+    page.get_by_text("There is no such key").wait_for()
+    assert leader.call("EXISTS", "greeting") == 0
+
+
+def test_what_was_deleted_comes_back(cluster: Cluster, page: Page, leader: ClusterNode) -> None:
+    """From the history, and from the hands of somebody who was writing it."""
+    leader.call("HSET", "user", "name", "ada")
+    leader.call("HSET", "user", "name", "grace")
+    open_at(page, cluster.others(leader)[0], "data/user")
+    page.get_by_role("row", name="name grace").wait_for()
+    leader.call("DEL", "user")
+    page.get_by_text("There is no such key").wait_for()
+    page.get_by_text("What it was before").click()
+    page.get_by_role("listitem").filter(has_text="name: grace").get_by_role("button").click()
+    page.get_by_role("dialog").get_by_role("button", name="Put back").click()
+    page.get_by_role("row", name="name grace").wait_for()
+    assert leader.call("HGETALL", "user") == [b"name", b"grace"]
+
+    page.get_by_role("button", name="Edit: name").click()
+    page.get_by_label("New content of the field").fill("barbara")
+    leader.call("FLUSHALL")
+    page.get_by_text("It is gone").wait_for()
+    page.get_by_role("button", name="Write mine anew").click()
+    page.get_by_role("textbox", name="New content").wait_for(state="detached")
+    page.get_by_role("row", name="name barbara").wait_for()
+    # A flush ends every watch.
+    leader.call("HSET", "user", "name", "alan")
+    page.get_by_role("row", name="name alan").wait_for()
+
+
+def test_line_ends_stay_as_they_are(cluster: Cluster, page: Page, leader: ClusterNode) -> None:
+    """A field of text in a browser makes one kind of all."""
+    leader.call("SET", "letter", "Dear Ann,\r\nbye\r\n")
+    leader.call("SET", "mixed", "a\r\nb\n")
+    open_at(page, leader, "data/letter")
+    page.get_by_role("button", name="Edit").click()
+    page.get_by_label("New content of the value").press("Control+Home")
+    page.get_by_label("New content of the value").press_sequentially("My d")
+    page.get_by_label("New content of the value").press("Delete")
+    page.get_by_label("New content of the value").press("Control+Enter")
+    page.get_by_label("Value", exact=True).get_by_text("My dear Ann").wait_for()
+    assert leader.call("GET", "letter") == b"My dear Ann,\r\nbye\r\n"
+    open_at(page, leader, "data/mixed")
+    page.get_by_text("It has line ends of several kinds").wait_for()
+    assert page.get_by_role("button", name="Edit").count() == 0
+
+
+def test_parts_of_a_value_are_changed_one_by_one(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    leader.call("HSET", "user", "name", "ada", "mail", "ada@example.org")
+    leader.call("RPUSH", "queue", "one", "same", "same")
+    open_at(page, cluster.others(leader)[0], "data/user")
+    page.get_by_role("button", name="Edit: name").click()
+    page.get_by_label("New content of the field").fill("grace")
+    page.get_by_label("New content of the field").press("Enter")
+    page.get_by_role("textbox", name="New content").wait_for(state="detached")
+    page.get_by_role("row", name="name grace").wait_for()
+    page.get_by_role("button", name="Add a field").click()
+    page.get_by_label("Field", exact=True).fill("mail")
+    page.get_by_label("Field", exact=True).press("Enter")
+    page.get_by_text("there is such a field already").wait_for()
+    page.get_by_role("button", name="Remove: mail").click()
+    page.get_by_role("dialog").get_by_role("button", name="Remove").click()
+    page.get_by_text("1 field", exact=True).wait_for()
+    assert leader.call("HGETALL", "user") == [b"name", b"grace"]
+
+    open_at(page, cluster.others(leader)[0], "data/queue")
+    page.get_by_role("button", name="Remove: 2").click()
+    page.get_by_role("dialog").get_by_role("button", name="Remove").click()
+    page.get_by_text("2 elements", exact=True).wait_for()
+    assert leader.call("LRANGE", "queue", "0", "-1") == [b"one", b"same"]
+
+
+def test_the_console_completes_asks_and_remembers(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    leader.call("SET", "key", "value")
+    open_at(page, cluster.others(leader)[0], "data")
+    log = page.get_by_role("log")
+    line = page.get_by_label("Command")
+    line.press_sequentially("kv rev")
+    page.get_by_text("Return the modify revisions of keys").wait_for()
+    line.press("Tab")
+    assert line.input_value() == "KV REVISIONS "
+    line.press_sequentially("key")
+    line.press("Enter")
+    log.get_by_text("KV REVISIONS key").wait_for()
+    enter(page, "FLUSHALL")
+    dialog = page.get_by_role("dialog", name="Send FLUSHALL?")
+    dialog.get_by_text("every key of every database").wait_for()
+    dialog.get_by_role("button", name="Cancel").click()
+    line.press("ArrowUp")
+    line.press("ArrowUp")
+    assert line.input_value() == "KV REVISIONS key"
+    enter(page, "INCR key")
+    log.get_by_text("ERR value is not an integer").wait_for()
+    enter(page, "SUBSCRIBE news")
+    log.get_by_text("subscribe", exact=True).wait_for()
+    cluster.others(leader)[0].call("PUBLISH", "news", "hello")
+    log.get_by_text("hello").wait_for()
+    assert leader.call("GET", "key") == b"value"
+
+
+def test_a_write_that_nobody_answers_is_neither_repeated_nor_called_done(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    follower, other = cluster.others(leader)
+    open_at(page, follower, "data")
+    enter(page, "INCR counter")
+    page.get_by_role("log").get_by_text("1 integer").wait_for()
+    leader.pause()
+    other.pause()
+    enter(page, "INCR counter")
+    page.get_by_text("waits for an answer").wait_for()
+    follower.kill()
+    page.get_by_text("Nobody knows yet whether it was done").wait_for()
+    cluster.heal()
+    headline(page, "All is well")
+    enter(page, "GET counter")
+    page.get_by_role("log").locator(".entered").last.get_by_text(re.compile("^[12]$")).wait_for()
+    assert cluster.wait_for_leader().call("GET", "counter") in (b"1", b"2")
+
+
+def test_the_data_stays_in_sight_while_the_leader_dies(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    leader.call("SET", "key", "before")
+    open_at(page, leader, "data/key")
+    value = page.get_by_label("Value", exact=True)
+    value.get_by_text("before").wait_for()
+    page.evaluate("window.isTheSame = true")
+    leader.kill()
+    successor = cluster.wait_for_leader(other_than=leader)
+    page.get_by_text(f"{leader.id} stopped answering this page").wait_for()
+    headline(page, "The cluster works, but not everything is well")
+    successor.call("SET", "key", "after")
+    value.get_by_text("after").wait_for()
+    assert page.evaluate("window.isTheSame") is True
+
+
+def test_leadership_moves_and_clients_are_disconnected_by_hand(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    follower = cluster.others(leader)[0]
+    open_at(page, follower, "operate")
+    page.get_by_role("button", name=f"Let it lead: {follower.id}").click()
+    dialog = page.get_by_role("dialog", name=f"Let {follower.id} lead?")
+    dialog.get_by_text("none is lost").wait_for()
+    dialog.get_by_role("button", name=f"Let {follower.id} lead").click()
+    page.get_by_role("row", name=re.compile(f"{follower.id}.*leader")).wait_for()
+    page.get_by_role("button", name=f"Snapshot: {leader.id}").click()
+    page.get_by_role("dialog").get_by_role("button", name="Take the snapshot").click()
+    page.get_by_text(f"{leader.id} has taken a snapshot").wait_for()
+
+    with Wire(leader.client) as victim:
+        address = "{}:{}".format(*victim.socket.getsockname())
+        page.get_by_role("group", name="Node").get_by_role("button", name=leader.id).click()
+        page.get_by_role("button", name=f"Disconnect: {address}").click()
+        page.get_by_role("dialog").get_by_role("button", name="Disconnect").click()
+        page.get_by_text(f"{address} was disconnected").wait_for()
+        assert victim.socket.recv(1) == b""
+
+
+def test_members_go_and_come(tmp_path: Path, page: Page) -> None:
+    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+        cluster.start()
+        cluster.wait_until_converged()
+        leader = cluster.wait_for_leader()
+        viewed, removed = cluster.others(leader)
+        open_at(page, viewed, "operate")
+        page.get_by_role("button", name=f"Remove: {removed.id}").click()
+        dialog = page.get_by_role("dialog", name=f"Remove {removed.id} from the cluster?")
+        dialog.get_by_text("The loss of one more would stop all writes").wait_for()
+        dialog.get_by_role("button", name=f"Remove {removed.id}").click()
+        page.get_by_text(f"{removed.id} was removed").wait_for()
+        removed.wait_for_exit()
+        assert len(leader.call("RAFT", "MEMBERS")) == 2
+
+        page.get_by_role("button", name="Add a node").click()
+        page.get_by_label("Name", exact=True).fill("n9")
+        page.get_by_label("Address for clients").fill(removed.client)
+        page.get_by_label("Address for nodes").fill(removed.peer)
+        page.get_by_role("button", name="Add", exact=True).click()
+        page.get_by_role("dialog").get_by_role("button", name="Add n9").click()
+        page.get_by_text("n9 was added").wait_for()
+        page.get_by_role("row", name="n9").wait_for()
+        assert len(leader.call("RAFT", "MEMBERS")) == 3
+
+
+def test_both_views_can_be_used_by_everybody(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    leader.call("HSET", "user:1", "name", "ada", "mail", "ada@example.org")
+    open_at(page, leader, "data/user:1")
+    page.get_by_role("row", name="name ada").wait_for()
+    enter(page, "HGETALL user:1")
+    check_every_view(page, ["Data", "Operate"])
+
+
+def log_in(page: Page, user: str, password: str) -> None:
+    page.get_by_label("Name").fill(user)
+    page.get_by_label("Password").fill(password)
+    page.get_by_role("main").get_by_role("button", name="Log in").click()
+
+
+def test_a_login_counts_for_news_and_commands_on_every_node(tmp_path: Path, page: Page) -> None:
+    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        leader = cluster.wait_for_leader()
+        opened = cluster.others(leader)[0]
+        leader.call("SET", "key", "before")
+        leader.call("ACL", "SETUSER", "root", "on", ">pw", "~*", "&*", "+@all")
+        leader.call("ACL", "SETUSER", "guest", "on", ">pw", "~*", "+@read", "+@raft",
+                    "-@dangerous", "+acl|whoami", "+acl|dryrun", "+client|id")  # fmt: skip
+        leader.call("ACL", "SETUSER", "default", ">first")
+        cluster.wait_until(lambda: "NOAUTH" in str(opened.call("PING")), "a login is needed")
+
+        open_at(page, opened, "data/key")
+        log_in(page, "guest", "wrong")
+        page.get_by_role("alert").get_by_text("Wrong user or password").wait_for()
+        log_in(page, "guest", "pw")
+        value = page.get_by_label("Value", exact=True)
+        value.get_by_text("before").wait_for()
+        page.get_by_role("button", name="Edit").click()
+        page.get_by_label("New content of the value").fill("after")
+        page.get_by_role("button", name="Save").click()
+        page.get_by_text("Not done: This user has no permissions to run the").wait_for()
+        page.get_by_role("link", name="Operate").click()
+        barred = page.get_by_role("button", name=f"Remove: {leader.id}: guest may not do this")
+        barred.and_(page.locator("[aria-disabled=true]")).wait_for()
+        page.get_by_role("button", name="Log out guest").click()
+        log_in(page, "root", "pw")
+        page.get_by_role("button", name=f"Remove: {leader.id}", exact=True).wait_for()
+
+        page.get_by_role("link", name="Data").click()
+        opened.kill()
+        page.get_by_text(f"{opened.id} stopped answering this page").wait_for()
+        enter(page, "SET key after")
+        page.get_by_role("log").get_by_text("OK", exact=True).wait_for()
+        enter(page, "ACL WHOAMI")
+        page.get_by_role("log").get_by_text("root", exact=True).wait_for()
+
+
+# What no page sends, on sockets of each kind: declared sizes that never come, junk, too much.
+SEND_JUNK = """async paths => {
+    const junk = [
+        "hello", "{", "[".repeat(900), JSON.stringify({user: 1}),
+        new Uint8Array(900).map((_, place) => place), new Uint8Array(1_100_000),
+        new TextEncoder().encode("*1000000000\\r\\n$1000000000\\r\\n"),
+        new TextEncoder().encode("*1\\r\\n".repeat(100_000)),
+    ];
+    const ends = paths.flatMap(path => junk.map(what => new Promise(resolve => {
+        const socket = new WebSocket(`ws://${location.host}${path}`);
+        socket.onopen = () => { for (let i = 0; i < 3; i += 1) socket.send(what); };
+        // The node ends it, or answers with an error and waits for more.
+        socket.onmessage = () => path === "/api/client" && socket.close();
+        socket.onclose = event => resolve(event.code);
+    })));
+    return Promise.all(ends);
+}"""
+
+
+def test_junk_from_pages_disturbs_no_client(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    process = leader.pid
+    leader.call("SET", "key", "value")
+    open_at(page, leader, "data/key")
+    page.get_by_label("Value", exact=True).get_by_text("value").wait_for()
+    with Wire(leader.client) as client:
+        assert client.call("INCR", "counter") == 1
+        codes = page.evaluate(SEND_JUNK, ["/api/client", "/api/live"])
+        assert 1003 in codes
+        assert client.call("INCR", "counter") == 2
+    leader.call("SET", "key", "still here")
+    page.get_by_label("Value", exact=True).get_by_text("still here").wait_for()
+    assert leader.pid == process
+    assert leader.call("DBSIZE") == 2
+
+
+def test_other_databases_are_shown_where_they_are_used(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    with Wire(leader.client) as client:
+        client.call("SET", "key", "in the first")
+        client.call("SELECT", "3")
+        client.call("SET", "key", "in another")
+        open_at(page, cluster.others(leader)[0], "data/key")
+        value = page.get_by_label("Value", exact=True)
+        value.get_by_text("in the first").wait_for()
+        page.get_by_label("Database").select_option(label="Database 3 (1)")
+        page.get_by_role("treeitem", name="key").click()
+        value.get_by_text("in another").wait_for()
+        client.call("SET", "key", "and changed")
+        value.get_by_text("and changed").wait_for()
+        page.get_by_role("button", name="Edit").click()
+        page.get_by_label("New content of the value").fill("by the page")
+        page.get_by_role("button", name="Save").click()
+        value.get_by_text("by the page").wait_for()
+        assert client.call("GET", "key") == b"by the page"
+        assert leader.call("GET", "key") == b"in the first"
+
+
+def test_a_key_is_made_where_there_is_none(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    open_at(page, leader, "data")
+    page.get_by_label("Search for keys").fill("new:key")
+    page.get_by_role("button", name="Make the key new:key").click()
+    page.get_by_role("button", name="Write a text into it").click()
+    page.get_by_label("New content of the value").fill("content")
+    page.get_by_role("button", name="Save").click()
+    page.get_by_label("Value", exact=True).get_by_text("content").wait_for()
+    assert leader.call("GET", "new:key") == b"content"

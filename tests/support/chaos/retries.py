@@ -1,0 +1,52 @@
+"""Requests to a cluster that nobody hurts, in which a stall may still cause an election."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.wire import ReplyError, Wire
+
+_ELECTIONS_MAX = 10
+
+
+def _leader_and_term(cluster: Cluster) -> tuple[ClusterNode, int]:
+    def look() -> tuple[ClusterNode, int] | None:
+        leader = cluster.wait_for_leader()
+        status = leader.status()
+        return (leader, status["term"]) if status and status["role"] == "leader" else None
+
+    found = cluster.wait_until(look, "the leader tells its term")
+    assert found is not None
+    return found
+
+
+def ask_leader(
+    cluster: Cluster, requests: Sequence[tuple[str | bytes, ...]], *, at_once: int = 100
+) -> list[Any]:
+    """Return the replies to requests that may be repeated; only an election excuses an error."""
+    replies: list[Any] = []
+    leader, term = _leader_and_term(cluster)
+    for _ in range(_ELECTIONS_MAX):
+        try:
+            with Wire(leader.client) as wire:
+                while part := requests[len(replies) : len(replies) + at_once]:
+                    for reply in wire.pipeline(list(part)):
+                        if isinstance(reply, ReplyError):
+                            raise reply
+                        replies.append(reply)
+        except (OSError, ReplyError) as error:
+            failed_term = term
+            leader, term = _leader_and_term(cluster)
+            assert term > failed_term, f"a request failed without an election: {error}"
+        else:
+            return replies
+    raise AssertionError(f"{_ELECTIONS_MAX} elections that nobody caused")
+
+
+def fill(cluster: Cluster, *, prefix: str, count: int, value_bytes: int) -> None:
+    """Write `count` keys through whoever leads."""
+    value = b"v" * value_bytes
+    writes = [("SET", f"{prefix}:{number}", b"%d:" % number + value) for number in range(count)]
+    assert ask_leader(cluster, writes) == [b"OK"] * count

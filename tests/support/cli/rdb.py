@@ -1,0 +1,67 @@
+"""Writes files as Redis saves them, of values that tests have as bytes."""
+
+from __future__ import annotations
+
+from raftkv.kv.algorithms.crc64 import crc64
+from raftkv.kv.rdb.listpack import pack_items
+from tests.support.kv.redis_payloads import PAYLOADS
+
+
+def text(data: bytes) -> bytes:
+    return b"\x80" + len(data).to_bytes(4, "big") + data
+
+
+# A hash of which a field dies, by the version that writes it: f dies at `DEADLINE_MS`, g does not.
+DEADLINE_MS = 1 << 45
+_TIME = DEADLINE_MS.to_bytes(8, "little")
+_PACKED = pack_items([b"f", b"v", DEADLINE_MS, b"g", b"w", 0])
+_LONG_TIME = b"\x81" + DEADLINE_MS.to_bytes(8, "big")
+MORTAL_FIELDS = {
+    "Redis 7.4": b"\x18" + _TIME + b"\x02\x01\x01f\x01v\0\x01g\x01w",
+    "Redis 7.4, small": b"\x19" + _TIME + text(_PACKED),
+    "a candidate of 7.4": b"\x16\x02" + _LONG_TIME + b"\x01f\x01v\0\x01g\x01w",
+    "a candidate of 7.4, small": b"\x17" + text(_PACKED),
+    "Valkey 9": b"\x16\x02\x01f\x01v" + _TIME + b"\x01g\x01w" + b"\xff" * 8,
+}
+MORTAL_FIELD = MORTAL_FIELDS["Redis 7.4"]
+# A value of a module.
+OF_A_MODULE = b"\x07\x81" + b"\x11" * 8 + b"\x02\x07\x05\x02hi\x04" + bytes(8) + b"\x03abcd\0"
+# A note of the server, and what modules and functions have besides keys.
+NOTE = b"\xfa\x09redis-ver\x057.0.0"
+MODULE_DATA = b"\xf7\x81" + b"\x11" * 8 + b"\x02\x01\x02\x07\0"
+LIBRARY = b"#!lua name=lib\nredis.register_function('one', function() return 1 end)"
+FUNCTION = b"\xf5" + text(LIBRARY)
+
+
+def entry(key: bytes, value: bytes, expires_at_ms: int = 0) -> bytes:
+    """Return a key; `value` begins with the code of its encoding."""
+    deadline = b"\xfc" + expires_at_ms.to_bytes(8, "little") if expires_at_ms else b""
+    return deadline + value[:1] + text(key) + value[1:]
+
+
+def database(number: int, *entries: bytes) -> bytes:
+    return bytes((0xFE, number, 0xFB, len(entries), 0)) + b"".join(entries)
+
+
+def file_of(*parts: bytes, head: bytes = b"REDIS0011") -> bytes:
+    body = head + b"".join(parts) + b"\xff"
+    return body + crc64(body).to_bytes(8, "little")
+
+
+def string(data: bytes) -> bytes:
+    return b"\0" + text(data)
+
+
+EVERYTHING = file_of(
+    NOTE,
+    FUNCTION,
+    MODULE_DATA,
+    database(0, *(entry(name.encode(), body) for name, body in PAYLOADS.items())),
+    database(
+        3,
+        entry(b"mortal", string(b"x"), 1 << 45),
+        b"\xf9\x07" + entry(b"used", string(b"y")),
+        b"\xf8\x07" + entry(b"module", OF_A_MODULE),
+        b"\xfd\xff\xff\xff\x7f" + entry(b"hash", MORTAL_FIELD),
+    ),
+)

@@ -1,0 +1,225 @@
+"""Nodes are born here: a process that has imported the product and forks on demand.
+
+A start costs more than half a second of processor time, nearly all of it imports, and
+the tests start nodes hundreds of times. So each node has a nursery: a process with
+everything imported and a hash seed of its own, which forks whenever the node is to
+start. The child then runs `raftkv` as if it had just been started.
+
+Whoever starts a node talks to its nursery by JSON lines: `start` gives a pid, `poll` the
+exit code of a pid or null. Only `poll` reaps, so a pid means one process until its end is
+known. A nursery ends with its input, and its children with it. Linux only.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import ctypes
+import importlib
+import json
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[3]
+_POLL_S = 0.005
+_DIE_WITH_PARENT = 1
+# Everything that a node imports until it serves, and its page.
+_IMPORTED = (
+    "raftkv.cli.main", "raftkv.cli.commands.node", "raftkv.node", "raftkv.observe.admin_http",
+    "raftkv.observe.live", "raftkv.observe.prometheus_metrics", "uvloop",
+)  # fmt: skip
+
+
+class BornProcess:
+    """A node's process, with the methods of `subprocess.Popen` that clusters use."""
+
+    def __init__(self, nursery: Nursery, pid: int) -> None:
+        self._nursery = nursery
+        self.pid = pid
+        self.returncode: int | None = None
+
+    def poll(self) -> int | None:
+        if self.returncode is None:
+            self.returncode = self._nursery.poll(self.pid)
+        return self.returncode
+
+    def wait(self, timeout: float | None = None) -> int:
+        end_s = None if timeout is None else time.monotonic() + timeout
+        while (code := self.poll()) is None:
+            if end_s is not None and time.monotonic() > end_s:
+                raise subprocess.TimeoutExpired(f"node {self.pid}", timeout or 0.0)
+            time.sleep(_POLL_S)
+        return code
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            os.kill(self.pid, number)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+
+class Nursery:
+    """The end of whoever starts nodes.
+
+    Args:
+        number: Of the node; chooses the salt of its hashes.
+        log: For what the nursery itself has to say; None for standard error.
+        inside: To put before its command, so that it runs on another network.
+    """
+
+    def __init__(self, number: int, log: Path | None = None, inside: Sequence[str] = ()) -> None:
+        self._lock = threading.Lock()
+        with contextlib.ExitStack() as stack:
+            self._process = subprocess.Popen(
+                [*inside, sys.executable, "-m", "tests.support.cluster.fork_server"],
+                cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+                stderr=None if log is None else stack.enter_context(log.open("ab")),
+                env={**_environment(), "PYTHONHASHSEED": str(number)},
+            )  # fmt: skip
+
+    def start(
+        self, arguments: Sequence[str], *, directory: Path, log: Path,
+        environment: Mapping[str, str] | None = None, plant: Sequence[str] = (),
+    ) -> BornProcess:  # fmt: skip
+        """Start `raftkv` with these arguments.
+
+        Args:
+            arguments: Behind `raftkv`.
+            directory: To run in.
+            log: For its standard output and error.
+            environment: Of its own; None for that of whoever asks, without settings.
+            plant: Module whose function `plant` is called first, and arguments for it.
+        """
+        pid = self._call({
+            "start": [*arguments], "directory": str(directory), "log": str(log),
+            "environment": dict(_environment() if environment is None else environment),
+            "plant": [*plant],
+        })  # fmt: skip
+        return BornProcess(self, pid)
+
+    def poll(self, pid: int) -> int | None:
+        """Return the exit code as `subprocess` gives it; None while it runs."""
+        return self._call({"poll": pid})
+
+    def close(self) -> None:
+        """End the nursery and all of its children."""
+        self._process.kill()
+        self._process.wait()
+        for pipe in (self._process.stdin, self._process.stdout):
+            assert pipe is not None
+            with contextlib.suppress(OSError):
+                pipe.close()
+
+    def _call(self, request: dict[str, Any]) -> Any:
+        with self._lock:
+            assert self._process.stdin is not None
+            assert self._process.stdout is not None
+            self._process.stdin.write(json.dumps(request) + "\n")
+            self._process.stdin.flush()
+            return json.loads(self._process.stdout.readline())
+
+
+@cache
+def nursery_of(number: int) -> Nursery:
+    """Return the nursery of all nodes of that number which this process starts."""
+    nursery = Nursery(number)
+    atexit.register(nursery.close)
+    return nursery
+
+
+class _Switch:
+    is_on = False
+
+
+def is_in_use() -> bool:
+    """Whether clusters shall have their nodes born here."""
+    return _Switch.is_on
+
+
+@contextlib.contextmanager
+def in_use() -> Iterator[None]:
+    """Let clusters have their nodes born here for a while, where that can be."""
+    _Switch.is_on = sys.platform == "linux"
+    try:
+        yield
+    finally:
+        _Switch.is_on = False
+
+
+def die_with_parent() -> None:
+    """For `preexec_fn`: a process started here must not outlive the one that started it."""
+    ctypes.CDLL(None).prctl(_DIE_WITH_PARENT, signal.SIGKILL)
+
+
+def _environment() -> dict[str, str]:
+    """Return the environment of a node: no setting of the caller."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
+
+
+def main() -> int:
+    """Answer requests until the input ends."""
+    for name in _IMPORTED:
+        importlib.import_module(name)
+    for line in sys.stdin:
+        request = json.loads(line)
+        answer = _poll(request["poll"]) if "poll" in request else _start(request)
+        print(json.dumps(answer), flush=True)
+    return 0
+
+
+def _poll(pid: int) -> int | None:
+    found, status = os.waitpid(pid, os.WNOHANG)
+    return os.waitstatus_to_exitcode(status) if found else None
+
+
+def _start(request: dict[str, Any]) -> int:
+    pid = os.fork()
+    if pid:
+        return pid
+    code = 1
+    try:
+        code = _be_node(request)
+    finally:
+        # The last lines of the log are written by a thread.
+        logging.shutdown()
+        for stream in (sys.stdout, sys.stderr):
+            with contextlib.suppress(OSError):
+                stream.flush()
+        os._exit(code)
+
+
+def _be_node(request: dict[str, Any]) -> int:
+    """Become what a fresh process would be, and run it; returns its exit code."""
+    die_with_parent()
+    log = os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    nothing = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(nothing, 0)
+    os.dup2(log, 1)
+    os.dup2(log, 2)
+    os.closerange(3, max(log, nothing) + 1)
+    os.chdir(request["directory"])
+    os.environ.clear()
+    os.environ.update(request["environment"])
+    sys.argv = ["raftkv", *request["start"]]
+    if request["plant"]:
+        module, *planted = request["plant"]
+        importlib.import_module(module).plant(*planted)
+    try:
+        importlib.import_module("raftkv.cli.main").main()
+    except SystemExit as end:
+        return end.code if isinstance(end.code, int) else int(end.code is not None)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

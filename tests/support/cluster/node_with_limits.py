@@ -1,0 +1,54 @@
+"""`raftkv` in a process that the system gives less than usual.
+
+[DESCRIPTORS=N] [DATA_BYTES=N] [ADDRESS_BYTES=N] [USER_ID=N]
+    python -m tests.support.cluster.node_with_limits start ...
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import resource
+import signal
+
+from raftkv.cli.main import main
+
+_PR_SET_KEEPCAPS = 8
+_CAPABILITIES_VERSION = 0x20080522
+# Read and write all files: CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH, CAP_FOWNER.
+_FILES = 0b1110
+
+
+def become(user_id: int) -> None:
+    """Be somebody whose threads are limited, which those of root are not."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0)
+    os.setresuid(user_id, user_id, user_id)
+    header = (ctypes.c_uint32 * 2)(_CAPABILITIES_VERSION, 0)
+    sets = (ctypes.c_uint32 * 6)(_FILES, _FILES, 0, 0, 0, 0)
+    if libc.capset(header, sets):
+        raise OSError(ctypes.get_errno(), "capset")
+
+
+def take_threads(number: int, _frame: object) -> None:
+    """From SIGUSR1 on there is no further thread, until SIGUSR2."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NPROC)
+    resource.setrlimit(resource.RLIMIT_NPROC, (0 if number == signal.SIGUSR1 else hard, hard))
+
+
+if __name__ == "__main__":
+    if "DESCRIPTORS" in os.environ:
+        # As after `ulimit -Sn 128`: the node may take more, up to N.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (128, int(os.environ["DESCRIPTORS"])))
+    if "DATA_BYTES" in os.environ:
+        size = int(os.environ["DATA_BYTES"])
+        resource.setrlimit(resource.RLIMIT_DATA, (size, size))
+    if "ADDRESS_BYTES" in os.environ:
+        # As after `ulimit -v`.
+        size = int(os.environ["ADDRESS_BYTES"])
+        resource.setrlimit(resource.RLIMIT_AS, (size, size))
+    if "USER_ID" in os.environ:
+        become(int(os.environ["USER_ID"]))
+        signal.signal(signal.SIGUSR1, take_threads)
+        signal.signal(signal.SIGUSR2, take_threads)
+    main()

@@ -1,0 +1,122 @@
+"""Our side of the comparison: command table, parsers, batch codec and store, without sockets."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from io import BytesIO
+from random import Random
+from typing import Any
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.request_keys import qualify
+from raftkv.kv.catalog.result_keys import client_result
+from raftkv.kv.lua.dry_run import has_script
+from raftkv.kv.store import KvStore
+from raftkv.resp.encoder import encode
+from raftkv.server.clients.multi import ABORTED
+from raftkv.server.command_table import Kind, check_inside
+from raftkv.server.commands.registry import standard_commands
+from raftkv.server.ports import Command
+from raftkv.types import NoList
+from tests.support.differential.replies import Failed, Simple, read_reply
+from tests.support.kv.driver import apply_scripts, scripting
+
+
+class StoreUnderTest:
+    """A store that executes requests, each in a batch of its own."""
+
+    def __init__(self, limits: Limits | None = None) -> None:
+        self.store = KvStore()
+        self.limits = limits or Limits()
+        self.table = standard_commands()
+        self.protocol = 2
+        self.database = 0
+        self.seeds = Random(1)
+        self.scripts = scripting(self.limits)
+
+    def call(self, *arguments: bytes) -> Any:
+        """Execute one request at the present wall clock and return its reply."""
+        return self.call_at(time.time_ns() // 1_000_000, *arguments)
+
+    def call_all(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
+        """Execute requests in one batch at the present wall clock."""
+        return self.call_all_at(time.time_ns() // 1_000_000, requests)
+
+    def call_at(self, log_time_ms: int, *arguments: bytes) -> Any:
+        """Execute one request at a chosen log time and return its reply."""
+        return self.call_all_at(log_time_ms, [arguments])[0]
+
+    def call_all_at(self, log_time_ms: int, requests: Sequence[Sequence[bytes]]) -> list[Any]:
+        """Execute requests in one batch; a parser's error takes its place in the replies."""
+        seed = self.seeds.getrandbits(63)
+        stored = [self._stored(list(arguments)) for arguments in requests]
+        understood = [self._understand(arguments) for arguments in stored]
+        commands = [one for one in understood if isinstance(one, tuple)]
+        if any(map(has_script, commands)):
+            results = iter(
+                apply_scripts(self.store, self.scripts, (log_time_ms, 0, seed), commands)
+            )
+        else:
+            payload = encode_batch(log_time_ms, 0, seed, commands)
+            results = iter(self.store.apply(self.store.applied_index + 1, payload))
+        values = [next(results) if isinstance(one, tuple) else one for one in understood]
+        if self.database:
+            values = [
+                client_result(words, value, self.database)
+                for words, value in zip(stored, values, strict=True)
+            ]
+        return [
+            self._reply(NoList() if value is None and self._waits(request) else value)
+            for request, value in zip(requests, values, strict=True)
+        ]
+
+    def _stored(self, arguments: list[bytes]) -> list[bytes]:
+        """Return a request with its keys named as in the selected database."""
+        if not self.database:
+            return arguments
+        try:
+            self.table.resolve(arguments)
+        except CommandError:
+            return arguments
+        return qualify(arguments, self.database)
+
+    def call_once(self, arguments: Sequence[bytes]) -> Any:
+        """Execute a write in KV ONCE twice, and return the reply to the second copy."""
+        session = b"%d" % self.call(b"KV", b"SESSION", b"OPEN")
+        once = [b"KV", b"ONCE", session, b"1", b"1", *arguments]
+        return self.call_all([once, once, [b"KV", b"SESSION", b"CLOSE", session]])[1]
+
+    def _waits(self, arguments: Sequence[bytes]) -> bool:
+        """Whether a client of this request would wait, and get a null array at its timeout."""
+        return self.table.resolve(list(arguments)).kind == Kind.BLOCKING
+
+    def call_multi(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
+        """Execute requests between MULTI and EXEC; return a reply to each, and to EXEC."""
+        replies: list[Any] = []
+        queue: list[bytes] = []
+        for arguments in requests:
+            try:
+                check_inside(self.table.resolve(list(arguments)))
+            except CommandError as error:
+                replies.append(self._reply(error))
+            else:
+                replies.append(Simple("QUEUED"))
+                queue += (b"%d" % len(arguments), *arguments)
+        if any(isinstance(reply, Failed) for reply in replies):
+            return [*replies, Failed(ABORTED)]
+        return [*replies, self.call(b"KV", b"EXEC", b"0", b"%d" % len(requests), *queue)]
+
+    def _reply(self, value: object) -> Any:
+        return read_reply(BytesIO(encode(value, self.protocol)))
+
+    def _understand(self, arguments: list[bytes]) -> Command | CommandError:
+        spec = self.table.by_word.get(arguments[0].lower())
+        try:
+            if spec is None or not spec.low <= len(arguments) <= spec.high:
+                spec = self.table.resolve(arguments)
+            return spec.parse(arguments, self.limits)
+        except CommandError as error:
+            return error

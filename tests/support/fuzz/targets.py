@@ -1,0 +1,12 @@
+"""All fuzz targets by name."""
+
+from __future__ import annotations
+
+from tests.support.fuzz import core_target, file_targets, store_targets, wire_targets
+
+TARGETS = {
+    **wire_targets.TARGETS,
+    **core_target.TARGETS,
+    **file_targets.TARGETS,
+    **store_targets.TARGETS,
+}

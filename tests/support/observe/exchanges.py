@@ -1,0 +1,82 @@
+"""Nodes that ask each other over links which the test cuts, on a clock that it moves."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftkv.observe.event_log import Journal
+from raftkv.observe.peer_reports import Exchange
+from raftkv.observe.reports import NodeReport, Surroundings, node_report
+from raftkv.replica.log.tail import LogTail, TailEntry
+from raftkv.types import NodeId
+from tests.support.observe.statuses import status
+
+TAIL = LogTail(119, 119, (TailEntry(4, 0, 30), TailEntry(4, 0, 40)))
+
+
+class Network:
+    """Frames on their way; `deliver` brings them, answers included."""
+
+    def __init__(self, *names: str) -> None:
+        self.now_s = 100.0
+        self.frames: list[tuple[str, str, bytes]] = []
+        self.cut: set[str] = set()
+        self.mute: set[str] = set()
+        self.events: list[tuple[str, dict[str, object]]] = []
+        self.nodes = {name: FakeNode(self, name) for name in names}
+
+    def deliver(self, *, after_s: float = 0.0) -> None:
+        self.now_s += after_s
+        while self.frames:
+            source, target, body = self.frames.pop(0)
+            if target not in self.mute:
+                self.nodes[target].exchange.received(NodeId(source), body)
+
+    def event(self, name: str, /, **fields: object) -> None:
+        self.events.append((name, fields))
+
+
+class FakeNode:
+    """One node: its status, its journal, its end of the links."""
+
+    def __init__(self, network: Network, name: str) -> None:
+        self.network = network
+        self.name = name
+        self.queued = 0
+        self.started_ms = 1000
+        self.changes: dict[str, Any] = {"node_id": NodeId(name)}
+        self.reports = 0
+        self.journal = Journal(lambda: round(network.now_s * 1000))
+        self.exchange = Exchange(
+            links=self,
+            report=self.report,
+            journal=self.journal,
+            observer=network,
+            monotonic_s=lambda: network.now_s,
+        )
+
+    def report(self) -> NodeReport:
+        self.reports += 1
+        others = [name for name in self.network.nodes if name != self.name]
+        around = Surroundings(
+            started_ms=self.started_ms,
+            version="1.2.3",
+            page=f"{self.name}:7201",
+            election_timeout_ms=300,
+            links={name: "up" if self.is_up(NodeId(name)) else "refused" for name in others},
+        )
+        return node_report(status(**self.changes), TAIL, around)
+
+    def send(self, node: NodeId, kind: int, body: bytes) -> None:
+        assert kind == 19
+        if self.is_up(node):
+            self.network.frames.append((self.name, node, body))
+
+    def flush(self) -> None:
+        pass
+
+    def is_up(self, node: NodeId) -> bool:
+        return not {node, self.name} & self.network.cut
+
+    def queued_bytes(self, node: NodeId) -> int:
+        return self.queued

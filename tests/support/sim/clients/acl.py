@@ -1,0 +1,171 @@
+"""A user whose rights come and go, and who writes whenever a node lets him.
+
+Each node has the part of the production front-end that judges requests: `Situation`, which says
+when a new leader knows enough, and `Accounts`. An owner gives the user all keys and takes them
+away again. From the moment at which the owner is told that they are taken away, until he gives
+them back, no write of the user may take effect, on whichever node it arrives. The user tries it
+again and again, and also in the first turn in which a new leader takes writes: then requests are
+carried out that have waited for it.
+
+He is there in one run of five: what is proposed changes all that comes after it.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+
+from raftkv.config.schema import Config
+from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.seams import Failure
+from raftkv.server.auth.accounts import Accounts
+from raftkv.server.auth.initial_password import FirstPassword
+from raftkv.server.clients.session import Session
+from raftkv.server.cluster.leader_tracker import Situation
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+
+USER = b"ann"
+# It changes nothing, as there never is such a key.
+REQUEST = [b"DEL", b"key of ann"]
+COMMAND: Command = (int(Opcode.DEL), REQUEST[1])
+GIVEN: Command = (int(Opcode.ACL_SETUSER), USER, b"on", b"nopass", b"+@all", b"~*")
+TAKEN: Command = (int(Opcode.ACL_SETUSER), USER, b"resetkeys")
+PAUSE_MS = 10
+_SHARE = 0.2
+
+
+class _FrontEnd:
+    """What judges requests on one process; implements `ports.ReplicaListener`."""
+
+    def __init__(self, rights: Rights, node: SimNode, config: Config) -> None:
+        self._rights = rights
+        self._node = node
+        replica: Any = node.replica
+        timeout_ms = config.timing.election_timeout_ms[1]
+        self.situation = Situation(replica, replica._clock, timeout_ms)
+        self._accounts = Accounts(replica, FirstPassword("", replica, replica._observer))
+        self._session = Session(config)
+        self._rests_until_ms = 0.0
+
+    def leader_changed(self) -> None:
+        self.situation.leader_changed()
+
+    def turn_ended(self) -> None:
+        self._accounts.follow()
+        if self.situation.is_catching_up:
+            self.situation.catch_up()
+        now_ms = self._node.world.now_ms
+        if self.situation.leads and now_ms >= self._rests_until_ms:
+            self._rests_until_ms = now_ms + PAUSE_MS
+            if self._may_write():
+                self._rights.write(self._node)
+
+    def _may_write(self) -> bool:
+        user = self._accounts.find(USER)
+        if user is None:
+            return False
+        self._accounts.log_in(self._session, USER, user.number)
+        judge = self._session.judge
+        return judge is None or judge.refusal(REQUEST) is None
+
+    def accepting_changed(self) -> None:
+        """The user asks for little."""
+
+    def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
+        """Nothing is forwarded."""
+
+    def publish(self, messages: Sequence[list[bytes]]) -> None:
+        """There are no scripts."""
+
+
+class Rights:
+    """The owner and the user of one run.
+
+    Attributes:
+        counts: What they did.
+    """
+
+    def __init__(self, cluster: Cluster, seed: int) -> None:
+        self.counts: Counter[str] = Counter()
+        self._cluster = cluster
+        self._world = cluster.world
+        self._dice = random.Random(f"rights of seed {seed}")
+        self._is_taken = self._waits = False
+        # Of what the owner has asked last.
+        self._number = 0
+        self._asked: SimNode | None = None
+        self._running = self._dice.random() < _SHARE
+        if self._running:
+            cluster.turn_listeners.append(self._turned)
+            cluster.crash_listeners.append(self._crashed)
+            self._rest()
+
+    def stop(self) -> None:
+        """Let nothing more be asked."""
+        self._running = False
+
+    def _turned(self, node: SimNode) -> None:
+        """Let a process that has begun judge requests."""
+        if node.replica.listener is None:
+            node.replica.listener = _FrontEnd(self, node, node.config)
+
+    # ------------------------------------------------------------------ the owner
+
+    def _rest(self) -> None:
+        self._world.after(self._dice.uniform(5, 60), self._act)
+
+    def _act(self) -> None:
+        if not self._running:
+            return
+        self._rest()
+        leader = self._cluster.leader()
+        if self._waits or leader is None or self._world.now_ms < self._cluster.quiet_until_ms:
+            return
+        self._waits, self._asked = True, leader
+        self._number += 1
+        number = self._number
+        takes = not self._is_taken and self._dice.random() < 0.7
+        # From here on the user may be allowed it again.
+        self._is_taken = False
+
+        def answered(results: list[Any] | None, _failure: Failure | None) -> None:
+            done = results is not None and not isinstance(results[0], ErrorReply)
+            self._world.after(
+                self._dice.uniform(0.05, 1.0), lambda: self._told(number, takes and done)
+            )
+
+        slot = SimSlot(answered, leader)
+        leader.guarded(lambda: leader.replica.propose([TAKEN if takes else GIVEN], slot))
+
+    def _crashed(self, node: SimNode) -> None:
+        """Whoever asked a process that has ended hears nothing of it any more."""
+        if node is self._asked:
+            self._number += 1
+            self._waits = False
+
+    def _told(self, number: int, is_taken: bool) -> None:
+        if number == self._number:
+            self._waits, self._is_taken = False, is_taken
+            self.counts["rights_taken"] += is_taken
+
+    # ------------------------------------------------------------------- the user
+
+    def write(self, node: SimNode) -> None:
+        """Send a write that a node lets pass."""
+        if not self._running:
+            return
+        is_taken = self._is_taken
+
+        def answered(results: list[Any] | None, _failure: Failure | None) -> None:
+            if results is None:
+                return
+            self.counts["rights_used"] += 1
+            if is_taken:
+                raise Violation(
+                    f"{node.name} let a write pass after its user had lost the right to it",
+                    invariant="no_write_passes_a_taken_right",
+                )
+
+        node.replica.propose([COMMAND], SimSlot(answered, node))

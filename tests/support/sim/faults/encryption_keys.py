@@ -1,0 +1,141 @@
+"""Operators who encrypt the disks of their nodes, and what they do with the keys.
+
+From one start of a node to the next they add a key, end encryption or begin it again, take
+keys away that no file needs, or mix up the files of keys: then the node has to end and to
+leave everything as it is. Each node has keys of its own.
+
+Whatever is encrypted is seen here: a nonce that comes twice under one key gives away both
+texts. And whatever a process has left is looked at before the next one starts: all its files
+have to be encrypted as it was told.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from raftkv.storage.encryption_keys import (
+    KEY_BYTES,
+    NONCE_BYTES,
+    Cipher,
+    DataKey,
+    DataKeys,
+    make_key,
+)
+from raftkv.storage.key_report import UNKNOWN, keys_in_use
+from tests.support.sim.checks.invariants import Violation
+
+if TYPE_CHECKING:
+    from tests.support.sim.cluster import Cluster
+    from tests.support.sim.disk import SimDisk
+
+KINDS = ("key_added", "key_missed", "key_taken_away", "encryption_ended")
+
+
+class _WatchedCipher(Cipher):
+    """Notices a nonce that comes twice."""
+
+    __slots__ = ("seen",)
+    seen: set[tuple[bytes, bytes]]
+
+    def seal(self, data: bytes | bytearray | memoryview, place: bytes) -> bytes:
+        sealed = super().seal(data, place)
+        nonce = sealed[:NONCE_BYTES]
+        if (self.label, nonce) in self.seen:
+            detail = f"nonce {nonce.hex()} comes twice in one file"
+            raise Violation(detail, invariant="a_nonce_comes_once")
+        self.seen.add((self.label, nonce))
+        return sealed
+
+
+class _WatchedKeys(DataKeys):
+    """Keys whose ciphers are watched."""
+
+    seen: set[tuple[bytes, bytes]]
+
+    def _cipher(self, key: DataKey, label: bytes) -> Cipher:
+        cipher = super()._cipher(key, label)
+        watched = _WatchedCipher(cipher._aead, cipher.label, cipher._random_bytes)
+        watched.seen = self.seen
+        return watched
+
+
+class KeyKeeper:
+    """Who has the keys of one node.
+
+    Attributes:
+        is_mixed_up: The node was given the keys of another one.
+    """
+
+    def __init__(self, seed: int, name: str, note: Callable[[str], None]) -> None:
+        # Of its own source, so that no other choice depends on it.
+        self._source = random.Random(f"keys of {name} in seed {seed}")
+        self._note = note
+        self._keys = [self._make_key()]
+        self._is_plain = self._source.random() < 0.2
+        # Never walked: sets have no order.
+        self._seen: set[tuple[bytes, bytes]] = set()
+        self._stranger = self._make_key()
+        self._newest_id = ""
+        self._files_before: set[str] = set()
+        self.is_mixed_up = False
+
+    def _make_key(self) -> DataKey:
+        return make_key(self._source.randbytes(KEY_BYTES))
+
+    def hand_out(self, disk: SimDisk) -> None:
+        """Give a node its keys, just before it reads its disk."""
+        source = self._source
+        used = keys_in_use(disk)
+        self._check(used)
+        if self._stranger.id.hex() in used:
+            # A start that crashed may have got far enough to write with it.
+            self.started()
+        self.is_mixed_up = False
+        keys, is_plain = self._keys, self._is_plain
+        choice = source.random()
+        if choice < 0.15:
+            self._stranger = self._make_key()
+            self.is_mixed_up = True
+            keys, is_plain = [self._stranger], False
+        elif choice < 0.35:
+            keys.insert(0, self._make_key())
+            self._is_plain = is_plain = False
+            self._note("key_added")
+        elif choice < 0.45:
+            self._is_plain = is_plain = True
+            self._note("encryption_ended")
+        elif choice < 0.65 and len(keys) > 1:
+            keys[1:] = [key for key in keys[1:] if key.id.hex() in used]
+            self._note("key_taken_away")
+        nonces = random.Random(source.getrandbits(64))
+        handed = _WatchedKeys(keys, writes_plain=is_plain, random_bytes=nonces.randbytes)
+        handed.seen = self._seen
+        disk.keys = handed
+        self._newest_id = handed.newest_id
+
+    def _check(self, used: dict[str, list[str]]) -> None:
+        """Look at what the last process wrote."""
+        for name, files in used.items():
+            for file in files:
+                if file not in self._files_before and name not in (self._newest_id, UNKNOWN):
+                    detail = f"{file} has key {name}, not {self._newest_id}"
+                    raise Violation(detail, invariant="new_files_have_the_newest_key")
+        self._files_before = {file for files in used.values() for file in files}
+
+    def started(self) -> None:
+        """Remember the key of another node, if this one had no need of its own."""
+        if self.is_mixed_up:
+            self._keys.insert(0, self._stranger)
+            self.is_mixed_up = False
+
+    def refused(self) -> None:
+        """Forget the key of another node: this one has ended, and must not have used it."""
+        self.is_mixed_up = False
+
+
+def hand_out_keys(cluster: Cluster) -> None:
+    """Let every node of a cluster have a keeper."""
+    for name, node in cluster.network.nodes.items():
+        node.keeper = KeyKeeper(cluster.world.seed, name, cluster.note)

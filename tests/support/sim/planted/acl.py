@@ -1,0 +1,49 @@
+"""Planted bugs of rights: each takes one rule out of how the leader judges requests.
+
+Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from raftkv.engine.core import RaftCore
+from raftkv.server.auth.accounts import Accounts
+from raftkv.server.cluster.leader_tracker import Situation
+
+
+def _catch_up_at_once(self: Situation) -> bool:
+    self.is_catching_up = False
+    return True
+
+
+def _follow_late(self: Accounts) -> None:
+    """Take over the users of the turn before."""
+    replica: Any = self._replica
+    users = replica.store.users
+    before = self.__dict__.setdefault("late", users)
+    self.__dict__["late"] = users
+    if self._judges.follow(before):
+        self.on_change()
+
+
+def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
+    """Add them to the others; the arguments are those of `tests.support.sim.planted.consensus`."""
+
+    def plant(name: str, rule: str, owner: Any, **replacements: Any) -> None:
+        @mutant(name, rule)
+        @contextlib.contextmanager
+        def planted() -> Iterator[type[RaftCore]]:
+            with patched(owner, **replacements) as core_class:
+                yield core_class
+
+    plant(
+        "rights of before", "a new leader judges nothing before it has applied its log",
+        Situation, catch_up=_catch_up_at_once,
+    )  # fmt: skip
+    plant(
+        "rights late", "rights count from the turn on in which they are applied",
+        Accounts, follow=_follow_late,
+    )  # fmt: skip

@@ -1,0 +1,25 @@
+"""Planted bugs of commands that come in parts.
+
+Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from raftkv.kv.state.keyspace import Keyspace, View
+
+_INIT = View.__init__
+
+
+def _without_parts(view: Any, keyspace: Keyspace) -> None:
+    _INIT(view, keyspace)
+    view.parts = {}
+
+
+def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
+    """Add the mutants of this module."""
+    mutant("parts", "a snapshot has the parts of commands that are not whole yet")(
+        lambda: patched(View, __init__=_without_parts)
+    )

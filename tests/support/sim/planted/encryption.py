@@ -1,0 +1,72 @@
+"""Planted bugs of encryption: each takes one rule out of how data is kept on the disk.
+
+Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from raftkv.errors import ConfigError
+from raftkv.storage import snapshots, wal_recovery
+from raftkv.storage.encrypted_file import begin_file
+from raftkv.storage.encryption_keys import NONCE_BYTES, Cipher, DataKeys
+from raftkv.storage.wal_recovery import Recovery
+
+
+def _seal_by_place(cipher: Any, data: bytes, place: bytes) -> bytes:
+    """The position of a batch, or the number of a block, serves as nonce."""
+    nonce = place[-48:][:8].ljust(NONCE_BYTES, b"\0")
+    return nonce + bytes(cipher._aead.encrypt(nonce, data, place))
+
+
+def _begin_plain_parts(disk: Any, name: str, **named: Any) -> Any:
+    """What comes from the leader is written as it comes."""
+    if name.endswith(".part"):
+        return disk.open(name, create=True)
+    return begin_file(disk, name, **named)
+
+
+@contextlib.contextmanager
+def _blind(patched: Callable[..., Any]) -> Iterator[Any]:
+    """Without its key, nothing of a segment can be read: neither checksums nor synced ends."""
+    cipher_of, read_header = DataKeys.cipher_of, Recovery._read_header
+    decode_frame = wal_recovery.decode_frame
+    unread: set[bytes] = set()
+
+    def any_cipher(keys: DataKeys, label: bytes, path: str) -> Any:
+        try:
+            return cipher_of(keys, label, path)
+        except ConfigError:
+            if path.endswith(".segment"):
+                return _WRONG_KEY
+            raise
+
+    def note_unread(recovery: Any, number: int) -> Any:
+        found = read_header(recovery, number)
+        if found is not None and found.cipher is _WRONG_KEY:
+            unread.add(found.tag)
+        return found
+
+    def decode_if_read(data: bytes, position: int, end: int, tag: Any) -> Any:
+        return None if tag in unread else decode_frame(data, position, end, tag)
+
+    with patched(DataKeys, cipher_of=any_cipher), patched(Recovery, _read_header=note_unread):
+        with patched(wal_recovery, decode_frame=decode_if_read) as core_class:
+            yield core_class
+
+
+_WRONG_KEY = Cipher(None, bytes(24), bytes)  # type: ignore[arg-type]
+
+
+def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
+    """Add the mutants of this module."""
+    mutant("nonce by place", "a nonce is random, because places are written again")(
+        lambda: patched(Cipher, seal=_seal_by_place)
+    )
+    mutant("received plain", "whoever receives a snapshot encrypts it")(
+        lambda: patched(snapshots, begin_file=_begin_plain_parts)
+    )
+    mutant("torn without key", "a log whose key is missing is not judged")(lambda: _blind(patched))

@@ -1,0 +1,53 @@
+"""Planted bugs of the history: nodes that keep, or tell, other changes than the others.
+
+Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.snapshot_history import HistoryLoader
+from raftkv.kv.snapshot_writer import HistoryMeta
+from raftkv.kv.state.history import EXPIRE, History
+from raftkv.replica.writes.history_compaction import HistoryBounds
+
+
+def _begin_anew(_loader: Any, _meta: HistoryMeta, revision: int) -> History:
+    """A restored store knows nothing of what was before it."""
+    return History(revision)
+
+
+def _compact_alone(bounds: Any, store: Any, _configuration: Any, _now_ms: int) -> Command | None:
+    """A leader drops what it has too much of, and tells nobody."""
+    history = store.history
+    kept = bounds._limits.history_revisions
+    if history.revision - history.compacted > kept + 20:
+        history.compact(history.target(kept, bounds._limits.history_bytes_max))
+    return None
+
+
+_TAKE = HistoryLoader._add
+
+
+def _deaths_as_removals(loader: Any, change: tuple[int, int, bytes], before: Any) -> None:
+    """An image does not tell why a key went."""
+    revision, kind, key = change
+    _TAKE(loader, (revision, kind - 1 if kind == EXPIRE else kind, key), before)
+
+
+def plant_all(
+    mutant: Callable[[str, str], Callable[[Any], Any]], patched: Callable[..., Any]
+) -> None:
+    """Name them with the decorators of the collection."""
+    mutant("history lost", "a snapshot holds the history")(
+        lambda: patched(HistoryLoader, finish=_begin_anew)
+    )
+    mutant("history alone", "old revisions go by the log alone")(
+        lambda: patched(HistoryBounds, _wanted=_compact_alone)
+    )
+    mutant("history blurred", "an image tells what kind of change each was")(
+        lambda: patched(HistoryLoader, _add=_deaths_as_removals)
+    )

@@ -1,0 +1,34 @@
+"""Planted bugs of scripts: each takes one rule out of how the leader runs them.
+
+Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from raftkv.engine.core import RaftCore
+from raftkv.kv.store import KvStore
+from raftkv.replica.writes.script_barrier import ScriptStops
+
+
+def _whenever_it_leads(self: ScriptStops, _store: KvStore) -> bool:
+    return self._core.has_own_noop
+
+
+def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
+    """Add them to the others; the arguments are those of `tests.support.sim.planted.consensus`."""
+
+    def plant(name: str, rule: str, owner: Any, **replacements: Any) -> None:
+        @mutant(name, rule)
+        @contextlib.contextmanager
+        def planted() -> Iterator[type[RaftCore]]:
+            with patched(owner, **replacements) as core_class:
+                yield core_class
+
+    plant(
+        "script early", "a script waits until the whole log is applied",
+        ScriptStops, may_run=_whenever_it_leads,
+    )  # fmt: skip

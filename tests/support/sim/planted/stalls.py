@@ -1,0 +1,106 @@
+"""Planted bugs of long commands: each lets a stall or a busy frame do more than move a timer.
+
+Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from raftkv.engine.messages import Append
+from raftkv.engine.ready import PeerBusy
+from raftkv.engine.syncobj_snapshot import SnapshotMends
+from raftkv.replica.runtime.stalls import Stalls
+from raftkv.replica.writes.proposals import Batches
+from raftkv.seams import READ_TIMEOUT
+from raftkv.types import NodeId
+
+Engine = type[SnapshotMends]
+_TICK = Stalls.tick
+
+
+def _tick_and_raise(stalls: Any) -> None:
+    _TICK(stalls)
+    if stalls._stall is not None and stalls._stall.failure is not None:
+        raise stalls._stall.failure
+
+
+class _NoticeBroadcasts(SnapshotMends):
+    """The followers are told the commit index as a step would tell them."""
+
+    def commit_notices(self) -> list[tuple[NodeId, Append]]:
+        self.broadcast_requested = True
+        self.broadcast()
+        return []
+
+
+class _BusyInAnyTerm(SnapshotMends):
+    def on_busy(self, item: PeerBusy) -> None:
+        SnapshotMends.on_busy(self, item._replace(term=self.term))
+
+
+class _BusyConfirms(SnapshotMends):
+    """A busy follower counts as one that has answered."""
+
+    def on_busy(self, item: PeerBusy) -> None:
+        SnapshotMends.on_busy(self, item)
+        if self.is_leader and item.term == self.term and item.node in self.peers:
+            self._note_round(self.peers[item.node], self.round)
+
+
+class _EndOfHoldFreesTheVote(SnapshotMends):
+    def hold(self, node_id: NodeId, hold_ms: int) -> None:
+        SnapshotMends.hold(self, node_id, hold_ms)
+        if not hold_ms and node_id == self.leader_id:
+            self.leader_contact_ms -= self.settings.election_timeout_min_ms
+            self.peers[node_id].busy_until_ms = self.leader_contact_ms
+
+
+class _StallExtendsLease(SnapshotMends):
+    def excuse_stall(self, stalled_ms: int) -> None:
+        SnapshotMends.excuse_stall(self, stalled_ms)
+        self.round_begun_ms = [begun_ms + stalled_ms for begun_ms in self.round_begun_ms]
+
+
+class _StallKeepsFresh(SnapshotMends):
+    def excuse_stall(self, stalled_ms: int) -> None:
+        SnapshotMends.excuse_stall(self, stalled_ms)
+        for place, proof in enumerate(list(self._proofs)):
+            self._proofs[place] = proof._replace(since_ms=proof.since_ms + stalled_ms)
+
+
+class _NoticeOfNextRound(SnapshotMends):
+    def commit_notices(self) -> list[tuple[NodeId, Append]]:
+        notices = SnapshotMends.commit_notices(self)
+        return [(node, replace(append, round=self.round + 1)) for node, append in notices]
+
+
+def _refuse_what_waits(batches: Any, _stalled_ms: int) -> None:
+    while batches._pending:
+        batches._answer(batches._pending[0], READ_TIMEOUT)
+
+
+def plant_all(
+    engine: Callable[[str, str], Callable[[Engine], Engine]],
+    mutant: Callable[[str, str], Callable[[Any], Any]],
+    patched: Callable[..., Any],
+) -> None:
+    """Name them with the decorators of the collection."""
+    mutant("tick raises", "a tick lets no exception into the command that it interrupts")(
+        lambda: patched(Stalls, tick=_tick_and_raise)
+    )
+    engine("tick steps", "a tick changes nothing in the engine")(_NoticeBroadcasts)
+    engine("busy any term", "a busy frame counts only in the receiver's term")(_BusyInAnyTerm)
+    engine("busy confirms", "a busy frame confirms no round")(_BusyConfirms)
+    engine("busy frees vote", "the end of a hold does not shorten stickiness")(
+        _EndOfHoldFreesTheVote
+    )
+    engine("stall lease", "a read lease runs out during a stall")(_StallExtendsLease)
+    engine("stall staleness", "a store grows stale during a stall")(_StallKeepsFresh)
+    engine("notice round", "a commit notice repeats the last round")(_NoticeOfNextRound)
+    mutant("stall refuses", "a write that waited through a stall may still be applied")(
+        lambda: patched(Batches, postpone=_refuse_what_waits)
+    )

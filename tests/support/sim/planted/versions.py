@@ -1,0 +1,28 @@
+"""Planted bugs of upgrades: each takes one rule out of the switch to newer formats.
+
+Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.replica.cluster.version_upgrade import LevelSwitch
+
+
+def _all_that_answer(switch: Any, node: Any) -> int:
+    """A member that is down is taken for one that has been upgraded."""
+    hello = switch._linked.get(node)
+    return hello.level if hello is not None else cluster_version.NEWEST
+
+
+def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
+    """Add the mutants of this module."""
+    mutant("switch early", "new formats wait for members that are down")(
+        lambda: patched(LevelSwitch, _known_by=_all_that_answer)
+    )
+    mutant("old links", "a node that knows too little is not linked with")(
+        lambda: patched(LevelSwitch, required=lambda _switch, _level: 0)
+    )

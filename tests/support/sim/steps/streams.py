@@ -1,0 +1,185 @@
+"""What simulated clients ask about streams and their groups, and about approximate counts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from raftkv.kv.catalog.opcodes import ErrorReply, InfoKind, Opcode, TrimKind
+from raftkv.types import NoList
+from tests.support.linearizability.history import Value
+from tests.support.sim.steps.base import Mix, Step, Steps, encoded, on_key, plain
+
+_GROUP = b"g"
+_CONSUMERS = ("x", "y")
+_HIGHEST = (1 << 64) - 1
+# No two of them belong to one register, so that their count is exact.
+_ELEMENTS = ("a", "b", "c", "d", "e", "f")
+
+
+class StreamSteps(Steps):
+    """Adds entries with growing ids, and lets two consumers of a group have them."""
+
+    def families(self) -> dict[str, Mix]:
+        """See `Steps`."""
+        stream: Mix = [
+            (self._add, 34), (self._range, 12), (self._size, 3), (self._read, 5),
+            (self._remove, 4), (self._trim, 2), (self._set_last, 1),
+            (self._create, 8), (self._restart, 1), (self._destroy, 1), (self._leave, 2),
+            (self._join, 1), (self._deliver, 22), (self._acknowledge, 10), (self._claim, 4),
+            (self._claim_first, 3), (self._pending, 6), (self._news, 2), (self._del, 1),
+        ]  # fmt: skip
+        sketch: Mix = [
+            (self._count_also, 40), (self._count, 40), (self._merge, 5), (self._del, 5),
+        ]  # fmt: skip
+        return {"stream": stream, "sketch": sketch}
+
+    def last_reads(self, family: str, key: str) -> list[Step]:
+        """See `Steps`."""
+        if family == "sketch":
+            return [self._count(key)]
+        return [self._range(key), self._pending(key)]
+
+    def _ask(
+        self,
+        kind: str,
+        opcode: Opcode,
+        key: str,
+        words: Sequence[Any] = (),
+        arguments: Sequence[Value] = (),
+        convert: Callable[[Any], Value] = plain,
+    ) -> Step:
+        command = (opcode, key.encode(), *words)
+        return on_key(kind, key, arguments, command, _or_code_word(convert))
+
+    def _id(self) -> int:
+        """Return one of the ids that were given last, or the next one."""
+        return max(self._made + self._dice.randrange(-8, 2), 1)
+
+    # -------------------------------------------------------------------- entries
+
+    def _add(self, key: str) -> Step:
+        self._made += 1
+        # Now and then behind what somebody else has added meanwhile.
+        id_ = max(self._made - self._dice.choice((0, 0, 0, 3)), 1)
+        value = f"{self._made}."
+        words = (1, int(TrimKind.NONE), 0, 0, 0, id_, 0, b"f", value.encode())
+        return self._ask("xadd", Opcode.XADD, key, words, (id_, value))
+
+    def _range(self, key: str) -> Step:
+        words = (0, 0, _HIGHEST, _HIGHEST, -1, 0)
+        return self._ask("xrange", Opcode.XRANGE, key, words, convert=_entries)
+
+    def _size(self, key: str) -> Step:
+        return self._ask("xlen", Opcode.XLEN, key)
+
+    def _read(self, key: str) -> Step:
+        id_ = self._id()
+        command = (Opcode.XREAD, 0, 1, key.encode(), id_, 0)
+        return on_key("xread", key, (id_,), command, _or_code_word(_of_first_key))
+
+    def _remove(self, key: str) -> Step:
+        id_ = self._id()
+        return self._ask("xdel", Opcode.XDEL, key, (id_, 0), (id_,))
+
+    def _trim(self, key: str) -> Step:
+        words = (int(TrimKind.LENGTH), 5, 0, 0)
+        return self._ask("xtrim", Opcode.XTRIM, key, words, (5,))
+
+    def _set_last(self, key: str) -> Step:
+        id_ = self._id()
+        return self._ask("xsetid", Opcode.XSETID, key, (id_, 0, None, None, None), (id_,))
+
+    # -------------------------------------------------------------------- the group
+
+    def _consumer(self) -> str:
+        return self._dice.choice(_CONSUMERS)
+
+    def _create(self, key: str) -> Step:
+        words = (_GROUP, 0, 0, None, 1)
+        return self._ask("xgroupcreate", Opcode.XGROUP_CREATE, key, words)
+
+    def _restart(self, key: str) -> Step:
+        return self._ask("xgroupsetid", Opcode.XGROUP_SETID, key, (_GROUP, 0, 0, None))
+
+    def _destroy(self, key: str) -> Step:
+        return self._ask("xgroupdestroy", Opcode.XGROUP_DESTROY, key, (_GROUP,))
+
+    def _join(self, key: str) -> Step:
+        """Add a consumer that never gets anything: only errors tell something."""
+        words = (_GROUP, b"idle")
+        return self._ask(
+            "xnews", Opcode.XGROUP_CREATECONSUMER, key, words, convert=lambda _: None
+        )._replace(kind="exists", convert=lambda reply: int(not _is_missing(reply)))
+
+    def _leave(self, key: str) -> Step:
+        consumer = self._consumer()
+        words = (_GROUP, consumer.encode())
+        return self._ask("xgroupleave", Opcode.XGROUP_DELCONSUMER, key, words, (consumer,))
+
+    def _deliver(self, key: str) -> Step:
+        consumer = self._consumer()
+        command = (
+            Opcode.XREADGROUP, 1, 0, _GROUP, consumer.encode(), 1, key.encode(), None, None
+        )  # fmt: skip
+        return on_key("xreadgroup", key, (consumer,), command, _or_code_word(_of_first_key))
+
+    def _acknowledge(self, key: str) -> Step:
+        id_ = self._id()
+        return self._ask("xack", Opcode.XACK, key, (_GROUP, id_, 0), (id_,))
+
+    def _claim(self, key: str) -> Step:
+        consumer, id_ = self._consumer(), self._id()
+        words = (_GROUP, consumer.encode(), 0, None, None, None, 0, 1, 0, 0, id_, 0)
+        return self._ask("xclaim", Opcode.XCLAIM, key, words, (consumer, id_))
+
+    def _claim_first(self, key: str) -> Step:
+        consumer = self._consumer()
+        words = (_GROUP, consumer.encode(), 0, 0, 0, 1, 1)
+        return self._ask(
+            "xautoclaim", Opcode.XAUTOCLAIM, key, words, (consumer,), lambda reply: plain(reply[1])
+        )
+
+    def _pending(self, key: str) -> Step:
+        words = (_GROUP, 0, 0, 0, _HIGHEST, _HIGHEST, 1000, None)
+        return self._ask(
+            "xpending", Opcode.XPENDING, key, words,
+            convert=lambda reply: tuple((plain(one[0]), plain(one[1])) for one in reply),
+        )  # fmt: skip
+
+    def _news(self, key: str) -> Step:
+        command = (Opcode.XINFO, int(InfoKind.NEWS), key.encode(), _GROUP, 0)
+        return on_key("xnews", key, (), command, _or_code_word(plain))
+
+    # -------------------------------------------------------------------- counts
+
+    def _count_also(self, key: str) -> Step:
+        elements = self._dice.sample(_ELEMENTS, self._dice.randrange(1, 3))
+        return self._ask("pfadd", Opcode.PFADD, key, encoded(elements), elements)
+
+    def _count(self, key: str) -> Step:
+        return self._ask("pfcount", Opcode.PFCOUNT, key)
+
+    def _merge(self, key: str) -> Step:
+        return self._ask("pfmerge", Opcode.PFMERGE, key)
+
+
+def _is_missing(reply: Any) -> bool:
+    return isinstance(reply, ErrorReply) and reply.message.startswith("ERR")
+
+
+def _or_code_word(convert: Callable[[Any], Value]) -> Callable[[Any], Value]:
+    """Return how to convert a reply: an error is its first word."""
+    return lambda reply: (
+        reply.message.split()[0] if isinstance(reply, ErrorReply) else convert(reply)
+    )
+
+
+def _entries(reply: Any) -> Value:
+    """Return entries as pairs of the first number of the id and the value."""
+    return tuple((int(id_.split(b"-")[0]), plain(fields[1])) for id_, fields in reply)
+
+
+def _of_first_key(reply: Any) -> Value:
+    """Return what was read of the only stream."""
+    return None if isinstance(reply, NoList) else _entries(reply[1])

@@ -1,0 +1,85 @@
+"""What must be true of the replies to one case."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from raftkv.kv.catalog.databases import MARK
+from tests.support.differential.compare import same, with_plain_zeros
+from tests.support.differential.replies import Failed, Simple
+from tests.support.sweep.cases import Case
+from tests.support.sweep.client import Outcome
+from tests.support.sweep.contexts import Context
+
+# A defect, or an outage; the cluster of the sweep has no faults.
+_NEVER = re.compile(
+    r"internal error|^(UNKNOWN (?!session expired)|CLUSTERDOWN|MOVED|NOTAPPLIED not)"
+)
+_QUOTE_EARLIER_REQUESTS = ("SLOWLOG|GET", "ACL|LOG")
+# The two servers answer up to a whole pipeline apart.
+_TOLERANCE = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
+
+
+def leaves(reply: Any) -> Iterator[Any]:
+    """Yield everything in a reply that is no array."""
+    if isinstance(reply, list):
+        for one in reply:
+            yield from leaves(one)
+    else:
+        yield reply
+
+
+def faults(case: Case, context: Context, outcome: Outcome) -> Iterator[str]:
+    """Yield what is wrong with our replies, whatever Redis would say."""
+    if outcome.failure and not _closes(case, outcome.replies):
+        yield outcome.failure
+    has_prefix = any(MARK in word for word in case.words)
+    for one in leaves([outcome.setup, outcome.replies, [reply for _, reply in outcome.contents]]):
+        if isinstance(one, Failed) and _NEVER.search(one.text) and not _is_redirect(case, one):
+            yield f"the error {one.text!r}"
+    if not has_prefix and case.row.name not in _QUOTE_EARLIER_REQUESTS:
+        for one in leaves(outcome.replies):
+            text = one if isinstance(one, bytes) else getattr(one, "text", b"")
+            if MARK in (
+                text if isinstance(text, bytes) else text.encode("utf-8", "surrogateescape")
+            ):
+                yield f"a database prefix in {text!r}"
+    if not context.is_restricted and any(isinstance(one, Failed) for one in outcome.setup):
+        yield f"its keys were not created: {outcome.setup}"
+    if context.wrapper == "once" and outcome.replies[:1] != outcome.replies[1:2]:
+        if not outcome.failure:
+            yield f"the repeated request got {outcome.replies[1:2]}"
+
+
+def _is_redirect(case: Case, reply: Failed) -> bool:
+    """Whether a follower names the leader for a command that it never forwards."""
+    return case.row.name in ("RAFT|MEMBER", "RAFT|TRANSFER") and reply.text.startswith("MOVED")
+
+
+def _closes(case: Case, replies: list[Any]) -> bool:
+    """Whether the connection ends after these replies, as the manual says."""
+    if case.row.name == "SELECT":
+        return any(isinstance(reply, Failed) for reply in replies)
+    return case.row.name == "QUIT" and Simple("OK") in replies
+
+
+def agree(name: str, theirs: Any, ours: Any) -> bool:
+    """Whether our reply to a command is that of Redis, as far as Redis defines it."""
+    if name in _TOLERANCE and type(theirs) is type(ours) is int and min(theirs, ours) > 0:
+        return abs(theirs - ours) <= _TOLERANCE[name]
+    if name.endswith("SCAN") and type(theirs) is type(ours) is list:
+        theirs, ours = ([cursor, sorted(page)] for cursor, page in (theirs, ours))
+    if name.startswith(("Z", "BZ")):
+        theirs, ours = with_plain_zeros(theirs), with_plain_zeros(ours)
+    return same(name.lower(), theirs, ours)
+
+
+def without_numbers(reply: Any) -> Any:
+    """Return a reply without the revisions, ids and times that differ from run to run."""
+    if isinstance(reply, list):
+        return [without_numbers(one) for one in reply]
+    if isinstance(reply, Failed):
+        return Failed(re.sub(r"\d+", "N", reply.text))
+    return min(reply, 2) if type(reply) is int else reply

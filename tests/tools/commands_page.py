@@ -1,0 +1,389 @@
+"""Makes docs/reference/commands.md from the command table, for `tests.tools.reference_pages`."""
+
+from __future__ import annotations
+
+from raftkv.server.command_table import CommandSpec, Kind
+from raftkv.server.commands.registry import standard_commands
+from tests.tools.absent_commands import absent_section
+
+HEAD = """\
+# Commands
+
+<!-- Written by `python -m tests.tools.reference_pages` from kv/catalog/table.py. -->
+
+Commands, replies and error texts follow Redis 7. This page explains the additions and differences,
+then lists every command. *Arity* includes the name; a negative number means "at least". *Where*
+says who executes the command:
+
+* `log`: the leader, through the log.
+* `read`: a node that the [read level](../concepts/guarantees.md#read-levels) allows. After
+  unanswered writes on the same connection, the read joins them in the log.
+* `slices`: as `read`, pausing for other clients. The connection's later requests wait.
+* `alone`: as `read`, one at a time per connection, because it takes milliseconds.
+* `watch`: as `read`, always linearizable.
+* `waits`: as `log`, but it may [block](#blocking-pops).
+* `here`: the node that is asked.
+
+## Transactions
+
+`MULTI` ... `EXEC`, including its reads, is one atomic log entry with one revision.
+
+`WATCH` remembers each key's modify revision (0 if it is missing), so it survives leader changes.
+Expiry counts as a change; creating and then deleting a missing key does not. While keys are
+watched, the connection's reads are linearizable.
+
+* Inside `MULTI`, a redirecting follower answers `MOVED`, then `EXECABORT`.
+* Of the `here` commands, only `PING`, `ECHO`, `SELECT` of the current database, `UNWATCH`,
+  `PUBLISH` and `SPUBLISH` may be queued. `KV EXEC`, `KV TXN` and session commands may not. Nor may
+  `KEYS`, `SCAN`, `KV GET ... REV`, `KV RANGE` and `KV HISTORY`, which could stall every node.
+* A transaction holds at most `limits.transaction_commands_max` commands and, with its watched keys,
+  must fit into one request.
+
+`KV TXN` compares and acts in one round trip, as in etcd ([example](../howto/recipes.md#locks)):
+
+```text
+KV TXN <compares> [<key> <target> <op> <operand>]...
+       <commands> [<words> <word>...]...    if all compares hold
+       <commands> [<words> <word>...]...    otherwise
+```
+
+Each list and command begins with its length. Targets are `VALUE`, `EXISTS` (1 or 0), `CREATE` and
+`MODIFY` (revisions) and `VERSION`; ops are `=`, `!=`, `<` and `>`. A missing key has revisions and
+version 0, and fails every `VALUE` compare. The reply holds 1 if all compares held (otherwise 0),
+the replies, and the resulting revision. Any syntax error rejects the whole request.
+
+`KV REVISIONS` and `KV EXEC` are stateless forms of `WATCH` and `MULTI`.
+
+## Revisions
+
+Each command, transaction or slice of expiries that changes the store gets the next revision.
+`KV GET` returns a map of `value` (a collection in full), `create_revision`, `modify_revision`,
+`version` and `type`, or null. With `REV`, an expired key is visible until the revision that removed
+it.
+
+`KV RANGE` returns keys in byte order, excluding `end`; an empty bound is open. The reply maps
+`revision`, `more`, `next` and `items`. An item is key, value, create revision, modify revision and
+version, or with `KEYSONLY` the key. While `more` is 1, repeat with `FROM next REV revision` for
+consistent pages. A page has `LIMIT` keys (default 1000, at most 10,000), or fewer above 1 MiB.
+`COUNT` only counts the range. To start at a key named `PREFIX`, use `FROM`.
+
+The history is [bounded](config.md#limits), and `FLUSHALL` clears it. Reading outside it gives
+`ERR revision N is compacted` or `is in the future`, with the nearest available revision.
+`KV HISTORY` returns `newest`, `oldest`, `events`, `bytes`, and the bounds `revisions_kept` and
+`bytes_kept`.
+
+## Exactly once
+
+A session makes writes [safe to resend](../howto/recipes.md#exactly-once-from-any-client):
+
+```text
+KV SESSION OPEN TTL 60000        -> 17
+KV ONCE 17 1 1 INCR visits       -> 42
+KV ONCE 17 1 1 INCR visits       -> 42
+KV OUTCOME 17 1                  -> applied, 42
+KV OUTCOME 17 2                  -> fenced
+KV SESSION KEEPALIVE 17          -> 1, or 0 if it has ended
+KV SESSION CLOSE 17
+```
+
+`KV ONCE session number lowest` takes one write to keys or leases, including `KV EXEC` and `KV TXN`.
+Numbers start at 1 and may arrive in any order. The first copy is executed; later ones get the same
+reply, even an error. `lowest` is the lowest number whose reply the client still needs; only results
+below it are freed. `fenced` means that the write never was and never will be executed.
+
+* A session belongs to the user who opened it; others get `NOPERM`. Only a user with all permissions
+  sees others' sessions in `LIST` and `INFO`. Deleting a user ends that user's sessions. A session
+  opened before the [upgrade](../howto/upgrade.md) to 0.3.0 took effect has no owner.
+* In an error or status reply, bytes that are not UTF-8 become U+FFFD. Values are not changed.
+* Below `lowest`, or without a live session, the reply is `UNKNOWN session expired`.
+* A session lives for its TTL (default one minute; one second to one day) after the last `ONCE`,
+  `OUTCOME` or `KEEPALIVE`, in [lease time](../concepts/guarantees.md#time).
+* A session holds 8192 numbers from `lowest` on, and 4 MiB of results. Up to 10,000 sessions share
+  256 MiB. Beyond that, new numbers and sessions are [refused](errors.md#reasons-of-notapplied).
+* A write whose result exceeds 1 MiB is undone.
+
+## Blocking pops
+
+Blocked clients, including stream readers, wait on the leader, and are served through the log in
+order of arrival. Timeouts are checked every 50 ms; `timing.request_timeout_ms` does not apply.
+Nothing blocks inside a transaction.
+
+* **Delivery is at most once.** An element may be lost if the pop ends with `UNKNOWN`, or the client
+  disconnects before the leader notices. To avoid that, use `BLMOVE`, and remove the element when
+  the work is done.
+* Losing the leader closes waiting connections on every node, so that libraries reconnect. The pop
+  may have been executed.
+* A leader that steps down redirects and disconnects its waiters, or proxies them with their
+  remaining timeout. A stopping node answers `NOTAPPLIED shutting down`.
+* `CLIENT UNBLOCK` affects only the same node's clients.
+* A key that changes its type during the wait counts as empty.
+
+## Streams and places
+
+* Generated ids and delivery times use log time.
+* `XREAD` asks the leader at every read level. When a proxied wait moves to a new leader, `$` is
+  evaluated again: pass your last id to miss nothing.
+* Trimming with `~` is exact.
+* Distances are identical on all nodes, but their last digit may differ from Redis'.
+
+## Fields that expire
+
+The `HEXPIRE` family follows Redis 7.4; `HGETEX`, `HSETEX` and `HGETDEL` follow Redis 8.0. Fields
+expire by log time, and watches see a `put` of the key. Argument errors take precedence over
+`WRONGTYPE`. If all fields have deadlines, `INFO` counts the hash as expiring, and events report the
+last deadline as the key's.
+
+## Dumps
+
+`RESTORE` reads dumps of Redis up to 7.4. Reading raftkv's `DUMP` needs Redis 5, 7.0 for streams, or
+7.4 for expiring fields.
+
+* A bad payload takes precedence over `BUSYKEY`.
+* The unpacked value must fit `limits.request_bytes_max` and `limits.request_arguments_max`. A
+  stream's group counts as 32 arguments, a consumer as 8.
+* Point Redis' `MIGRATE` at the leader, or use proxy routing.
+
+## Memory limit
+
+`limits.maxmemory` bounds `used_memory_dataset` in `INFO`; `used_memory` is the whole process,
+including log, buffers and snapshots. So that all nodes refuse the same writes, data counts as its
+bytes plus a fixed overhead: 290 per key, 112 per deadline, 170 per hash field, 150 per field
+deadline, 42 per list element, 100 per set member, 220 per sorted set member, and 160 per stream
+entry, plus 41 per word and 220 if pending. Small values really take 0.8 to 1.2 times that.
+
+Nothing is evicted. Above the limit, commands that may need memory get `OOM`, and transactions
+containing one `EXECABORT`. The check comes first, so one command can overshoot. A transaction or
+script that would exceed the limit by more than 64 MiB is undone. Without the limit, nothing bounds
+the data.
+
+Scripts follow Redis' rules and are never cut in half. Above the limit, a script's first write is
+refused if it may need memory; after a write, the script goes on. A function, or a script that
+begins with `#!lua`, is refused before it starts unless it has the flag `allow-oom` or `no-writes`.
+
+Changing a long string copies it. So once the commands of one log entry have written 64 MiB, they
+may return only 64 MiB more of long strings; a command past that, or its transaction, fails without
+effect.
+
+## Compare and set
+
+`SET` and `DELEX` take `IFEQ old` or `IFNE old`, as in Redis 8.4, but no digests (`IFDEQ`, `IFDNE`).
+For `SET`, a missing key satisfies only `IFNE`, and a failed condition returns null unless `GET` is
+given. Conditions exclude `NX` and `XX`, and require a string.
+
+## Leases
+
+A [lease](../concepts/guarantees.md#leases) is a renewable time to live that keys share. When it
+expires or is revoked, they all vanish at once.
+
+```text
+KV LEASE GRANT 10000       -> 42, the id
+KV SET lock:a me LEASE 42
+KV LEASE KEEPALIVE 42      -> 10000, the remaining milliseconds
+```
+
+* A lease lives for 100 ms to 365 days. Ids range from 1 to 2^53 - 1, and are random unless `ID`
+  gives one.
+* `TTL` returns `id`, `ttl_ms`, `remaining_ms`, `key_count`, and with `KEYS` also `keys`; for a
+  missing lease, null. A lease may have keys in several databases: `key_count` counts all, and
+  `keys` lists those of the selected one. `LIST` returns up to 1000 ids per page.
+* `REVOKE` needs write permission on every key of the lease.
+* Lease commands work in transactions. Leases and bindings have no revision.
+* An ended lease's keys are removed in slices; only then can its id be reused.
+* A key has at most one lease. Replacing the key detaches it, just as it clears a time to live;
+  `KEEPTTL`, partial updates, `EXPIRE` and `PERSIST` do not. `RENAME` keeps the lease, and a copy
+  has none. A key that also has a deadline ends with whichever comes first.
+
+## Scripts
+
+Scripts run Lua 5.1 with Redis' libraries. Their effects are replicated,
+[not their code](../adr/0038-scripts-run-on-the-leader.md). Every node knows all functions, all
+loaded scripts, and the last 500 of `EVAL`.
+
+* A script, function or library load may take `timing.script_timeout_ms` and 64 MiB. Then it fails
+  without effect, so `SCRIPT KILL` never finds one. Other clients wait meanwhile. The scripts of one
+  transaction may take three times as long together.
+* A script, or all of a transaction, may change and publish `limits.request_bytes_max`. The replies
+  of pipelined scripts may have `limits.output_buffer_bytes_max` together. Inside `MULTI` and
+  `KV ONCE`, each is limited to 1 MiB. A script past one of these limits fails without effect.
+* `redis.call` accepts no `KV` commands, and of the `here` commands only `PING`, `ECHO`, `TIME` (log
+  time), `PUBLISH` and `SPUBLISH`. Publishing reports 0 receivers, and happens after the script
+  takes effect.
+* A library's variables may be lost at any time. `FUNCTION RESTORE` is atomic.
+
+## Databases
+
+Keys, ranges, watches and tracking belong to the selected database, 0 to 15. Channels, leases,
+sessions, revisions and users are shared.
+
+* A refused `SELECT` closes the connection. `SWAPDB` handles
+  [up to 10,000 keys](../adr/0039-a-database-is-a-part-of-the-name.md).
+* In database 0, key names that begin with the bytes `fe 00 64 62 00 fe 9d 8e` are reserved: such
+  keys cannot be created. Values may hold any bytes.
+* For the `raftkv export` of 0.2.0, a user who may read all keys can read those of other databases
+  from database 0 by their [stored names](store-formats.md#opcodes), though not in scripts. There,
+  `KV LEASE TTL ... KEYS` and `KV RANDOMKEY` return such names too.
+* If an earlier release stored such a key, and its next byte is `81` to `8f`, it is in database 1 to
+  15, without these nine bytes. Any other stays in database 0, where it can be read, renamed and
+  deleted; `KEYS` and `SCAN` find it by a pattern that begins with the eight bytes.
+
+## Users
+
+[Access rules](../security.md#users) differ from Redis in these ways:
+
+* `KV` and `RAFT` have their own categories. Wrappers such as `KV EXEC` are judged by their
+  contents, and keys by name, in any database.
+* `KEYS`, `SCAN`, `MONITOR` and keyspace events omit keys that the user may not read. `RANDOMKEY`,
+  `KV RANGE`, prefix watches and `BCAST` tracking need a rule covering every key they could reveal.
+* Changes affect open connections: they must log in once `default` needs a password, and close if
+  they listen to something now forbidden. One forbidden command fails the whole `EXEC`.
+* `ACL LIST` and `ACL GETUSER` show command rules in the order given, and passwords as `$` and a
+  salted hash. `ACL SETUSER` accepts both that and Redis' `#` hash.
+* `ACL LOG` is per node. Refusals in scripts, and of sessions and leases, appear on the leader,
+  without the client's address.
+* `ACL SAVE` and `ACL LOAD` do nothing.
+
+## Watches
+
+`KV WATCH` reports every change to a key or prefix **exactly once, in order**, on any node. It
+starts at `FROM`, past or future, or else after that node's newest revision. `PREV` adds previous
+values. The reply holds the `watch` number and the `revision` after which it starts.
+
+Each revision is one message, with one event per key. In RESP2, the connection becomes a subscriber.
+
+```text
+RESP3   >5 "kv-watch" <watch> "events" <revision> [<event> ...]
+        >4 "kv-watch" <watch> "progress" <revision>
+        >5 "kv-watch" <watch> "compacted" <oldest> <reached>
+RESP2   *3 "message" "kv-watch:<watch>" ["events" <revision> [<event> ...]]       and so on
+event   [<kind> <key> <type> <value> <deadline> <create revision> <version> <previous value>]
+```
+
+The kind is `put` (also for a changed deadline), `delete` or `expire` (also when a lease ends). Only
+strings carry values. Deadlines are Unix milliseconds. Absent fields are null or 0.
+
+* `progress` confirms delivery up to a revision. It comes within 5 seconds of unrelated changes, and
+  before the reply to `KV PROGRESS`.
+* Slow clients are served from the [history](../adr/0024-a-bounded-history.md). If they fall out of
+  it, the watch ends with `compacted`, naming the oldest available and the last delivered revision.
+* If a message's values would exceed a quarter of `limits.output_buffer_bytes_max` and
+  `limits.value_bytes_max`, all are null: use `KV GET ... REV`.
+* Unless `durability.sync` is `always`, a quorum's power cut may undo reported changes and reuse
+  their revisions. Watchers must then start over.
+* `KV UNWATCH` returns how many watches it ended; no message follows. `RESET` ends them, too.
+* A node that is cut off reports nothing new; `RAFT STALENESS` reveals that.
+
+**Keyspace notifications** are delivered at most once, by each node on which you set
+`notify-keyspace-events`. They name the effect, not the command: `set`, `hset`, `hdel`, `rpush`,
+`lpop`, `sadd`, `srem`, `zadd`, `zrem`, `expire`, `persist`, `del`, `expired` or `new`. So `INCR` is
+a `set`, and `RENAME` a `del` and a `set`.
+
+## Publish and subscribe
+
+Messages reach subscribers on all nodes **at most once**, in each publisher's order. A node misses
+them while its link is down or has a quarter of `limits.peer_queue_bytes_max` queued; metrics count
+such losses. `PUBLISH` and `PUBSUB` count only local subscribers.
+
+* Publishing and subscribing wait for the connection's earlier replies, so a subscriber can read the
+  write it hears about. Nothing is published after `UNKNOWN`, even from `MULTI`.
+* Every node serves shard channels.
+* A pattern has at most 1024 bytes, a channel `limits.key_bytes_max`.
+
+## Client-side caching
+
+Every node supports all modes of `CLIENT TRACKING`. Cached values may be as old as a `stale` read.
+
+* Everything is invalidated after `FLUSHALL`, when more than 1000 keys change at once or changes
+  outrun the history, and repeatedly while the node has no leader or may lag by more than the
+  longest election timeout.
+* Unlike in Redis, databases are separate: `BCAST` covers those that the connection has selected
+  since it turned tracking on.
+* `NOLOOP` has no effect, because the log does not record authors.
+* Above 64 MiB of tracked keys, a node invalidates the oldest.
+
+## Slow requests
+
+`SLOWLOG` and `LATENCY` measure whole milliseconds from request to reply on the client's node,
+including waits for disks and peers. Requests executed together appear as the first of them.
+Blocking waits and immediate answers, such as `PING` and weaker reads, are not measured.
+
+`LATENCY` knows one event, `command`, and one histogram, `write`, for writes that this node
+proposed. Commands run in batches, so `INFO commandstats` has no durations. Statistics and `MONITOR`
+show `KV ONCE` as the write inside it.
+
+## Other differences from Redis
+
+* `WAIT` immediately returns the size of a majority, minus the leader.
+* `UNLINK` equals `DEL`. Key use is not tracked: `TOUCH` only counts, `OBJECT IDLETIME` is 0,
+  `OBJECT FREQ` is refused, and `RESTORE` ignores both options.
+* `CLIENT NO-EVICT`, `CLIENT NO-TOUCH` and `ASKING` do nothing.
+* `MONITOR` and `CLIENT PAUSE` cover only this node's clients. `MONITOR` shows requests on arrival,
+  cuts words after 4096 bytes, and is subject to `limits.push_buffer_bytes_max`.
+* `CLIENT LIST` shows only the caller's subcommand. There and in `MEMORY STATS`, unknown sizes are 0
+  and ratios 1.
+* `CONFIG SET` changes `maxclients`, `maxmemory-clients`, `timeout`, `tcp-keepalive`,
+  `notify-keyspace-events`, `slowlog-log-slower-than`, `slowlog-max-len`,
+  `latency-monitor-threshold` and
+  [user and address limits](../security.md#limits-of-users-and-addresses) until the node stops. It
+  ignores irrelevant settings such as `hz`, and refuses to change those that clients may rely on,
+  such as `appendfsync`. `CONFIG GET` shows the values in force.
+* `SAVE`, `BGSAVE`, `LASTSAVE` and the `rdb_` fields of `INFO` refer to this node's snapshots;
+  writes are safe without them. Replication offsets count log entries. Hits and misses are per node.
+* `SENTINEL` names the leader as master `raftkv`. Every node publishes `+switch-master`, `+slave`,
+  `+sdown` and `-sdown`. Sentinel clients need proxy routing, because they omit `READONLY`.
+* `SORT` compares bytes for ties and for `ALPHA`.
+* One shard owns all slots, so the server never answers `CROSSSLOT`.
+"""
+
+TITLES = {
+    "string": "Strings",
+    "generic": "Keys",
+    "hash": "Hashes",
+    "list": "Lists",
+    "set": "Sets",
+    "sorted-set": "Sorted sets",
+    "stream": "Streams",
+    "geo": "Places",
+    "hyperloglog": "Approximate counts",
+    "bitmap": "Bits",
+    "transactions": "Transactions on a connection",
+    "kv": "Revisions, conditions and leases",
+    "pubsub": "Messages",
+    "scripting": "Lua scripts",
+    "sessions": "Writes that are executed once",
+    "server": "Server",
+    "connection": "Connection",
+    "cluster": "Cluster",
+    "raft": "raftkv",
+    "sentinel": "Sentinel",
+}
+PLACES = {
+    Kind.LOCAL: "here",
+    Kind.READ: "read",
+    Kind.WRITE: "log",
+    Kind.SLICED: "slices",
+    Kind.ALONE: "alone",
+    Kind.WATCH: "watch",
+    Kind.BLOCKING: "waits",
+}
+
+
+def _place(spec: CommandSpec) -> str:
+    return "" if spec.subcommands and spec.low > 1 else PLACES[Kind(spec.kind)]
+
+
+def _row(spec: CommandSpec) -> str:
+    name = spec.name.upper().replace("|", " ")
+    usage = f"{name} {spec.syntax}".strip().replace("|", "\\|")
+    return f"| `{usage}` | {spec.arity} | {_place(spec)} | {spec.summary}. |\n"
+
+
+def commands_page() -> str:
+    """The whole page."""
+    specs = list(standard_commands().all())
+    parts = [HEAD, absent_section({spec.name for spec in specs})]
+    for group, title in TITLES.items():
+        parts.append(
+            f"\n## {title}\n\n| command | arity | where | what it does |\n|---|---|---|---|\n"
+        )
+        parts += [_row(spec) for spec in specs if spec.group == group]
+    return "".join(parts)

@@ -1,0 +1,300 @@
+"""Writes logs that use every opcode of a release, with the state hashes that it computed.
+
+The logs of `write_logs` hold what the simulator happens to send. These are built on purpose:
+every command in two databases, scripts, users, sessions, leases, a full store, a history that is
+trimmed, and large collections. Run it in a checkout of the release:
+
+    PYTHONPATH=. python write_command_logs.py log-3-commands.bin
+
+Layout of the file: zlib over a MessagePack map from the name of a log to
+`[[[payload, state hash], ...], hash of the final snapshot, [index, snapshot at that index]]`.
+"""
+
+import shlex
+import sys
+import zlib
+from pathlib import Path
+
+import msgspec
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
+from raftkv.kv.algorithms.hash_slots import key_slot
+from raftkv.kv.apply import chunked_commands
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import prefix_of
+from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
+from raftkv.kv.catalog.request_keys import qualify
+from raftkv.kv.commands.acl import PreparedRequest
+from raftkv.kv.lua.dry_run import has_script
+from raftkv.kv.store import KvStore
+from raftkv.server.commands.registry import standard_commands
+from tests.differential.test_stream_groups import drawn as stream_request
+from tests.support.differential.catalog import CATALOG
+from tests.support.differential.draw import Draw
+from tests.support.kv.driver import scripting
+from tests.tools.golden.write_replies import OWN, later_requests
+
+START_MS = 1_700_000_000_000
+CALL = b"return redis.pcall(unpack(ARGV))"
+TABLE = standard_commands()
+LIMITS = Limits()
+
+
+class Log:
+    """A store, and the entries that it has applied."""
+
+    def __init__(self):
+        self.store = KvStore()
+        self.scripts = scripting()
+        self.entries = []
+        self.snapshot = None
+        self.now_ms = 0
+        self.append([(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+
+    def parse(self, request, database=0):
+        """Return the command for a request, or None if it is refused before the log."""
+        words = split(request) if isinstance(request, str) else list(request)
+        try:
+            TABLE.resolve(words)
+            words = qualify(words, database) if database else words
+            return TABLE.resolve(words).parse(PreparedRequest(words), LIMITS)
+        except CommandError:
+            return None
+
+    def send(self, *requests, database=0, forwarded=False):
+        """Apply requests as one entry, and return their results."""
+        commands = [one for one in (self.parse(one, database) for one in requests) if one]
+        if forwarded:
+            commands.insert(0, (int(Opcode.MARK), b"n2 %d" % len(self.entries)))
+        return self.append(commands, forwarded=forwarded) if commands else []
+
+    def append(self, commands, *, forwarded=False):
+        self.now_ms += 7
+        stamp = (START_MS + self.now_ms, self.now_ms, len(self.entries))
+        if any(map(has_script, commands)):
+            rehearsal = self.store.rehearse(self.scripts, stamp, cluster_version.NEWEST)
+            commands = [rehearsal.perform(one, keeps_answer=forwarded).command for one in commands]
+            rehearsal.close()
+        payload = encode_batch(*stamp, commands)
+        try:
+            results = self.store.apply(len(self.entries) + 1, payload)
+        except UnicodeEncodeError:
+            # 0.2.0 stops at an error text that is not UTF-8, so it has no hash for this entry.
+            self.store = KvStore()
+            for index, (earlier, _) in enumerate(self.entries, 1):
+                self.store.apply(index, earlier)
+            return []
+        assert not self.store.alarms, commands
+        self.entries.append((payload, self.store.state_hash))
+        return results
+
+    def take_snapshot(self):
+        self.snapshot = (len(self.entries), b"".join(self.store.start_image().slices()))
+
+    def finish(self):
+        image = self.store.start_image()
+        for _ in image.slices():
+            pass
+        return self.entries, image.image_hash, self.snapshot
+
+
+def split(line):
+    """Split a request as a shell does; `<3>` stands for the prefix of database 3."""
+    return [word.encode().replace(b"<3>", prefix_of(3)) for word in shlex.split(line)]
+
+
+def transaction(*requests):
+    words = [split(one) if isinstance(one, str) else one for one in requests]
+    counted = [word for one in words for word in (b"%d" % len(one), *one)]
+    return [b"KV", b"EXEC", b"0", b"%d" % len(words), *counted]
+
+
+def script(text):
+    return [b"EVAL", text.encode(), b"0"]
+
+
+def send_drawn(log, seed, rounds, databases):
+    """Send every command of Redis: plain, in a transaction, in a script and in KV ONCE."""
+    database = 0
+    draw = Draw(seed, lambda key: log.store.execute((int(Opcode.TYPE), prefix_of(database) + key)))
+    (session,) = log.send("KV SESSION OPEN TTL 600000")
+    for _ in range(rounds):
+        for name, make in CATALOG.items():
+            database = draw.random.choice(databases)
+            words = [*name.upper().encode().split(), *make(draw)]
+            command, chance = log.parse(words, database), draw.random.random()
+            if chance < 0.15:
+                words = transaction(words, "INCR counter")
+            elif chance < 0.3:
+                words = [b"EVAL", CALL, b"0", *words]
+            elif chance < 0.45 and command and command[0] in ONCE_OPCODES:
+                number = b"%d" % len(log.entries)
+                words = [b"KV", b"ONCE", b"%d" % session, number, number, *words]
+            log.send(words, database=database, forwarded=draw.chance(0.2))
+
+
+def every_command():
+    log = Log()
+    for line in OWN.strip().splitlines():
+        log.send(line.encode().split())
+    send_drawn(log, 1, 4, (0, 0, 3))
+    for database in (3, 0):
+        log.send("FLUSHDB", "FUNCTION FLUSH", database=database)
+        for words in later_requests():
+            log.send(words, database=database)
+    log.send("SET held v", "KV LEASE GRANT 900000 ID 5", "KV LEASE ATTACH 5 held")
+    log.append([(int(Opcode.EXPIRE_IF), b"held", b"v", 900_000, 0), (int(Opcode.CHECKPOINT),)])
+    log.append([(int(Opcode.MEMORY_HELP),), (int(Opcode.COUNTKEYSINSLOT), key_slot(b"held"))])
+    record = derive(redis_hash(b"password"), bytes(SALT_BYTES))
+    log.append([(int(Opcode.ACL_SETUSER), b"pay", b"on", b"$" + record, b"~pay:*", b"+@all")])
+    first, *others = chunked_commands.cut(
+        log.parse("RPUSH parted " + "element " * 40), 1, lambda: 100
+    )
+    log.append([first])
+    log.take_snapshot()
+    for part in others:
+        log.append([part])
+    log.append([(int(Opcode.WHOLE), 1), (int(Opcode.WHOLE), 2)])
+    log.send("ACL LIST", "FUNCTION LIST", "KV SESSION LIST", "KV LEASE LIST", "XINFO STREAM s FULL")
+    send_drawn(log, 2, 3, (0, 3, 15))
+    log.now_ms += 1_000_000
+    log.send("KV SESSION LIST", "KV LEASE LIST", "DBSIZE")
+    return log
+
+
+def streams():
+    log = Log()
+    draw = Draw(3, lambda _: "stream")
+    for database in (0, 3):
+        for key in "ab":
+            for group in "gh":
+                log.send(f"XGROUP CREATE {key} {group} 0 MKSTREAM", database=database)
+    for number in range(900):
+        words = stream_request(draw)
+        # Their loss would cause errors that 0.2.0 cannot hash in database 3.
+        keeps_groups = words[0] not in (b"DEL", b"COPY") and words[1] != b"DESTROY"
+        log.send(words, database=3 if keeps_groups and number % 3 == 0 else 0)
+        if number % 50 == 0:
+            log.send("XINFO STREAM a FULL", "XINFO CONSUMERS b g")
+        if number == 450:
+            log.take_snapshot()
+    return log
+
+
+def databases():
+    """Commands on whole databases, and keys and values that contain a database prefix."""
+    log = Log()
+    whole = ("DBSIZE", "RANDOMKEY", "RANDOMKEY", "KEYS *", "SCAN 0", "KV RANGE '' ''")
+    for database in (0, 3, 5):
+        log.send(*(f"SET k{number} v<3>{number}" for number in range(30)), database=database)
+        log.send("RPUSH l <3>a b <3>c", "ZADD z 1 <3>m 2 n", "XADD s 1 f <3>v", database=database)
+    log.send("SET <3>inner 1", "GET <3>k1", "KV RANGE k <3>l")
+    log.send("SET <3>inner 2", "KV RANGE PREFIX k LIMIT 3", database=3)
+    log.take_snapshot()
+    for database in (0, 3, 5, 7):
+        log.send(*whole, database=database)
+        pops = ("BLPOP l 0", "LMPOP 1 l LEFT", "BZPOPMIN z 0", "XREAD STREAMS s 0", "GET k1")
+        log.send(transaction(*pops, "DBSIZE", "RANDOMKEY"), database=database)
+        keys = "return {redis.call('RANDOMKEY'), redis.call('GET', 'k2'), redis.call('INCR', 'n')}"
+        log.send(transaction(script(keys)), script(keys), database=database, forwarded=True)
+        log.send("MOVE k3 7", "COPY k4 c DB 0", "SORT l BY k* GET k* STORE o", database=database)
+    for line in ("SWAPDB 0 3", "SWAPDB 5 9", "KV FLUSHDB 3", "FLUSHDB", "FLUSHALL"):
+        log.send(line, "KV HISTORY", *(f"KV DBSIZE {number}" for number in (0, 3, 5, 9)))
+    return log
+
+
+def full_store():
+    """Transactions and scripts that begin below `maxmemory`, cross it, or begin above it."""
+    log = Log()
+    (session,) = log.send("KV SESSION OPEN TTL 600000")
+    log.append([(int(Opcode.LIMIT_DATASET), 20_000)])
+    grow = [f"SETRANGE big{number} 400000 x" for number in range(8)]
+    move = script("return redis.call('RPUSH', 'active', redis.call('LPOP', 'wait'))")
+    fill = script("for n = 0, 7 do redis.call('SETRANGE', 'big' .. n, 400000, 'x') end")
+    shrink = "DEL " + " ".join(f"big{number}" for number in range(8))
+    once = split(f"KV ONCE {session}")
+    for number, crossing in enumerate((grow, [transaction(*grow)], [fill], [transaction(fill)])):
+        log.send("RPUSH wait a b c d e f")
+        log.send(*crossing, "SET after 1", "DBSIZE")
+        if number == 0:
+            log.take_snapshot()
+        for request in (
+            split("SET k v"),
+            move,
+            script("#!lua flags=allow-oom\nreturn redis.call('SET', 'k', 'v')"),
+            script("#!lua\nreturn redis.call('LPOP', 'wait')"),
+            transaction("LPOP wait", "SET k v"),
+            transaction("LPOP wait", "GET k"),
+            transaction(move),
+            split("KV TXN 1 k EXISTS = 0 1 3 SET k v 1 2 DEL k"),
+        ):
+            log.send(request, "LLEN wait", forwarded=number % 2 == 1)
+            numbered = [*once, *[b"%d" % len(log.entries)] * 2, *request]
+            log.send(numbered, numbered)
+        log.send(shrink, "SET k v")
+    send_drawn(log, 4, 1, (0, 3))
+    log.send(grow[0])
+    send_drawn(log, 5, 1, (0, 3))
+    log.send(shrink)
+    log.append([(int(Opcode.LIMIT_DATASET), 0)])
+    return log
+
+
+def trimmed_history():
+    """Entries that exceed the bounds of the history, and read it before they end."""
+    log = Log()
+    log.send("SETRANGE bitmap 300000 x", "RPUSH list " + "element " * 500)
+    for revisions_kept, bytes_kept in ((10_000, 64 << 20), (20, 1 << 20), (500, 2000), (0, 0)):
+        log.append([(int(Opcode.COMPACT), 1, revisions_kept, bytes_kept)])
+        first = log.store.revision + 1
+        past = ("KV HISTORY", f"KV GET n REV {first}", f"KV RANGE PREFIX n REV {first + 9}")
+        bits = [f"SETBIT bitmap {first + number} 1" for number in range(250)]
+        log.send("INCR n", *bits, *past)
+        log.send(*past)
+        log.send(transaction(*bits[:9], "INCR n"), *["RPUSH list x", "SET n 1"] * 30, *past)
+        log.send(*(f"SET n{number % 9} {number}" for number in range(2500)), *past)
+        log.send(*past)
+        if bytes_kept == 2000:
+            log.take_snapshot()
+    return log
+
+
+def large_collections():
+    """Bulk commands, whose results depend on the order in which they visit the elements."""
+    log = Log()
+    count = 20_000
+    names = " ".join(map(str, range(count)))
+    scored = " ".join(f"{int(name) % 7} {name}" for name in names.split())
+    log.send("SADD t 1 2 3 x", "XGROUP CREATE x g 0 MKSTREAM")
+    log.send(*(f"XADD x {number} f v" for number in range(1, 3001)))
+    log.send("XREADGROUP GROUP g a COUNT 2000 STREAMS x >", "XREADGROUP GROUP g b STREAMS x >")
+    log.send("XDEL x " + " ".join(map(str, range(5, 3000, 11))))
+    # Without the history, which would hold every version of the stream.
+    log.append([(int(Opcode.COMPACT), log.store.revision, 10_000, 64 << 20)])
+    log.take_snapshot()
+    log.send(f"ZADD z {scored}", "ZRANGE z 0 9", "SORT z BY nosort STORE l", f"SADD s {names}")
+    log.send("PFADD p " + " ".join(map(str, range(4000))))
+    for line in (
+        *("SUNIONSTORE d s t", "SMEMBERS d", "SPOP d 9000", "SDIFFSTORE e s d", "SINTER s e"),
+        *("SUNION t s", "SRANDMEMBER t -30000", "SRANDMEMBER s 18000", "PFMERGE q p p"),
+        *("ZUNIONSTORE u 2 z s WEIGHTS 2 3", "ZINTER 2 u z WITHSCORES", "ZDIFF 2 z d"),
+        *("ZRANDMEMBER z -20000", "ZPOPMIN u 9000", "SORT l DESC", "SORT s ALPHA STORE o"),
+        *("SORT l BY missing:* DESC", "SORT z BY missing:* ALPHA", "PFCOUNT q"),
+        *("XREADGROUP GROUP g a STREAMS x 0", "XAUTOCLAIM x g c 0 0 COUNT 1500"),
+        "XCLAIM x g d 0 " + " ".join(map(str, range(1000, 2500, 2))),
+        "XACK x g " + " ".join(map(str, range(1, 3000, 3))),
+        *("XPENDING x g", "XGROUP DELCONSUMER x g c", "XTRIM x MAXLEN 700", "XGROUP SETID x g 0"),
+        *("XREADGROUP GROUP g e STREAMS x >", "XINFO STREAM x FULL COUNT 0", "MEMORY USAGE x"),
+    ):
+        log.send(line, "KV HISTORY")
+    return log
+
+
+LOGS = (every_command, streams, databases, full_store, trimmed_history, large_collections)
+
+if __name__ == "__main__":
+    logs = {make.__name__: make().finish() for make in LOGS}
+    Path(sys.argv[1]).write_bytes(zlib.compress(msgspec.msgpack.encode(logs), 9))

@@ -1,0 +1,66 @@
+"""Writes a log with the state hashes that a version found, to be replayed by later ones.
+
+Results are a part of the log format: a node that answers an old entry in another way than
+the version that wrote it has another state hash than its peers, and stops. So each
+released version leaves a log behind, made by its own simulator with all kinds of
+commands. To be run in a checkout of that version, with its own packages:
+
+    PYTHONPATH=. python write_logs.py log.bin 1 2 3
+
+Layout of the file: zlib over a MessagePack array of `[[payload or nil, state hash], ...]`
+and the hash of the image behind the last entry, for each seed.
+"""
+
+import sys
+import zlib
+from pathlib import Path
+
+import msgspec
+
+from raftkv.kv.store import KvStore
+from tests.support.sim.run import run_seed
+
+ENTRIES_MAX = 700
+
+
+def record(seed):
+    """Return what the nodes of one simulated cluster applied, in the order of the log."""
+    entries = {}
+    apply, skip = KvStore.apply, KvStore.skip
+
+    def applied(store, index, payload, commands=None):
+        results = apply(store, index, payload, commands)
+        entries[index] = bytes(payload)
+        return results
+
+    def skipped(store, index):
+        skip(store, index)
+        entries[index] = None
+
+    KvStore.apply, KvStore.skip = applied, skipped
+    try:
+        run_seed(seed)
+    finally:
+        KvStore.apply, KvStore.skip = apply, skip
+    return [entries[index] for index in sorted(entries)][:ENTRIES_MAX]
+
+
+def replay(payloads):
+    """Return each entry with the state hash behind it, and the hash of the image at the end."""
+    store = KvStore()
+    entries = []
+    for index, payload in enumerate(payloads, 1):
+        if payload is None:
+            store.skip(index)
+        else:
+            store.apply(index, payload)
+        entries.append((payload, store.state_hash))
+    image = store.start_image()
+    for _ in image.slices():
+        pass
+    return entries, image.image_hash
+
+
+if __name__ == "__main__":
+    logs = [replay(record(int(seed))) for seed in sys.argv[2:]]
+    Path(sys.argv[1]).write_bytes(zlib.compress(msgspec.msgpack.encode(logs), 9))

@@ -1,0 +1,225 @@
+"""Writes what a release replied to many requests, to be compared with later ones.
+
+A program goes on working when its commands still take what they took and still mean the
+same. So each release leaves a transcript: a few thousand requests with all options of all
+commands on data, wrong ones among them, and the bytes of the replies. To be run in a
+checkout of that release:
+
+    PYTHONPATH=. python write_replies.py replies.bin
+
+Layout of the file: zlib over a MessagePack array of `[protocol, [word, ...], reply]`.
+"""
+
+import shlex
+import sys
+import zlib
+from pathlib import Path
+
+import msgspec
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.commands.acl import PreparedRequest
+from raftkv.resp.encoder import encode
+from tests.support.differential.catalog import CATALOG
+from tests.support.differential.draw import Draw
+from tests.support.differential.store_under_test import StoreUnderTest
+from tests.support.kv.driver import apply
+
+START_MS = 1_700_000_000_000
+ROUNDS = 16
+# Of the commands that Redis does not have, which the catalogue does not draw.
+OWN = """
+KV SET a 1
+KV SET a 2 IFEQ 1
+KV SET a 3 IFNE 3 PX 100000
+KV SET a 4 IFEQ 9
+KV GET a
+KV GET missing
+KV GET a REV 1
+KV REVISIONS a missing
+KV EXEC 0 2 3 SET b 1 2 GET b
+KV EXEC 1 b 0 1 2 GET b
+KV TXN 1 a VALUE = 3 1 3 SET a 5 1 2 GET a
+KV TXN 1 a EXISTS = 0 1 2 DEL a 1 2 GET a
+KV TXN 2 a VERSION > 1 a MOD > 1 1 2 GET a 0
+KV TXN 1 a CREATE = 1 1 2 GET a 0
+KV RANGE
+KV RANGE a
+KV RANGE a z
+KV RANGE a z LIMIT 1 KEYS
+KV RANGE PREFIX a COUNT
+KV RANGE a z REV 3
+KV RANGE a z FROM b
+KV HISTORY
+KV LEASE GRANT 10000 ID 77
+KV LEASE GRANT 10000 ID 77
+KV LEASE GRANT 0
+KV SET leased v LEASE 77
+KV SET leased v LEASE 78
+KV LEASE ATTACH 77 a missing
+KV LEASE DETACH a
+KV LEASE TTL 77
+KV LEASE TTL 77 KEYS
+KV LEASE LIST
+KV LEASE KEEPALIVE 77
+KV LEASE KEEPALIVE 78
+KV LEASE REVOKE 77
+KV GET leased
+KV SESSION OPEN TTL 60000
+KV SESSION LIST
+KV ONCE 1 1 1 INCR n
+KV ONCE 1 1 1 INCR n
+KV ONCE 1 2 2 LPUSH l x y
+KV OUTCOME 1 2
+KV OUTCOME 1 3
+KV ONCE 1 3 2 INCR n
+KV SESSION INFO 1
+KV SESSION KEEPALIVE 1
+KV SESSION CLOSE 1
+KV ONCE 1 4 4 INCR n
+KV WRONG
+"""
+# Commands that 0.2.0 added and that are not drawn either; quoted as in a shell.
+LATER = r"""
+HSETEX h PX 900000 FIELDS 3 a 1 b 2 c 3
+HSETEX h FNX KEEPTTL FIELDS 1 a 5
+HSET h d 4 e 5 f 6
+HEXPIRE h 1000 NX FIELDS 3 a d missing
+HPEXPIRE h 2 FIELDS 1 f
+HEXPIREAT h 1800000000 GT FIELDS 1 b
+HPEXPIREAT h 1 FIELDS 1 e
+HTTL h FIELDS 2 a missing
+HPTTL h FIELDS 1 b
+HEXPIRETIME h FIELDS 1 b
+HPEXPIRETIME h FIELDS 1 d
+HPERSIST h FIELDS 2 c missing
+HGETEX h EX 500 FIELDS 2 c f
+HGETDEL h FIELDS 2 a missing
+SET v 1
+SET v 2 IFEQ 1
+DELEX v IFNE 2
+DELEX v IFEQ 2
+PFADD p a b c
+PFADD q c d
+PFMERGE r p q
+PFCOUNT p q
+GET r
+GEOADD geo 13.361389 38.115556 a 15.087269 37.502669 b
+GEORADIUSBYMEMBER geo a 200 km ASC WITHDIST
+GEORADIUSBYMEMBER geo a 200 km STOREDIST near
+GEORADIUSBYMEMBER_RO geo b 1 m
+OBJECT IDLETIME geo
+OBJECT FREQ geo
+OBJECT REFCOUNT geo
+OBJECT ENCODING geo
+OBJECT HELP
+XGROUP HELP
+XADD s 1-1 f 1
+XADD s 2-* f 2
+XADD s MAXLEN 5 * f 3
+XGROUP CREATE s g 0
+XGROUP CREATECONSUMER s g idle
+XREADGROUP GROUP g c COUNT 2 STREAMS s >
+XPENDING s g
+XPENDING s g - + 9
+XCLAIM s g d 0 1-1 RETRYCOUNT 4
+XAUTOCLAIM s g e 0 0 COUNT 1
+XACK s g 2-0
+XGROUP DELCONSUMER s g c
+XGROUP CREATE s other $
+XGROUP SETID s other 1-1 ENTRIESREAD 1
+XINFO GROUPS s
+XINFO CONSUMERS s g
+XINFO STREAM s FULL
+XGROUP DESTROY s other
+XREAD COUNT 1 STREAMS s 1-1
+XRANGE s - +
+XREVRANGE s + - COUNT 1
+XDEL s 2-0
+XTRIM s MINID 1
+XSETID s 1900000000000
+XLEN s
+DUMP s
+EVAL 'return {KEYS[1], ARGV[1], 3.9, false, {ok = "fine"}, {err = "E no"}}' 1 k a
+EVAL 'redis.call("INCR", KEYS[1]) return redis.call("LPOP", KEYS[1])' 1 scripted
+EVAL 'redis.call("SELECT", 5) return redis.call("INCR", "scripted")' 0
+EVAL_RO 'return redis.call("DEL", KEYS[1])' 1 scripted
+SCRIPT LOAD 'return 1'
+SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+SCRIPT FLUSH
+EVALSHA_RO e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+SCRIPT LOAD 'return 2'
+FUNCTION DELETE missing
+FUNCTION FLUSH
+KV EXEC 0 3 1 PING 2 ECHO a 3 INCRBY n x
+ACL SETUSER app on nopass ~app:* %R~shared:* &news +@read +set (~other:* +del)
+ACL SETUSER gone off
+ACL GETUSER app
+ACL DRYRUN app SET app:1 v
+ACL DRYRUN app SET shared:1 v
+ACL DRYRUN app SORT app:1 STORE other:1
+ACL DELUSER gone missing
+ACL USERS
+ACL LIST
+"""
+LIBRARY = (
+    b"#!lua name=counters\n"
+    b"redis.register_function('bump', function(keys) return redis.call('INCR', keys[1]) end)"
+)
+FUNCTIONS = [
+    [b"FUNCTION", b"LOAD", LIBRARY],
+    [b"FUNCTION", b"LOAD", LIBRARY],
+    [b"FCALL", b"bump", b"1", b"bumped"],
+    [b"FCALL_RO", b"bump", b"1", b"bumped"],
+    [b"FUNCTION", b"LIST", b"WITHCODE"],
+    [b"FUNCTION", b"DUMP"],
+    [b"FUNCTION", b"STATS"],
+]
+
+
+def later_requests():
+    """Return the words of `LATER` and `FUNCTIONS`."""
+    lines = LATER.strip().splitlines()
+    return [[word.encode() for word in shlex.split(line)] for line in lines] + FUNCTIONS
+
+
+def requests(store):
+    """Yield words, drawn as the store is by then."""
+    draw = Draw(1, lambda key: store.call_at(0, b"TYPE", key).text)
+    for _ in range(ROUNDS):
+        for name, maker in CATALOG.items():
+            draw.begin(name)
+            yield [*name.upper().encode().split(b" "), *maker(draw)]
+    for line in OWN.strip().splitlines():
+        yield line.encode().split()
+    yield [b"FLUSHALL"]
+    yield from later_requests()
+
+
+def replies(asked=None):
+    """Return (protocol, words, reply) for each request; those of a transcript, or new ones.
+
+    The store is at the newest cluster version, as that of an upgraded cluster is.
+    """
+    store = StoreUnderTest()
+    apply(store.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+    # The bytes, as a client gets them.
+    store._reply = lambda value: encode(value, store.protocol)
+    understand = store._understand
+    # No rule has a password, which the server would have to hash first.
+    store._understand = lambda words: understand(PreparedRequest(words))
+    kinds = StoreUnderTest()
+    kinds.store = store.store
+    told = []
+    for number, words in enumerate(requests(kinds) if asked is None else asked):
+        store.protocol = 2 + number % 2
+        (reply,) = store.call_all_at(START_MS + number, [words])
+        told.append((store.protocol, list(words), reply))
+    return told
+
+
+if __name__ == "__main__":
+    data = msgspec.msgpack.encode(replies())
+    Path(sys.argv[1]).write_bytes(zlib.compress(data, 9))

@@ -1,0 +1,187 @@
+"""Takes the pictures of the live page that the docs show, from real clusters.
+
+    python -m tests.tools.page_pictures [page] [data] [partition]
+
+`page`: starts three nodes, loads them, and kills the leader while a browser watches.
+`data`: lets two people edit the same key.
+`partition`: lets `raftkv lab --web` split its cluster, and stops the saved run at four
+moments. Without arguments all. Writes docs/pictures/*.png; needs chromium on PATH and
+`pip install '.[browser]'`.
+"""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import sys
+import tempfile
+import threading
+from pathlib import Path
+
+from playwright.sync_api import Browser, Page, sync_playwright
+
+from tests.integration.cli.test_lab import a_lab
+from tests.support.cluster.browser import QUIET, WAIT_MS
+from tests.support.cluster.processes import ROOT, Cluster
+from tests.support.cluster.writers import fill
+
+PICTURES = ROOT / "docs" / "pictures"
+SIZE = {"width": 1120, "height": 640}
+# What the charts show of the time before the leader dies, and after it.
+BEFORE_MS = 25_000
+AFTER_MS = 20_000
+# How long a lab runs calmly before and after each step.
+CALM_MS = 4000
+# Pictures of the partition, and how many tenths of a second after its event each one is: the
+# first election, the split, the next election, the mending.
+MOMENTS = {
+    "partition-1-whole.png": 30,
+    "partition-2-cut.png": 3,
+    "partition-3-elected.png": 30,
+    "partition-4-mended.png": 30,
+}
+
+
+def write_until(ended: threading.Event, cluster: Cluster) -> None:
+    """Keep the cluster busy, whoever leads."""
+    while not ended.is_set():
+        leader = cluster.leader()
+        if leader is not None:
+            try:
+                fill(leader.client, prefix="picture", count=200, value_bytes=100)
+                leader.call("GET", "picture")
+            except (OSError, AssertionError):
+                continue  # The leader was killed in the middle.
+        ended.wait(0.05)
+
+
+def take(page: Page, view: str, name: str) -> None:
+    page.get_by_role("link", name=view).click()
+    shoot(page, name)
+
+
+def shoot(page: Page, name: str) -> None:
+    page.mouse.move(0, 0)
+    page.wait_for_timeout(500)
+    path = PICTURES / name
+    page.screenshot(path=path, full_page=True)
+    tell(path)
+
+
+def tell(path: Path) -> None:
+    print(f"{path.relative_to(ROOT)}: {path.stat().st_size // 1000} kB")
+
+
+def take_page(browser: Browser) -> None:
+    """The page of a node after the death of the leader."""
+    ended = threading.Event()
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
+        cluster.start()
+        writing = threading.Thread(target=write_until, args=(ended, cluster))
+        writing.start()
+        try:
+            page = browser.new_page(viewport=SIZE, color_scheme="light")
+            page.goto(f"http://{cluster.followers()[0].admin}/")
+            page.wait_for_timeout(BEFORE_MS)
+            cluster.wait_for_leader().kill()
+            page.wait_for_timeout(AFTER_MS)
+            take(page, "Cluster", "live-page.png")
+            take(page, "Now", "live-page-now.png")
+            take_request(page, cluster)
+        finally:
+            ended.set()
+            writing.join()
+
+
+def take_request(page: Page, cluster: Cluster) -> None:
+    """The steps of one write."""
+    page.get_by_role("link", name="Replication").click()
+    card = page.get_by_role("region", name="Follow a request")
+    card.get_by_role("button", name=f"Send to {cluster.wait_for_leader().id}").click()
+    card.get_by_text("the reply has left").wait_for()
+    picture = PICTURES / "live-page-request.png"
+    card.screenshot(path=picture)
+    tell(picture)
+
+
+SHOP = {
+    "cart": [("HSET", f"cart:{number}", "book", number % 3 + 1) for number in range(1, 31)],
+    "order": [("HSET", f"order:{number}", "state", "paid") for number in range(1001, 1013)],
+    "settings": [
+        ("SET", "settings:currency", "EUR"),
+        ("SET", "settings:greeting", "Welcome to the shop!"),
+        ("SET", "settings:greeting", "Free delivery until Friday"),
+    ],
+    "others": [("ZADD", "bestsellers", 120, "atlas"), ("XADD", "visits", "*", "page", "/")],
+}
+
+
+def take_data(browser: Browser) -> None:
+    """Somebody edits a key that is changed at the same time."""
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
+        cluster.start()
+        leader = cluster.wait_for_leader()
+        for requests in SHOP.values():
+            for request in requests:
+                leader.call(*request)
+        page = browser.new_page(viewport=SIZE, color_scheme="light")
+        page.goto(f"http://{leader.admin}/#data/settings:greeting")
+        page.get_by_role("button", name="Edit").click()
+        page.get_by_label("New content of the value").fill("Free delivery until Sunday")
+        leader.call("SET", "settings:greeting", "Closed for the holidays")
+        page.get_by_text("Somebody else has changed it").wait_for()
+        page.get_by_text("What it was before").click()
+        page.get_by_text("Welcome to the shop!").wait_for()
+        page.get_by_label("Command").fill("ZRANGE bestsellers 0 -1 WITHSCORES")
+        page.get_by_label("Command").press("Enter")
+        page.get_by_text("atlas").wait_for()
+        shoot(page, "live-page-data.png")
+
+
+def take_partition(browser: Browser) -> None:
+    """The cluster of a lab before, while and after its leader is cut off."""
+    with tempfile.TemporaryDirectory() as directory:
+        saved = Path(directory) / "run.html"
+        with a_lab(Path(directory), "--web", "partition", "--save", str(saved)) as lab:
+            page = browser.new_page(viewport=SIZE, color_scheme="light")
+            page.goto(lab.wait_for("page")["text"].split()[1])
+            following = page.get_by_role("button", name="Next", exact=True)
+            page.get_by_role("heading", name="All is well").wait_for(timeout=WAIT_MS)
+            page.wait_for_timeout(CALM_MS)
+            following.click()
+            page.get_by_text("Look around").wait_for(timeout=WAIT_MS)
+            page.wait_for_timeout(CALM_MS)
+            following.click()
+            page.get_by_text("Next begins it").wait_for(timeout=WAIT_MS)
+            page.wait_for_timeout(CALM_MS)
+            lab.process.send_signal(signal.SIGINT)
+            lab.end()
+        page.goto(saved.as_uri())
+        slider = page.get_by_role("slider", name="Moment")
+        for place, (name, tenths) in enumerate(MOMENTS.items(), 1):
+            slider.press("Home")
+            for _ in range(place):
+                page.get_by_role("button", name="Next event").click()
+            for _ in range(tenths):
+                slider.press("ArrowRight")
+            picture = PICTURES / name
+            page.locator(".ring").screenshot(path=picture)
+            tell(picture)
+
+
+def main() -> None:
+    takers = {"page": take_page, "data": take_data, "partition": take_partition}
+    chosen = sys.argv[1:] or list(takers)
+    program = shutil.which("chromium")
+    if program is None:
+        sys.exit("chromium is not installed")
+    PICTURES.mkdir(exist_ok=True)
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=program, args=list(QUIET))
+        for name in chosen:
+            takers[name](browser)
+        browser.close()
+
+
+if __name__ == "__main__":
+    main()

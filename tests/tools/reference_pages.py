@@ -1,0 +1,156 @@
+"""Makes the pages that are tables of something else: commands, settings, decisions.
+
+    python -m tests.tools.reference_pages
+
+writes them; tests/house/test_docs.py fails while a page differs from what this
+would write. The words around the tables live here too, so that a page is made
+whole or not at all. It also updates the marked tables of hand-written pages
+(`tests.tools.reference_tables`).
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from raftkv.config.loader import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
+from raftkv.config.schema import SettingKind
+from raftkv.config.validation import MEMBERS
+from tests.tools.commands_page import commands_page
+from tests.tools.reference_tables import MARKED, cell, with_tables
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCS = ROOT / "docs"
+
+CONFIG_HEAD = """\
+# Configuration
+
+<!-- Written by `python -m tests.tools.reference_pages` from raftkv/config/schema.py. -->
+
+A node reads one TOML file; `cluster-configs/` has examples. Settings come from these sources, in
+order of precedence:
+
+1. the flag `--set section.key=value`;
+2. the environment variable `RAFTKV_<SECTION>_<KEY>`, such as `RAFTKV_TIMING_HEARTBEAT_MS=100`;
+3. the file;
+4. the default.
+
+In flags and variables, write a pair as `300,600`, and numbers and members as in TOML:
+`RAFTKV_MEMBERS='[{id = "n1", client = "host:7001", peer = "host:7101"}]'`. An unknown variable
+within a section is an error, except those that Kubernetes creates for a Service such as
+`raftkv-node`, which cause a warning. Other `RAFTKV_` variables are ignored.
+
+`raftkv config check FILE` checks the rules in the tables, and these:
+
+* `limits.request_bytes_max` holds the largest key, the largest value and 64 KiB;
+  `limits.output_buffer_bytes_max` holds the largest value and 64 KiB.
+* `limits.wal_segment_bytes` holds a batch and 256 KiB.
+* `limits.peer_frame_bytes_max` holds a largest request, 64 KiB, and the largest of
+  `limits.batch_bytes_max`, `limits.append_bytes_max`, `limits.snapshot_chunk_bytes` and 16 bytes
+  for each of `limits.request_arguments_max`.
+* Member names and addresses are unique.
+* TLS needs `tls.cert_file` and `tls.key_file`; `tls.peers` and `tls.client_certificates` also need
+  `tls.ca_file`.
+
+Write IPv6 addresses as `[::1]:7001`. Relative paths start at the working directory.
+"""
+
+MEMBERS_HEAD = """
+## [[members]]
+
+List the same 1 to 15 founding members on every node, in any order. Later membership changes live in
+the log.
+
+| key | allowed | meaning |
+|---|---|---|
+"""
+
+
+DECISIONS_HEAD = """\
+# Decisions
+
+<!-- Written by `python -m tests.tools.reference_pages` from the titles of the pages. -->
+
+One page for each decision that would be expensive to take back: what was the case, what was
+decided, what was rejected, what follows. A page is not changed afterwards; a later one replaces it
+and says so.
+
+| number | decision |
+|---|---|
+"""
+
+
+def shown(value: object) -> str:
+    """Write a default as it would stand in the file."""
+    if value is MISSING:
+        return "required"
+    if isinstance(value, str):
+        return f'`"{value}"`'
+    return f"`{list(value)}`" if isinstance(value, tuple) else f"`{value}`"
+
+
+def allowed(kind: SettingKind) -> str:
+    """Write the range without its unit, which has a column of its own."""
+    text = kind.allowed
+    return cell(text.removesuffix(f" {kind.unit}") if kind.unit else text)
+
+
+def config_page() -> str:
+    """Return docs/reference/config.md."""
+    parts = [CONFIG_HEAD]
+    for section, values_type in SECTIONS.items():
+        first_line = (inspect.getdoc(values_type) or "").splitlines()[0]
+        meaning = first_line.partition(": ")[2]
+        parts.append(f"\n## [{section}]\n\n{meaning[0].upper()}{meaning[1:]}\n\n")
+        parts.append("| key | default | allowed | unit | meaning |\n|---|---|---|---|---|\n")
+        for setting in SETTINGS.values():
+            if setting.key.startswith(f"{section}."):
+                name = setting.key.partition(".")[2]
+                parts.append(
+                    f"| `{name}` | {shown(setting.default)} | {allowed(setting.kind)} "
+                    f"| {setting.kind.unit} | {cell(setting.kind.meaning)} |\n"
+                )
+        if section == "listen":
+            parts.append(MEMBERS_HEAD)
+            for name, kind in MEMBER_KEYS.items():
+                parts.append(f"| `{name}` | {allowed(kind)} | {cell(kind.meaning)} |\n")
+            parts.append(f"\nEnvironment: `{ENVIRONMENT_PREFIX}{MEMBERS.upper()}`.\n")
+    return "".join(parts)
+
+
+def decisions_page() -> str:
+    """Return docs/adr/README.md."""
+    rows = []
+    for path in sorted((DOCS / "adr").glob("[0-9]*.md")):
+        title = path.read_text(encoding="utf-8").splitlines()[0].partition(". ")[2]
+        rows.append(f"| [{path.name[:4]}]({path.name}) | {title} |\n")
+    return DECISIONS_HEAD + "".join(rows)
+
+
+def marked_page(path: Path) -> str:
+    """Return a hand-written page with its generated tables up to date."""
+    return with_tables(path.read_text(encoding="utf-8"))
+
+
+PAGES: dict[str, Callable[[], str]] = {
+    "reference/commands.md": commands_page,
+    "reference/config.md": config_page,
+    "adr/README.md": decisions_page,
+    **{
+        str(path.relative_to(DOCS)): partial(marked_page, path)
+        for path in DOCS.rglob("*.md")
+        if MARKED.search(path.read_text(encoding="utf-8"))
+    },
+}
+
+
+def main() -> None:
+    """Write every page."""
+    for name, make in PAGES.items():
+        (DOCS / name).write_text(make(), encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,126 @@
+"""Does `python -m pytest`, without the long tests, fail for every planted bug?
+
+    python -m tests.tools.sim.short_hunt --jobs 2 [--write]
+    python -m pytest -p tests.tools.sim.short_hunt --plant N1 tests/unit/engine    # one, by hand
+
+`short_hunt.json` names a test that fails for each bug. Where that one does not, the others are
+tried, which takes minutes; `--write` keeps the one that is found.
+
+The module is also the pytest plugin that plants a bug for a whole run. The bug is in that
+process alone, so tests of real nodes are not asked.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Generator, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.engine.core import RaftCore
+from tests.support.sim.planted.consensus import HINTS, MUTANTS
+
+ROOT = Path(__file__).parents[3]
+FINDERS = Path(__file__).with_suffix(".json")
+# The quickest first: a hunt ends with the first test that fails.
+ASKED = (
+    "tests/unit/engine", "tests/unit/storage", "tests/unit/replica", "tests/unit/transport",
+    "tests/unit/kv", "tests/unit/server", "tests/sim",
+)  # fmt: skip
+LIMIT_S = 1200
+_FAILED = re.compile(r"^FAILED (tests/[^\s\[]+)", re.MULTILINE)
+# Raised by a mutant's own code, these say that it is broken, not that a test has noticed it.
+_ARTEFACTS = (AssertionError, AttributeError, LookupError, NameError, TypeError, ValueError)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--plant", choices=MUTANTS, metavar="NAME", help="run with a planted bug")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call() -> Generator[None, None, None]:
+    try:
+        return (yield)
+    except _ARTEFACTS as error:
+        raised_in = Path(pytest.ExceptionInfo.from_exception(error).traceback[-1].path)
+        if raised_in.name.startswith("planted"):
+            pytest.skip(f"the mutant itself failed: {error!r}")
+        raise
+
+
+@pytest.fixture(autouse=True)
+def _planted(request: pytest.FixtureRequest) -> Iterator[None]:
+    name = request.config.getoption("--plant")
+    with _planted_everywhere(name) if name else contextlib.nullcontext():
+        yield
+
+
+@contextlib.contextmanager
+def _planted_everywhere(name: str) -> Iterator[None]:
+    """Plant a bug also for those who build a `RaftCore` by that name."""
+    HINTS.clear()
+    with MUTANTS[name].plant() as core_class:
+
+        def new(cls: type[RaftCore], **_: Any) -> RaftCore:
+            return object.__new__(core_class if cls is RaftCore else cls)
+
+        # It stays until the process ends: Python cannot take a `__new__` back.
+        RaftCore.__new__ = new
+        yield
+
+
+def finders() -> dict[str, str]:
+    """Return the test that is known to fail for each bug."""
+    return json.loads(FINDERS.read_text(encoding="utf-8"))
+
+
+def first_failure(name: str, tests: Sequence[str]) -> str:
+    """Return the first of these tests that fails with a bug; empty if none does, or none exists."""
+    planted = ["-p", "tests.tools.sim.short_hunt", "--plant", name, "-p", "no:cacheprovider"]
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", *planted, "-x", "-q", "-rf", "--tb=no", *tests],
+        cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False,
+    )  # fmt: skip
+    failed = _FAILED.search(done.stdout)
+    return failed[1] if failed else ""
+
+
+def _hunt(name: str) -> str:
+    known = finders().get(name)
+    return (known and first_failure(name, [known])) or first_failure(name, ASKED)
+
+
+def main() -> int:
+    """Run the short tests with each bug, and say which test noticed."""
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--only", action="append", choices=MUTANTS, metavar="NAME")
+    parser.add_argument("--jobs", type=int, default=1, help="processes (%(default)s)")
+    parser.add_argument("--write", action="store_true", help=f"write {FINDERS.name}")
+    options = parser.parse_args()
+    names = options.only or list(MUTANTS)
+    found = {}
+    with ThreadPoolExecutor(options.jobs) as pool:
+        for name, test in zip(names, pool.map(_hunt, names), strict=True):
+            print(f"{name:22} {test or 'NOT FOUND'}", flush=True)
+            if test:
+                found[name] = test
+    if options.write:
+        known = finders() | found
+        kept = {name: known[name] for name in MUTANTS if name in known}
+        FINDERS.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
+    print(f"{len(found)} of {len(names)} planted bugs fail the short tests")
+    return 0 if len(found) == len(names) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
