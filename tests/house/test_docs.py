@@ -180,9 +180,7 @@ def test_the_build_server_does_what_the_readme_says() -> None:
     line = next(line for line in shell_lines(readme) if "'.[test]'" in line)
     script = (ROOT / ".ci" / "run").read_text(encoding="utf-8")
     plain = re.sub(r'"\$work/(\.venv[\w/]*)"', r"\1", script)
-    plain = re.sub(
-        r" --quiet| timeout( --[\w-]+=\w+)+ \d+| \|\| verdict=1$", "", plain, flags=re.MULTILINE
-    )
+    plain = re.sub(r"^ +| --quiet| timeout( --[\w-]+=\w+)+ \d+", "", plain, flags=re.MULTILINE)
     assert line in plain.splitlines()
 
 
