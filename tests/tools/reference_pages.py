@@ -69,17 +69,17 @@ the log.
 
 
 DECISIONS_HEAD = """\
-# Decisions
+# Architecture decision records
 
 <!-- Written by `python -m tests.tools.reference_pages` from the titles of the pages. -->
 
-One page for each decision that would be expensive to take back: what was the case, what was
-decided, what was rejected, what follows. A page is not changed afterwards; a later one replaces it
-and says so.
-
-| number | decision |
-|---|---|
+Each record covers one decision that would be expensive to reverse: its context, the rejected
+alternatives and the consequences. When a decision changes, a new record supersedes the old one.
 """
+DECISION_SUBJECTS = (
+    "Consensus", "Time", "Storage", "Store", "Server", "Security", "Performance",
+    "Clients and tools",
+)  # fmt: skip
 
 
 def shown(value: object) -> str:
@@ -122,11 +122,12 @@ def config_page() -> str:
 
 def decisions_page() -> str:
     """Return docs/adr/README.md."""
-    rows = []
+    rows = dict.fromkeys(DECISION_SUBJECTS, "")
     for path in sorted((DOCS / "adr").glob("[0-9]*.md")):
-        title = path.read_text(encoding="utf-8").splitlines()[0].partition(". ")[2]
-        rows.append(f"| [{path.name[:4]}]({path.name}) | {title} |\n")
-    return DECISIONS_HEAD + "".join(rows)
+        title, _, status = path.read_text(encoding="utf-8").splitlines()[:3]
+        subject = status.removeprefix("Subject: ").partition(".")[0]
+        rows[subject] += f"* [{title.removeprefix('# ')}]({path.name})\n"
+    return DECISIONS_HEAD + "".join(f"\n## {subject}\n\n{text}" for subject, text in rows.items())
 
 
 def marked_page(path: Path) -> str:
