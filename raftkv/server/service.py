@@ -260,6 +260,7 @@ class Service(Generic[C]):
             parting=self.parting,
             publish=self.publications.publish_words,
             changes_of_users=ChangesOfUsers(self.accounts, self.logins, self.agenda),
+            command_context=lambda client: client,
         )
 
     def open_stream(

@@ -40,6 +40,7 @@ from raftkv.server.clients.multi import (
 )
 from raftkv.server.clients.redirect_close import Parting
 from raftkv.server.clients.reply_queue import NO_LEADER_REPLY, NOT_LEADER_REPLY
+from raftkv.server.clients.reply_sink import Client
 from raftkv.server.clients.runs import JudgedRun, Later, Run, SlicedRun
 from raftkv.server.cluster.topology import redis_address
 from raftkv.server.command_table import CommandSpec, Kind
@@ -111,6 +112,7 @@ class RequestDispatcher:
         parting: Parting,
         publish: Callable[[list[bytes]], int],
         changes_of_users: ChangesOfUsers,
+        command_context: Callable[[Client], object],
     ) -> None:
         """Know who carries out what this does not.
 
@@ -121,6 +123,7 @@ class RequestDispatcher:
             parting: Hears who was redirected.
             publish: Takes the words of a PUBLISH from a transaction.
             changes_of_users: Takes requests with passwords in them.
+            command_context: Returns the context that a command handler receives for a client.
         """
         self._context = context
         self._table = context.table
@@ -132,6 +135,7 @@ class RequestDispatcher:
         self._parting = parting
         self._publish = publish
         self._changes_of_users = changes_of_users
+        self._command_context = command_context
         self._judgement = Judgement(context)
         self._carriers: dict[int, Callable[[RequestStream, Single], int]] = {
             Way.HERE: self._answer_here,
@@ -218,7 +222,7 @@ class RequestDispatcher:
         selected = stream.session.selected
         note = note_for(self._context.observer, stream, arguments) if spec.is_audited else None
         try:
-            value = spec.handle(stream.client, arguments)
+            value = spec.handle(self._command_context(stream.client), arguments)
         except CommandError as error:
             if note is not None:
                 note(error)
