@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster.processes import ROOT
 from tests.support.programs import require_tool
+from tests.support.repo import ROOT
 from tests.tools.bench import large_cases, large_commands, turns
 from tests.tools.bench.fsyncs import verdict
 from tests.tools.bench.goals import Goal, ratio_goals
@@ -93,7 +93,7 @@ def run_bench(name: str, directory: Path, *options: str) -> Any:
 
 @pytest.mark.long
 def test_a_tree_is_compared_with_itself() -> None:
-    assert 0.2 < turns.ratio_of_pair(Path(turns.__file__).parents[3], 1) < 5
+    assert 0.2 < turns.ratio_of_pair(ROOT, 1) < 5
 
 
 def test_the_turns_of_a_batch_are_measured(tmp_path: Path) -> None:

@@ -35,8 +35,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos.script import Script
 from tests.support.cluster.processes import Cluster, node_environment
+from tests.support.repo import ROOT
 
-HELPERS = Path(__file__).resolve().parents[1] / "support" / "chaos"
+HELPERS = ROOT / "tests" / "support" / "chaos"
 LOCK = "lock:chaos"
 TTL_S = 1.5
 

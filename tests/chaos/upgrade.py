@@ -28,8 +28,9 @@ from tests.support.chaos.retries import fill
 from tests.support.chaos.script import Script
 from tests.support.chaos.script_writers import ScriptWriter, add_script_writers
 from tests.support.chaos.verdict import Witnesses, add_report_option
-from tests.support.cluster.processes import ROOT, SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
 from tests.support.cluster.writers import Load
+from tests.support.repo import ROOT
 
 # 0.2.0, 0.1.0, and the last commit whose log and images were of version 1.
 EARLIER = ("0f19fb9", "789b236", "18492b0")

@@ -15,8 +15,8 @@ from tests.support.cases import first_short
 from tests.support.differential.pair import Pair, words
 from tests.support.differential.replies import Failed
 from tests.support.differential.store_under_test import StoreUnderTest
+from tests.support.server.command_table import ALL, SINCE_7_2, request_for
 from tests.tools.absent_commands import is_newer
-from tests.unit.server.test_command_table import ALL, SINCE_7_2, request_for
 
 GROUPS = ("hash", "list", "set", "sorted-set", "bitmap")
 NAMES = [

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.differential.catalog import CATALOG, NOT_DRAWN, PLACES
 from tests.support.differential.run import EVERYWHERE, both_protocols, compare
-from tests.unit.server.test_command_table import TABLE
+from tests.support.server.command_table import TABLE
 
 
 def test_every_command_of_the_store_is_drawn() -> None:

@@ -4,9 +4,9 @@ import re
 import socket
 import subprocess
 import sys
-from pathlib import Path
 
 from tests.support.free_ports import free_base_port, free_port
+from tests.support.repo import ROOT
 
 # Linux gives outgoing connections the ports from here on; other systems begin higher.
 EPHEMERAL = 32768
@@ -19,7 +19,7 @@ def test_no_outgoing_connection_can_take_a_port():
 def test_another_process_gets_other_ports():
     own = {free_port() for _ in range(500)}
     program = "from tests.support.free_ports import *; print(*(free_port() for _ in range(500)))"
-    said = subprocess.check_output([sys.executable, "-c", program], cwd=Path(__file__).parents[2])
+    said = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT)
     assert len(said.split()) == 500
     assert own.isdisjoint(map(int, said.split()))
 
@@ -44,5 +44,5 @@ def test_nobody_else_gets_a_port_of_a_cluster_that_does_not_listen_yet():
 def test_no_module_takes_a_port_while_it_is_imported():
     """By the time its tests run, that port would have had its next turn."""
     at_import = re.compile(r"^\w+ = .*\bfree_(base_)?port\(", re.MULTILINE)
-    files = Path(__file__).parents[1].rglob("*.py")
+    files = (ROOT / "tests").rglob("*.py")
     assert [file.name for file in files if at_import.search(file.read_text("utf-8"))] == []

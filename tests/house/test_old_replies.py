@@ -2,16 +2,16 @@
 
 import zlib
 from itertools import count
-from pathlib import Path
 
 import msgspec
 import pytest
 
 from raftkv.kv.catalog import arguments
 from raftkv.kv.commands import scan
+from tests.support.repo import GOLDEN
 from tests.tools.golden.write_replies import replies
 
-RELEASED = sorted((Path(__file__).parents[1] / "golden" / "surface").glob("replies-*.bin"))
+RELEASED = sorted((GOLDEN / "surface").glob("replies-*.bin"))
 # Replies that were wrong, or could not tell something then; the changelog says so.
 CORRECTED: dict[bytes, bytes] = {}
 

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.repo import GOLDEN
 from tests.tools.surface import losses, surface, written
 
-RELEASED = sorted((Path(__file__).parents[1] / "golden" / "surface").glob("*.json"))
+RELEASED = sorted((GOLDEN / "surface").glob("*.json"))
 THEN = json.loads(RELEASED[0].read_text(encoding="utf-8"))
 
 

@@ -6,6 +6,8 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.support.repo import PACKAGE, ROOT, modules, parsed, tracked_files
 
 TOP_LEVEL = {"LICENSE", "README.md", "cluster-configs", "docs", "pyproject.toml", "raftkv", "tests"}
@@ -13,6 +15,11 @@ TEXT_SUFFIXES = {".cfg", ".js", ".json", ".md", ".py", ".sh", ".toml", ".txt", "
 # A home directory, a scratch directory or a drive of whoever wrote the line.
 MACHINE_PATH = re.compile(r"/(home|Users|root|work|tmp|private)/[\w.]|\b[A-Z]:\\\\?Users")
 UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b|\bNotImplementedError\b")
+TEST_MODULE = re.compile(
+    r"(\btests(\.\w+)*\.|from \.[\w.]*?|from (tests|\.)[\w.]* import (\([^)]*?|.*?))"
+    r"\b(test_\w+|conftest)\b"
+)
+OWN_ROOT = re.compile(r"(?<!sys\.path\.insert\(0, str\()Path\(__file__\)(\.resolve\(\))?\.parents")
 
 
 def test_the_top_level_is_what_the_manual_says() -> None:
@@ -73,3 +80,47 @@ def test_tests_use_fakes_not_mocks() -> None:
             assert not re.search(r"^\s*(import|from) +unittest", path.read_text(), re.MULTILINE), (
                 path
             )
+
+
+def python_files_of_tests() -> list[Path]:
+    return [
+        path
+        for path in text_files()
+        if path.suffix == ".py" and path.is_relative_to(ROOT / "tests")
+    ]
+
+
+def test_no_file_imports_from_a_test_file() -> None:
+    """Shared code belongs in tests/support. The search is textual, so it covers strings too."""
+    found = [
+        f"{path.relative_to(ROOT)}: {match[0]}"
+        for path in python_files_of_tests()
+        for match in TEST_MODULE.finditer(path.read_text(encoding="utf-8"))
+    ]
+    assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from tests.unit.test_node import helper",
+        "from tests.unit import test_node",
+        "from tests.unit import (\n    other,\n    test_node,\n)",
+        "from .test_node import helper",
+        "from tests.unit.cli.conftest import Run",
+        'subprocess.run([sys.executable, "-m", "tests.unit.test_node"])',
+    ],
+)
+def test_every_form_of_import_from_a_test_file_is_recognized(source: str) -> None:
+    assert TEST_MODULE.search(source)
+
+
+def test_only_scripts_compute_the_root_from_their_own_path() -> None:
+    """Other files import `ROOT` or `GOLDEN` from `tests.support.repo`."""
+    found = [
+        str(path.relative_to(ROOT))
+        for path in python_files_of_tests()
+        if path != ROOT / "tests" / "support" / "repo.py"
+        and OWN_ROOT.search(path.read_text("utf-8"))
+    ]
+    assert not found

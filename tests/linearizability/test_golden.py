@@ -17,6 +17,7 @@ from tests.support.linearizability.history import History, Outcome
 from tests.support.linearizability.models import MODELS
 from tests.support.linearizability.reference import Workload, generate
 from tests.support.linearizability.timeline import Timeline
+from tests.support.repo import ROOT
 
 GOLDEN = Path(__file__).parent / "golden"
 NAMES = sorted(path.stem for path in GOLDEN.glob("*.jsonl"))
@@ -150,7 +151,7 @@ def test_the_command_runs_as_a_module() -> None:
     command = [sys.executable, "-m", "tests.support.linearizability.check"]
     ended = subprocess.run(
         [*command, str(GOLDEN / "good-sequential.jsonl")],
-        cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False,
+        cwd=ROOT, capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert (ended.returncode, ended.stderr) == (0, "")
 

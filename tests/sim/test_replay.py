@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.repo import ROOT
 from tests.support.sim.cluster import Cluster
 
-ROOT = Path(__file__).parents[2]
 # The newest first, so that what is left out for want of time is the oldest.
 VERSIONS = tuple(f"3.{minor}" for minor in range(19, 10, -1))
 SEEDS = (1, 4)

@@ -10,8 +10,8 @@ from raftkv.kv import store
 from raftkv.kv.apply import transactions
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.keyspace import Keyspace
-from tests.sim.test_workload import run
 from tests.support.sim.cluster import Violation
+from tests.support.sim.healthy_cluster import run_workload
 
 DURATION_MS = 60_000
 
@@ -25,7 +25,7 @@ def broken_in_some_run() -> str:
     """Return the invariant that the first of some runs breaks, or nothing."""
     for seed in SEEDS:
         try:
-            run(seed, DURATION_MS)
+            run_workload(seed, DURATION_MS)
         except Violation as error:
             return error.invariant
     return ""

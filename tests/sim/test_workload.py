@@ -11,33 +11,17 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.store import KvStore
 from tests.support.linearizability.checker import check
 from tests.support.linearizability.history import History, Outcome
-from tests.support.sim.clients.workload import Workload
-from tests.support.sim.cluster import Cluster, Violation
+from tests.support.sim.cluster import Violation
+from tests.support.sim.healthy_cluster import run_workload
 from tests.support.sim.run import run_seed
 
 # Of the log: one entry in so many goes wrong.
 EVERY = 23
 
 
-def run(seed: int = 3, duration_ms: float = 25_000) -> Workload:
-    """Let clients work on a cluster without faults, and judge what they saw."""
-    cluster = Cluster(seed)
-    cluster.start()
-    cluster.run_until(lambda: cluster.leader() is not None)
-    workload = Workload(cluster)
-    cluster.run(duration_ms)
-    workload.running = False
-    cluster.run(7000)
-    assert workload.is_answered()
-    workload.read_everything()
-    cluster.run_until(cluster.converged)
-    workload.judge()
-    return workload
-
-
 @pytest.mark.long
 def test_everything_that_clients_can_ask_is_asked_and_judged() -> None:
-    workload = run(duration_ms=60_000)
+    workload = run_workload(duration_ms=60_000)
     kinds = workload.kinds()
     # Which commands there are to ask is looked at in `test_steps`.
     assert len(kinds) > 70
@@ -72,7 +56,7 @@ def test_a_store_that_errs_on_all_nodes_is_noticed(
 
     monkeypatch.setattr(KvStore, "_run", wrong)
     with pytest.raises(Violation) as caught:
-        run(duration_ms=60_000)
+        run_workload(duration_ms=60_000)
     assert caught.value.invariant == "linearizable"
 
 

@@ -1,4 +1,4 @@
-"""The files of the repository and the modules of the package, for the house tests."""
+"""Paths in the repository, its tracked files, and the modules of the package."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "raftkv"
+GOLDEN = ROOT / "tests" / "golden"
+GOLDEN_KV = GOLDEN / "kv"
 
 # Made by tools, installers and running clusters; never part of the tree.
 _FOREIGN = {

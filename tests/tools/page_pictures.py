@@ -20,10 +20,11 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, Page, sync_playwright
 
-from tests.integration.cli.test_lab import a_lab
 from tests.support.cluster.browser import QUIET, WAIT_MS
-from tests.support.cluster.processes import ROOT, Cluster
+from tests.support.cluster.processes import Cluster
 from tests.support.cluster.writers import fill
+from tests.support.lab.process import running_lab
+from tests.support.repo import ROOT
 
 PICTURES = ROOT / "docs" / "pictures"
 SIZE = {"width": 1120, "height": 640}
@@ -142,7 +143,7 @@ def take_partition(browser: Browser) -> None:
     """The cluster of a lab before, while and after its leader is cut off."""
     with tempfile.TemporaryDirectory() as directory:
         saved = Path(directory) / "run.html"
-        with a_lab(Path(directory), "--web", "partition", "--save", str(saved)) as lab:
+        with running_lab(Path(directory), "--web", "partition", "--save", str(saved)) as lab:
             page = browser.new_page(viewport=SIZE, color_scheme="light")
             page.goto(lab.wait_for("page")["text"].split()[1])
             following = page.get_by_role("button", name="Next", exact=True)

@@ -18,10 +18,10 @@ from pathlib import Path
 from raftkv.config.loader import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
 from raftkv.config.schema import SettingKind
 from raftkv.config.validation import MEMBERS
+from tests.support.repo import ROOT
 from tests.tools.commands_page import commands_page
 from tests.tools.reference_tables import MARKED, cell, with_tables
 
-ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 
 CONFIG_HEAD = """\

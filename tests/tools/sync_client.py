@@ -18,7 +18,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.repo import ROOT
+
 SOURCE = ROOT / "raftkv" / "client" / "_async"
 TARGET = ROOT / "raftkv" / "client" / "_sync"
 BY_HAND = {"__init__.py", "connection.py", "waiting.py"}

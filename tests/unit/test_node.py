@@ -23,8 +23,7 @@ from raftkv.observe.logs import LogObserver
 from raftkv.seams import PEER_RAFT
 from tests.support.free_ports import free_base_port
 from tests.support.programs import require_tool
-
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.repo import ROOT
 
 
 @pytest.fixture

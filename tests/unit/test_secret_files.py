@@ -15,9 +15,9 @@ from raftkv.transport.peer_secret import load_secrets, sign
 from tests.support.cases import first_short
 from tests.support.cli.runner import run_command
 from tests.support.free_ports import free_port
+from tests.support.secret_files import COMMENT, write
 from tests.support.transport.wiring import HELLO, SECRET, Cluster, Node, run, until
 
-COMMENT = b"# managed by the configuration system, do not edit"
 FORMS = {
     "comment": lambda text: COMMENT + b"\n" + text + b"\n",
     "indented comment below": lambda text: text + b"\n  " + COMMENT,
@@ -30,12 +30,6 @@ FORMS = {
     "UTF-16 BE": lambda text: codecs.BOM_UTF16_BE + text.decode().encode("utf-16-be"),
     "UTF-32": lambda text: text.decode().encode("utf-32"),
 }
-
-
-def write(path, content, mode=0o600):
-    path.write_bytes(content)
-    path.chmod(mode)
-    return str(path)
 
 
 def in_memory(raw):

@@ -16,24 +16,11 @@ from pathlib import Path
 import pytest
 
 from raftkv import Client
+from tests.support.cli.process import WAIT_S, raftkv
 from tests.support.free_ports import can_listen, free_base_port
+from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
-
-ROOT = Path(__file__).resolve().parents[3]
-WAIT_S = 60.0
-
-
-def raftkv(*arguments: str, nodes: str = "", timeout_s: float = WAIT_S) -> tuple[int, str, str]:
-    """Run one command to its end; return exit code, output and errors."""
-    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-    if nodes:
-        environment["RAFTKV_NODES"] = nodes
-    result = subprocess.run(
-        [sys.executable, "-m", "raftkv", *arguments],
-        capture_output=True, text=True, timeout=timeout_s, env=environment, check=False,
-    )  # fmt: skip
-    return result.returncode, result.stdout, result.stderr
 
 
 class Up:

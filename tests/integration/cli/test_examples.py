@@ -19,8 +19,8 @@ import pytest
 
 from tests.support.free_ports import free_base_port
 from tests.support.programs import has_node_package, node_path, report_absence
+from tests.support.repo import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 TIME_LIMIT_S = 60
 

@@ -13,7 +13,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.migrate.jsonl import PART_ELEMENTS, encode_command
-from tests.integration.cli.test_cli_cluster import raftkv
+from tests.support.cli.process import raftkv
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.programs import require_tool
 

@@ -15,12 +15,12 @@ from click.testing import Result
 from raftkv.cli.migrate import redis_source
 from raftkv.cli.migrate.redis_source import RedisSource, parse_address
 from raftkv.errors import RaftKvError
-from tests.differential.test_dumps import stream, value
 from tests.support.cli.rdb import LIBRARY
 from tests.support.cli.runner import run_command
 from tests.support.cluster.wire import Wire
 from tests.support.differential.compare import restored
 from tests.support.differential.redis_process import RedisConnection, running_redis
+from tests.support.differential.values import stream_requests, value_requests
 from tests.support.free_ports import free_port
 from tests.support.server.serving import serving
 
@@ -62,7 +62,7 @@ def filled(redis: RedisConnection) -> RedisConnection:
     source = random.Random(4)
     for number in range(40):
         kind = KINDS[number % len(KINDS)]
-        requests = stream(source) if number % 9 == 8 else value(source, kind)
+        requests = stream_requests(source) if number % 9 == 8 else value_requests(source, kind)
         key = b"key %d" % number
         redis.call_all([[key if word == b"k" else word for word in one] for one in requests])
         if number % 3 == 0:

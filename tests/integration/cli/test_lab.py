@@ -5,18 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import signal
 import socket
-import subprocess
-import sys
-import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -26,78 +21,13 @@ from raftkv.errors import RaftKvError
 from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
 from tests.support.free_ports import free_port
+from tests.support.lab.process import LIMIT_S, running_lab
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-ROOT = Path(__file__).resolve().parents[3]
-LIMIT_S = 120
-
-
-class Lab:
-    """A running lab and its events."""
-
-    def __init__(self, directory: Path, *arguments: str, limit_s: float = LIMIT_S) -> None:
-        environment = {
-            **os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(directory),
-            # Neither an address nor a setting of a real cluster may matter.
-            "RAFTKV_NODES": "127.0.0.1:1", "RAFTKV_NODE_DATA_DIR": str(directory / "precious"),
-        }  # fmt: skip
-        self.directory = directory
-        self.errors = (directory / "errors.txt").open("w+")
-        self.process = subprocess.Popen(
-            [sys.executable, "-u", "-m", "raftkv", "lab", "--json", *arguments],
-            stdout=subprocess.PIPE, stderr=self.errors, text=True, env=environment,
-        )  # fmt: skip
-        self._watchdog = threading.Timer(limit_s, self.process.kill)
-        self._watchdog.start()
-
-    def events(self) -> Iterator[dict[str, Any]]:
-        assert self.process.stdout is not None
-        for line in self.process.stdout:
-            yield json.loads(line)
-
-    def wait_for(self, event: str) -> dict[str, Any]:
-        """Return the next event of a kind."""
-        found = next((one for one in self.events() if one["event"] == event), None)
-        assert found is not None, f"no {event}"
-        return found
-
-    def end(self) -> tuple[int, list[dict[str, Any]]]:
-        """Wait for the end; return the exit code and the events that were left."""
-        left = list(self.events())
-        return self.process.wait(), left
-
-    @property
-    def directories(self) -> list[Path]:
-        return list(self.directory.glob("raftkv-lab-*"))
-
-    def records(self) -> list[Path]:
-        return [path for one in self.directories for path in one.glob("n*.pid")]
-
-    def close(self) -> None:
-        self.process.kill()
-        self.process.wait()
-        self._watchdog.cancel()
-        self.errors.close()
-        assert self.process.stdout is not None
-        self.process.stdout.close()
-        for path in self.records():
-            record = load_record(path)
-            if record is not None:
-                record.kill()
-
-
-@contextlib.contextmanager
-def a_lab(directory: Path, *arguments: str, limit_s: float = LIMIT_S) -> Iterator[Lab]:
-    lab = Lab(directory, *arguments, limit_s=limit_s)
-    try:
-        yield lab
-    finally:
-        lab.close()
-
 
 def test_a_leader_is_killed_and_every_promise_is_kept(tmp_path: Path) -> None:
-    with a_lab(tmp_path, "kill-leader", "partition", "--hold", "0.5", "--seed", "1") as lab:
+    with running_lab(tmp_path, "kill-leader", "partition", "--hold", "0.5", "--seed", "1") as lab:
         code, events = lab.end()
         assert code == 0, (events[-5:], (tmp_path / "errors.txt").read_text())
         kinds = [one["event"] for one in events]
@@ -116,7 +46,7 @@ def test_a_leader_is_killed_and_every_promise_is_kept(tmp_path: Path) -> None:
 
 
 def test_a_node_that_ends_by_itself_fails_the_lab_and_keeps_its_data(tmp_path: Path) -> None:
-    with a_lab(tmp_path, "slow-links", "--hold", "30") as lab:
+    with running_lab(tmp_path, "slow-links", "--hold", "30") as lab:
         lab.wait_for("scenario")
         record = load_record(lab.records()[0])
         assert record is not None
@@ -129,7 +59,7 @@ def test_a_node_that_ends_by_itself_fails_the_lab_and_keeps_its_data(tmp_path: P
 
 
 def test_ctrl_c_heals_and_judges(tmp_path: Path) -> None:
-    with a_lab(tmp_path, "partition", "--hold", "60") as lab:
+    with running_lab(tmp_path, "partition", "--hold", "60") as lab:
         lab.wait_for("flow")
         lab.process.send_signal(signal.SIGINT)
         code, events = lab.end()
@@ -139,7 +69,7 @@ def test_ctrl_c_heals_and_judges(tmp_path: Path) -> None:
 
 
 def test_sigterm_ends_it_at_once_and_leaves_nothing(tmp_path: Path) -> None:
-    with a_lab(tmp_path, "slow-links", "--hold", "60") as lab:
+    with running_lab(tmp_path, "slow-links", "--hold", "60") as lab:
         lab.wait_for("load")
         records = [load_record(path) for path in lab.records()]
         lab.process.terminate()
@@ -151,7 +81,7 @@ def test_sigterm_ends_it_at_once_and_leaves_nothing(tmp_path: Path) -> None:
 
 
 def test_what_a_killed_lab_leaves_the_next_one_cleans_up(tmp_path: Path) -> None:
-    with a_lab(tmp_path, "slow-links", "--hold", "60") as lab:
+    with running_lab(tmp_path, "slow-links", "--hold", "60") as lab:
         lab.wait_for("start")
         lab.wait_for("start")
         records = [load_record(path) for path in lab.records()]
@@ -159,7 +89,7 @@ def test_what_a_killed_lab_leaves_the_next_one_cleans_up(tmp_path: Path) -> None
         lab.process.kill()
         lab.process.wait()
         assert any(one.is_alive() for one in records if one is not None)
-        with a_lab(tmp_path, "flood") as following:
+        with running_lab(tmp_path, "flood") as following:
             following.wait_for("start")
             assert not left.exists()
             assert not any(one.is_alive() for one in records if one is not None)
@@ -183,7 +113,7 @@ def wish(url: str, **wish: object) -> None:
 
 def test_a_lab_that_ends_while_its_page_holds_faults_leaves_nothing(tmp_path: Path) -> None:
     saved = tmp_path / "run.html"
-    with a_lab(tmp_path, "--web", "--save", str(saved)) as lab:
+    with running_lab(tmp_path, "--web", "--save", str(saved)) as lab:
         url = lab.wait_for("page")["text"].split()[1]
         lab.wait_for("load")
         wish(url, wish="fault", kind="kill", node="n1", broken=True)
@@ -204,7 +134,7 @@ def test_a_page_without_a_port_leaves_nothing(tmp_path: Path) -> None:
     page_port = base_port + 9
     with (
         socket.create_server(("127.0.0.1", page_port)),
-        a_lab(tmp_path, "--web", "--base-port", str(base_port)) as lab,
+        running_lab(tmp_path, "--web", "--base-port", str(base_port)) as lab,
     ):
         code, events = lab.end()
         assert code == 4

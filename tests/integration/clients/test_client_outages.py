@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from raftkv.errors import ConnectFailedError, NoLeaderError
+from tests.support.client.fixtures import connect as connect
 from tests.support.cluster.processes import Cluster
-from tests.unit.client.conftest import connect as connect
 
 pytestmark = pytest.mark.slow
 DEADLINE_S = 30.0

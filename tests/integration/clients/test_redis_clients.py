@@ -16,11 +16,11 @@ import redis
 import redis.asyncio
 import redis.sentinel
 from redis.backoff import NoBackoff
-from redis.cluster import ClusterNode as StartupNode
 from redis.cluster import RedisCluster
 from redis.retry import Retry
 
 from tests.support.cluster.processes import Cluster
+from tests.support.cluster.redis_py import startup_nodes
 from tests.support.cluster.wire import split_address
 
 pytestmark = pytest.mark.slow
@@ -35,10 +35,6 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 # -------------------------------------------------------------------- redis-py
-
-
-def startup_nodes(cluster: Cluster) -> list[StartupNode]:
-    return [StartupNode(*split_address(address)) for address in cluster.addresses]
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

@@ -18,8 +18,8 @@ from collections.abc import Iterator
 import pytest
 from redis.cluster import RedisCluster
 
-from tests.integration.clients.test_redis_clients import startup_nodes
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
+from tests.support.cluster.redis_py import startup_nodes
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-import raftkv
 from raftkv.deploy.cluster_files import write_cluster
 from tests.support.free_ports import free_base_port
+from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +33,7 @@ def test_something_else_in_the_place_of_a_file_or_directory_is_6(
         place.write_bytes(b"")
     ended = subprocess.run(
         [sys.executable, "-m", "raftkv", "start", "--config", str(files.configs[0])],
-        cwd=Path(raftkv.__file__).parents[1],
+        cwd=ROOT,
         capture_output=True,
         text=True,
         timeout=30,

@@ -19,23 +19,13 @@ import pytest
 
 from tests.support.cluster.processes import SMALL_SEGMENTS, WAIT_S, Cluster, ClusterNode, run_raftkv
 from tests.support.cluster.stalls import STEADY, wait_for_log
+from tests.support.cluster.tmpfs import mount
 from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.cluster.writers import fill, read_all
 
 pytestmark = pytest.mark.slow
 
 DISK_BYTES = 8 * 1024 * 1024
-
-
-def mount(path: Path, size_bytes: int) -> None:
-    path.mkdir(parents=True)
-    command = ["mount", "-t", "tmpfs", "-o", f"size={size_bytes}", "tmpfs", str(path)]
-    try:
-        result = subprocess.run(command, capture_output=True, text=True, check=False)
-    except FileNotFoundError:
-        pytest.skip("mount is not installed")
-    if result.returncode != 0:
-        pytest.skip(f"a small file system cannot be mounted: {result.stderr.strip()}")
 
 
 @pytest.fixture(scope="module")

@@ -18,8 +18,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.faults.test_disk_full import mount
 from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.tmpfs import mount
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

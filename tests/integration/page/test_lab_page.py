@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from raftkv.deploy.processes import load_record
-from tests.integration.cli.test_lab import Lab, a_lab
 from tests.support.cluster.browser import check_every_view, headline
+from tests.support.lab.process import Lab, running_lab
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Locator, Page
@@ -26,7 +26,7 @@ LIMIT_S = 600
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Lab, str]]:
     """One lab for all tests, and the address of its page."""
-    with a_lab(tmp_path_factory.mktemp("lab"), "--web", limit_s=LIMIT_S) as lab:
+    with running_lab(tmp_path_factory.mktemp("lab"), "--web", limit_s=LIMIT_S) as lab:
         yield lab, lab.wait_for("page")["text"].split()[1]
 
 

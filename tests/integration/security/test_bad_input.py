@@ -7,75 +7,34 @@ notice anything but time; and no process may have grown by more than its limits 
 from __future__ import annotations
 
 import contextlib
-import pickle
 import random
 import socket
-import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from raftkv.config.schema import Limits
+from tests.support.cluster.bad_input import (
+    GROWTH_BYTES_MAX,
+    MIB,
+    Probe,
+    bomb_that_touches,
+)
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
 
 pytestmark = pytest.mark.slow
 
-MIB = 1024 * 1024
-# Room for what a busy process keeps anyway; a copy of what is declared would be far beyond.
-GROWTH_BYTES_MAX = 64 * MIB
 # Else it keeps the largest values that tests have deleted, as it should.
 SHORT_HISTORY = ("limits.history_bytes_max=65536",)
 # What the probe waits for shall be the doing of other clients, and not that of a slow disk.
 NO_WAIT_FOR_DISKS = ("durability.sync=interval",)
-# A probe that waits longer was disturbed. The machine may be busy: only a real stall counts.
-PROBE_LIMIT_S = 2.0
 
 
 def received(node: ClusterNode) -> int:
     """Bytes that clients have sent to a node and it has read."""
     return int(node.info("stats")["total_net_input_bytes"])
-
-
-class Probe:
-    """A client that works quietly on one connection, in a thread of its own."""
-
-    def __init__(self, address: str) -> None:
-        self.slowest_s = 0.0
-        self.count = 0
-        self.failure: BaseException | None = None
-        self._wire = Wire(address)
-        self._stopping = False
-        self._goal = 0
-        self._thread = threading.Thread(target=self._run)
-        self._thread.start()
-
-    def _run(self) -> None:
-        try:
-            while not self._stopping or self.count < self._goal:
-                self.count += 1
-                value = str(self.count).encode()
-                started_s = time.monotonic()
-                assert self._wire.call("SET", "probe", value) == b"OK"
-                assert self._wire.call("GET", "probe") == value
-                self.slowest_s = max(self.slowest_s, time.monotonic() - started_s)
-                time.sleep(0.005)
-        except BaseException as error:
-            self.failure = error
-        finally:
-            self._wire.close()
-
-    def stop(self) -> None:
-        # It must be able to go on behind whatever was done beside it.
-        self._goal = self.count + 3
-        self._stopping = True
-        self._thread.join(30)
-        if self.failure is not None:
-            raise AssertionError(f"the probe was disturbed: {self.failure!r}")
-        assert not self._thread.is_alive()
-        assert self.slowest_s < PROBE_LIMIT_S
 
 
 @pytest.fixture(scope="module")
@@ -184,16 +143,6 @@ def test_pickles_are_just_junk(cluster: Cluster, tmp_path: Path) -> None:
             wire.read_to_end(10)
     assert cluster.wait_for_leader().call("GET", "bomb") == bomb
     assert not proof.exists()
-
-
-def bomb_that_touches(path: Path) -> bytes:
-    """Return a pickle that makes a file when it is loaded."""
-
-    class Bomb:
-        def __reduce__(self) -> tuple[object, ...]:
-            return open, (str(path), "w")
-
-    return pickle.dumps(Bomb())
 
 
 def test_truncated_frames_wait_and_are_dropped_with_their_connection(cluster: Cluster) -> None:

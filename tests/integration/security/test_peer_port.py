@@ -39,7 +39,7 @@ from raftkv.transport.handshake import (
 from raftkv.transport.link import KIND_PING, KIND_PONG
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.types import NodeId
-from tests.integration.security.test_bad_input import GROWTH_BYTES_MAX, Probe, bomb_that_touches
+from tests.support.cluster.bad_input import GROWTH_BYTES_MAX, Probe, bomb_that_touches
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY, is_linked, wait_until_linked
 from tests.support.cluster.wire import split_address

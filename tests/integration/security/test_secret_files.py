@@ -7,7 +7,7 @@ import pytest
 from raftkv import Client, CommandError
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import Cluster
-from tests.unit.test_secret_files import COMMENT, write
+from tests.support.secret_files import COMMENT, write
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

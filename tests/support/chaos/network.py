@@ -28,8 +28,8 @@ from pathlib import Path
 
 from raftkv.lab.links import Direction, Links
 from tests.support.cluster.fork_server import die_with_parent
+from tests.support.repo import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 _INSIDE = "CHAOS_WORLD"
 _CUT_PRIORITY = 80
 _SHAPE_PRIORITY = 90

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from click.testing import CliRunner, Result
@@ -17,3 +17,6 @@ _APART = {"mix_stderr": False} if "mix_stderr" in inspect.signature(CliRunner).p
 def run_command(words: Sequence[str], **options: Any) -> Result:
     """Run `raftkv` with these words in this process; the options are those of `invoke`."""
     return CliRunner(**_APART).invoke(command, list(words), **options)
+
+
+Run = Callable[..., Result]

@@ -28,10 +28,11 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.cluster.processes import ROOT, Cluster, ClusterNode
+from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.python_clients import PYTHON_CLIENTS, SENTINEL_NAME
 from tests.support.cluster.tls import address_of, encrypt
 from tests.support.programs import has_node_package, node_path
+from tests.support.repo import ROOT
 
 NODE_PROGRAM = Path(__file__).with_name("node_clients.js")
 NODE_CLIENTS = {

@@ -29,7 +29,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[3]
+from tests.support.repo import ROOT
+
 _POLL_S = 0.005
 _DIE_WITH_PARENT = 1
 # Everything that a node imports until it serves, and its page.

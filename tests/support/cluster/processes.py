@@ -28,8 +28,8 @@ from raftkv.lab.nodes import Node, Process
 from tests.support.cluster.fork_server import is_in_use, nursery_of
 from tests.support.cluster.wire import Wire, call
 from tests.support.free_ports import can_listen
+from tests.support.repo import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 # The machine may be busy with other work: only failures take this long.
 WAIT_S = 60.0
 LOG_TAIL_LINES = 25

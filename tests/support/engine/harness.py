@@ -12,8 +12,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from raftkv.engine import messages
+from raftkv.engine.configuration import encode_configuration
 from raftkv.engine.core import EngineSettings, RaftCore, join_log
 from raftkv.engine.ready import (
+    KIND_CONFIGURATION,
     CommittedEntry,
     EntriesRead,
     EntryRecord,
@@ -450,3 +452,7 @@ class Cluster:
 
     def leaders(self) -> list[str]:
         return [name for name in self.names if self.nodes[name].core.is_leader]
+
+
+def configuration_command(names: str, **disks: str) -> bytes:
+    return bytes((KIND_CONFIGURATION,)) + encode_configuration(named(names, disks=disks))

@@ -30,11 +30,11 @@ from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshot_format import FOOTER_SIZE, KIND_FOOTER
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal_format import segment_tag
+from tests.support.cli.etcd_consul import DUMPS
 from tests.support.cli.rdb import EVERYTHING, database, entry, file_of, string
 from tests.support.fuzz.target import Script, Target, frame_ends, sign, signed, some
 from tests.support.storage.crashing_disk import Content, CrashingDisk
 from tests.support.storage.wal_steps import recover, segments, three_segments
-from tests.unit.cli.migrate.test_etcd_consul import DUMPS
 
 # ------------------------------------------------------------------------- WAL
 
@@ -122,7 +122,7 @@ _PIECES = [b"abc" * 50, b"", b"x" * 700, b"y"]
 @functools.cache
 def _whole_snapshot() -> tuple[str, bytes, str]:
     """Name, bytes and content id of a small snapshot."""
-    from tests.unit.storage.test_snapshots import write
+    from tests.support.storage.snapshots import write
 
     disk = CrashingDisk()
     write(disk, 6, _PIECES, chunk_bytes=512)
@@ -200,7 +200,7 @@ def run_encrypted_snapshot(data: bytes) -> None:
 
 
 def encrypted_snapshot_seeds() -> list[bytes]:
-    from tests.unit.storage.test_snapshots import write
+    from tests.support.storage.snapshots import write
 
     disk = CrashingDisk(keys=_KEYS)
     write(disk, 6, _PIECES, chunk_bytes=512)

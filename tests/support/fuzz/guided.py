@@ -17,7 +17,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
+from tests.support.repo import ROOT
+
 SKIPPED = 77
 # Set for the process that fuzzes: libFuzzer ends its process, so it gets one of its own.
 _CHILD = "RAFTKV_FUZZ_TARGET"

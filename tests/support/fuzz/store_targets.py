@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from pathlib import Path
 from typing import Any
 
 from raftkv.config.schema import Limits
@@ -15,8 +14,8 @@ from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
 from tests.support.fuzz.target import Script, Target, chunks
 from tests.support.kv.redis_payloads import PAYLOADS
+from tests.support.repo import GOLDEN_KV
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "kv"
 # A leader puts the limit of a value into the command; no limit, no bounded memory.
 _BYTES_MAX = 4096
 
@@ -65,10 +64,10 @@ def run_batch(data: bytes) -> None:
 
 def batch_seeds() -> list[bytes]:
     return [
-        (GOLDEN / "batch-1.bin").read_bytes(),
-        (GOLDEN / "batch-2.bin").read_bytes(),
-        (GOLDEN / "batch-1-transactions.bin").read_bytes(),
-        (GOLDEN / "batch-2-sessions.bin").read_bytes(),
+        (GOLDEN_KV / "batch-1.bin").read_bytes(),
+        (GOLDEN_KV / "batch-2.bin").read_bytes(),
+        (GOLDEN_KV / "batch-1-transactions.bin").read_bytes(),
+        (GOLDEN_KV / "batch-2-sessions.bin").read_bytes(),
         encode_batch(1, 2, 3, []),
         encode_batch(
             6,
@@ -111,7 +110,7 @@ def run_image(data: bytes) -> None:
 
 def image_seeds() -> list[bytes]:
     names = ("image-1.bin", "image-2.bin", "image-2-leases.bin", "image-2-sessions.bin")
-    golden = [(GOLDEN / name).read_bytes() for name in names]
+    golden = [(GOLDEN_KV / name).read_bytes() for name in names]
     store = KvStore()
     store.apply(1, encode_batch(9, 9, 9, [(Opcode.SET, b"key", b"17"), (Opcode.SET, b"k", b"")]))
     return [bytes((size,)) + content for size in (0, 5) for content in (*golden, _image(store)[0])]

@@ -181,3 +181,11 @@ def check_leases(keyspace: Keyspace) -> None:
 def words(line: str) -> list[bytes]:
     """Split a request as a shell does."""
     return [word.encode() for word in shlex.split(line)]
+
+
+def snapshot_bytes(store: KvStore) -> bytes:
+    return b"".join(store.start_image().slices())
+
+
+def snapshot_slices(store: KvStore) -> list[bytes]:
+    return list(store.start_image().slices())

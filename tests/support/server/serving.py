@@ -6,11 +6,10 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 from tests.support.free_ports import free_port
+from tests.support.repo import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 60.0
 
 

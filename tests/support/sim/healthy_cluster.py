@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import Opcode
+from tests.support.sim.clients.workload import Workload
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 
 
@@ -36,3 +37,19 @@ def write(cluster: Cluster, value: bytes = b"value") -> None:
     leader_of(cluster).replica.propose([(Opcode.SET, b"key", value)], slot)
     cluster.run_until(lambda: bool(answers))
     assert answers == [(["OK"], None)]
+
+
+def run_workload(seed: int = 3, duration_ms: float = 25_000) -> Workload:
+    """Let clients work on a cluster without faults, and judge what they saw."""
+    cluster = Cluster(seed)
+    cluster.start()
+    cluster.run_until(lambda: cluster.leader() is not None)
+    workload = Workload(cluster)
+    cluster.run(duration_ms)
+    workload.running = False
+    cluster.run(7000)
+    assert workload.is_answered()
+    workload.read_everything()
+    cluster.run_until(cluster.converged)
+    workload.judge()
+    return workload

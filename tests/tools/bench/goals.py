@@ -30,8 +30,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.support.cluster.processes import ROOT, Cluster
+from tests.support.cluster.processes import Cluster
 from tests.support.cluster.wire import Wire, encode
+from tests.support.repo import ROOT
 from tests.tools.bench.fsyncs import count_syncs, verdict
 from tests.tools.bench.harness import plots, report
 from tests.tools.bench.harness.contenders import (

@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
+from tests.support.kv.collection_commands import ADD, TYPES
 from tests.support.kv.driver import apply
 from tests.tools.bench.kv_slices import report
-from tests.unit.kv.commands.test_collections import ADD, TYPES
 
 CHANGES = 2000
 

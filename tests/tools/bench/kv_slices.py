@@ -18,7 +18,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
-from tests.unit.kv.test_incremental_costs import batches_of_sets, frees, scan_pages
+from tests.support.kv.incremental_work import batches_of_sets, frees, scan_pages
 
 BATCHES = 2000
 BATCH_SETS = 100

@@ -23,8 +23,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.support.cluster.processes import ROOT, ClusterNode, node_environment
+from tests.support.cluster.processes import ClusterNode, node_environment
 from tests.support.cluster.wire import Wire
+from tests.support.repo import ROOT
 from tests.tools.bench.goals import Goal
 from tests.tools.bench.harness import report
 from tests.tools.bench.harness.contenders import RaftKv, running

@@ -39,6 +39,7 @@ from raftkv.seams import Failure
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import NO_KEYS, DataKeys
 from raftkv.types import NodeId
+from tests.support.repo import ROOT
 
 T = TypeVar("T")
 
@@ -199,7 +200,7 @@ def ratio_of_pair(other: Path, commands: int) -> float:
     for _ in range(ATTEMPTS):
         with (
             contextlib.suppress(ChildProcessError),
-            measuring(Path(__file__).parents[3], commands) as here,
+            measuring(ROOT, commands) as here,
             measuring(other, commands) as there,
         ):
             # In the order ABBA, a machine that gets faster or slower favours neither.

@@ -31,9 +31,9 @@ from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
-from tests.differential.test_stream_groups import drawn as stream_request
 from tests.support.differential.catalog import CATALOG
 from tests.support.differential.draw import Draw
+from tests.support.differential.streams import stream_request
 from tests.support.kv.driver import scripting
 from tests.tools.golden.write_replies import OWN, later_requests
 

@@ -20,15 +20,15 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
+from tests.support.repo import ROOT
 from tests.support.sim.cluster import Cluster, Violation
 from tests.support.sim.planted.consensus import HINTS, MUTANTS, patched
 from tests.support.sim.processes import spread
 from tests.support.sim.run import DURATION_MS, run_seed
 
-PAGE = Path(__file__).parents[3] / "docs" / "internals" / "planted-bugs.md"
+PAGE = ROOT / "docs" / "internals" / "planted-bugs.md"
 SEEDS = 1000
 # A node that ends of these was broken by the mutant's own code, not caught by a rule.
 _ARTEFACT = re.compile(

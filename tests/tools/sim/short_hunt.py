@@ -26,9 +26,9 @@ from typing import Any
 import pytest
 
 from raftkv.engine.core import RaftCore
+from tests.support.repo import ROOT
 from tests.support.sim.planted.consensus import HINTS, MUTANTS
 
-ROOT = Path(__file__).parents[3]
 FINDERS = Path(__file__).with_suffix(".json")
 # The quickest first: a hunt ends with the first test that fails.
 ASKED = (

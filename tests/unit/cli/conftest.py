@@ -1,15 +1,13 @@
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from click.testing import Result
 
-from tests.support.cli.runner import run_command
+from tests.support.cli.runner import Run, run_command
 from tests.support.client.fake_cluster import FakeCluster
-
-Run = Callable[..., Result]
 
 
 @pytest.fixture

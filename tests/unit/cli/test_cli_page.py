@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-from pathlib import Path
 
 import click
 import pytest
@@ -12,8 +11,9 @@ import pytest
 from raftkv.cli import main
 from tests.support.cli.runner import run_command
 from tests.support.client.fake_cluster import FakeCluster
+from tests.support.repo import ROOT
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "cli.md"
+PAGE = ROOT / "docs" / "reference" / "cli.md"
 TEXT = PAGE.read_text(encoding="utf-8")
 
 

@@ -11,7 +11,7 @@ import pytest
 
 import raftkv
 from raftkv.cli import main
-from tests.unit.cli.conftest import Run
+from tests.support.cli.runner import Run
 
 
 def test_version(run: Run) -> None:

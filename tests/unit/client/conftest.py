@@ -1,13 +1,11 @@
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
 
 import pytest
 
-from tests.support.client import drives
 from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.fixtures import connect as connect
 from tests.support.client.paused_time import PausedTime
 
 
@@ -22,18 +20,3 @@ def paused_time(monkeypatch: pytest.MonkeyPatch) -> PausedTime:
     clock = PausedTime()
     clock.install(monkeypatch)
     return clock
-
-
-@pytest.fixture(params=["sync", "async"])
-def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., Any]]:
-    """Make a client of either kind; it is closed at the end."""
-    closers: list[Callable[[], object]] = []
-    if request.param == "sync":
-        yield drives.open_sync(closers)
-        for close in closers:
-            close()
-    else:
-        with asyncio.Runner() as runner:
-            yield drives.open_async(closers, runner)
-            for close in closers:
-                close()

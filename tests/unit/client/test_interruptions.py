@@ -20,8 +20,8 @@ import pytest
 import raftkv.client
 from raftkv import Client, Watch
 from tests.support.client.interrupted import Interrupted
+from tests.support.client.watch_messages import accepted, events, progress, watching
 from tests.support.server.serving import serving
-from tests.unit.client.test_watching import accepted, events, progress, watching
 
 CLIENT = str(Path(raftkv.client.__file__).parent)
 REVISIONS = [2, 3, 5]

@@ -9,8 +9,8 @@ from raftkv import AsyncClient, Client, LeaseLostError
 from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import OutcomeUnknownError
 from tests.support.client.store_driver import World
+from tests.support.client.timing import TTL_S, WAIT_S
 from tests.support.server.serving import serving
-from tests.unit.client.test_recipe_shells import TTL_S, WAIT_S
 
 WRITES = {
     "SET": [("SET", "k", "paid")],

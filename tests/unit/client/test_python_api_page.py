@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,8 +11,9 @@ import pytest
 import raftkv
 from raftkv import Client
 from tests.support.client.fake_cluster import FakeCluster
+from tests.support.repo import ROOT
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "python-api.md"
+PAGE = ROOT / "docs" / "reference" / "python-api.md"
 TEXT = PAGE.read_text(encoding="utf-8")
 
 

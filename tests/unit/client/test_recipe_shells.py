@@ -20,11 +20,9 @@ import redis.exceptions
 
 from raftkv import AsyncClient, Client, ConnectionLostError, LeaseLostError, LockTimeoutError
 from raftkv.client.calls import Call
+from tests.support.client.timing import TTL_S, WAIT_S
 from tests.support.server.serving import serving
 
-WAIT_S = 20.0
-# Such a lease outlives a stall of a second, also one that begins when a renewal is due.
-TTL_S = 1.8
 # It is believed for so long only after two renewals.
 KEPT_S = 2.3
 

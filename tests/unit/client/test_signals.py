@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.support.cases import first_short
+from tests.support.repo import ROOT
 from tests.support.server.serving import serving
 
-ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 120.0
 
 

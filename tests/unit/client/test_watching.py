@@ -6,40 +6,17 @@ from typing import Any
 
 import pytest
 
-from raftkv.client.topology import Route
 from raftkv.client.watching import ANSWER_S_MAX, SILENCE_S_MAX, Watching
 from raftkv.errors import CommandError, CompactedError, ConnectFailedError
-
-HELLO = b"%1\r\n+proto\r\n:3\r\n"
-SLOTS = b"*0\r\n"
-NODES = ("a:1", "b:2", "c:3")
-
-
-def watching(*, decode: bool = False, **wish: Any) -> Watching[Any]:
-    wish = {"key": None, "prefix": "", "from_revision": None, "prev": False} | wish
-    core: Watching[Any] = Watching(
-        Route(NODES), **wish, decode=decode, reach_s_max=10.0, chance=lambda: 0.0
-    )
-    core.begin(0.0)
-    return core
-
-
-def accepted(revision: int) -> bytes:
-    return HELLO + SLOTS + b"%%2\r\n$5\r\nwatch\r\n:1\r\n$8\r\nrevision\r\n:%d\r\n" % revision
-
-
-def events(revision: int, *keys: bytes) -> bytes:
-    body = b"".join(
-        b"*8\r\n$3\r\nput\r\n$%d\r\n%b\r\n$6\r\nstring\r\n$1\r\nv\r\n:0\r\n:1\r\n:2\r\n_\r\n"
-        % (len(key), key)
-        for key in keys
-    )
-    head = b">5\r\n$8\r\nkv-watch\r\n:1\r\n$6\r\nevents\r\n:%d\r\n*%d\r\n" % (revision, len(keys))
-    return head + body
-
-
-def progress(revision: int) -> bytes:
-    return b">4\r\n$8\r\nkv-watch\r\n:1\r\n$8\r\nprogress\r\n:%d\r\n" % revision
+from tests.support.client.watch_messages import (
+    HELLO,
+    NODES,
+    SLOTS,
+    accepted,
+    events,
+    progress,
+    watching,
+)
 
 
 def compacted(oldest: int, reached: int) -> bytes:

@@ -10,7 +10,7 @@ from raftkv.config.limit_relations import check_limits, fit_limits
 from raftkv.config.loader import parse_config
 from raftkv.config.schema import KIB, MIB, Limits
 from raftkv.errors import ConfigError
-from tests.unit.config.test_loader import MINIMAL
+from tests.support.config_files import MINIMAL
 
 DEFAULTS = {f"limits.{name}": getattr(Limits(), name) for name in Limits.__dataclass_fields__}
 

@@ -11,20 +11,7 @@ from hypothesis import strategies as st
 from raftkv.config.loader import SETTINGS, load_config, parse_config
 from raftkv.config.schema import Config
 from raftkv.errors import ConfigError
-
-MINIMAL = """
-[node]
-id = "n1"
-data_dir = "data/n1"
-[listen]
-client = "127.0.0.1:7001"
-peer = "127.0.0.1:7101"
-admin = "127.0.0.1:7201"
-[[members]]
-id = "n1"
-client = "127.0.0.1:7001"
-peer = "127.0.0.1:7101"
-"""
+from tests.support.config_files import MINIMAL
 
 
 def problems_of(text: str, **sources: object) -> list[str]:

@@ -16,7 +16,8 @@ from typing import Any
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+from tests.support.repo import ROOT
+
 _ENGINE = "tests/unit/engine"
 _TRANSPORT = "tests/unit/transport"
 

@@ -28,12 +28,12 @@ from raftkv.types import Index, NodeId, SnapshotMeta
 from tests.support.engine.harness import (
     SETTINGS,
     Cluster,
+    configuration_command,
     core,
     named,
     recovered,
     snapshot_meta,
 )
-from tests.unit.engine.test_membership import configuration_command
 
 NOOP = bytes((KIND_NOOP,))
 

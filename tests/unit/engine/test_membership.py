@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from raftkv.engine.configuration import encode_configuration
 from raftkv.engine.core import RaftCore
 from raftkv.engine.messages import Append, encode
-from raftkv.engine.ready import KIND_CONFIGURATION, KIND_NOOP, PeerHello, PeerMessage, PeerUp
+from raftkv.engine.ready import KIND_NOOP, PeerHello, PeerMessage, PeerUp
 from raftkv.engine.syncobj_snapshot import SnapshotMends
 from raftkv.engine.syncobj_state import PeerState
 from raftkv.types import NodeId, Role
-from tests.support.engine.harness import CLUSTER_ID, Cluster, core, named, recovered
+from tests.support.engine.harness import (
+    CLUSTER_ID,
+    Cluster,
+    configuration_command,
+    core,
+    named,
+    recovered,
+)
 
 NOOP = bytes((KIND_NOOP,))
 BLANK = PeerHello(disk_id="disk-B", term=0, last_index=0, founding=True, admitted=False)
-
-
-def configuration_command(names: str, **disks: str) -> bytes:
-    return bytes((KIND_CONFIGURATION,)) + encode_configuration(named(names, disks=disks))
 
 
 def disk_of(cluster: Cluster, of: str, seen_by: str) -> str:

@@ -7,7 +7,6 @@ speed does not matter. `python -m tests.tools.bench.kv_slices` prints the figure
 from __future__ import annotations
 
 import gc
-import random
 import time
 from collections.abc import Iterable, Iterator
 
@@ -17,9 +16,9 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
+from tests.support.kv.incremental_work import KEYS, batches_of_sets, frees, scan_pages
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-KEYS = 1_000_000
 # The longest of about a thousand pieces; a pause of the processor may hit two of them.
 OUTLIERS = 2
 SHARE_MAX = 1 / 100
@@ -60,29 +59,6 @@ def measure(steps: Iterable[object]) -> tuple[float, float]:
         durations.append(time.thread_time() - started)
     durations.sort()
     return durations[-1 - OUTLIERS], sum(durations)
-
-
-def scan_pages(store: KvStore, count: int) -> Iterator[None]:
-    cursor = 0
-    while True:
-        page = store.execute((int(Opcode.SCAN), cursor, b"*7*", count, None))
-        assert isinstance(page, list)
-        cursor = int(page[0])
-        yield
-        if not cursor:
-            return
-
-
-def batches_of_sets(store: KvStore, batches: int) -> Iterator[None]:
-    chooser = random.Random(1)
-    for _ in range(batches):
-        apply(store, [(1, b"key:%012d" % chooser.randrange(KEYS), b"y" * 50) for _ in range(100)])
-        yield
-
-
-def frees(store: KvStore) -> Iterator[None]:
-    while store.free_slice():
-        yield
 
 
 def test_pieces_of_an_image_and_of_its_loading(store: KvStore) -> None:

@@ -6,7 +6,6 @@ had.
 """
 
 import zlib
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -19,13 +18,13 @@ from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import reload
+from tests.support.repo import GOLDEN_KV
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "kv"
 RELEASED = [cluster_version.WITHOUT_HISTORY, cluster_version.WITH_HISTORY, cluster_version.SAID]
 
 
 def logs(level):
-    return msgspec.msgpack.decode(zlib.decompress((GOLDEN / f"log-{level}.bin").read_bytes()))
+    return msgspec.msgpack.decode(zlib.decompress((GOLDEN_KV / f"log-{level}.bin").read_bytes()))
 
 
 def snapshot_hash(store):

@@ -10,12 +10,7 @@ from typing import Any
 import pytest
 
 from raftkv.lab.manual_faults import SLOW_S, Hands, RefusedError
-from tests.unit.lab.test_faults import FakeLinks, FakeNode, FakeProcess
-
-
-class HurtNode(FakeNode):
-    def can_answer(self) -> bool:
-        return self.is_running and not self.is_paused
+from tests.support.lab.fakes import FakeLinks, FakeProcess, FaultyNode
 
 
 class Told:
@@ -31,7 +26,7 @@ class Told:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Any:
-    nodes = [HurtNode(tmp_path, f"n{number}") for number in (1, 2, 3)]
+    nodes = [FaultyNode(tmp_path, f"n{number}") for number in (1, 2, 3)]
     return SimpleNamespace(nodes=nodes, links=FakeLinks(), leader=nodes[0])
 
 

@@ -21,8 +21,7 @@ from raftkv.lab.replay_file import Recording
 from raftkv.lab.reports import Reports
 from raftkv.lab.scenarios import SCENARIOS
 from raftkv.lab.web_session import Guide
-from tests.unit.lab.test_faults import FakeLinks
-from tests.unit.lab.test_manual_faults import HurtNode
+from tests.support.lab.fakes import FakeLinks, FaultyNode
 
 
 class SlowLinks(FakeLinks):
@@ -34,7 +33,7 @@ class Watched:
     """A lab without processes, whose nodes say what the test wants."""
 
     def __init__(self, directory: Path) -> None:
-        self.nodes: Any = [HurtNode(directory, f"n{number}") for number in (1, 2, 3)]
+        self.nodes: Any = [FaultyNode(directory, f"n{number}") for number in (1, 2, 3)]
         cluster: Any = SimpleNamespace(nodes=self.nodes, links=SlowLinks(), leader=self.nodes[0])
         self.reports = Reports(self.nodes)
         book = Book(JsonView())

@@ -21,6 +21,7 @@ from raftkv.observe.admin_http import (
 from raftkv.types import NodeId, Role, Status
 from tests.support.free_ports import free_port
 from tests.support.observe.statuses import LEADER, status
+from tests.support.server.admin_port import raw_reply
 
 
 class RecordingObserver:
@@ -195,19 +196,6 @@ def test_other_paths_and_methods_get_json_errors() -> None:
         assert text.split() == document["paths"]
 
     run(scenario)
-
-
-async def raw_reply(port: int, request: bytes) -> bytes:
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    try:
-        writer.write(request)
-        with contextlib.suppress(ConnectionError):
-            return await reader.read()
-        return b""
-    finally:
-        writer.close()
-        with contextlib.suppress(ConnectionError):
-            await writer.wait_closed()
 
 
 @pytest.mark.parametrize(

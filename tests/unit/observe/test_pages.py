@@ -22,7 +22,7 @@ from raftkv.types import NodeId
 from tests.support.free_ports import free_port
 from tests.support.observe.exchanges import Network
 from tests.support.observe.statuses import LEADER
-from tests.unit.observe.test_admin_http import raw_reply
+from tests.support.server.admin_port import raw_reply
 
 HTML = {"Accept": "text/html,*/*"}
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -19,6 +17,7 @@ from raftkv.transport.credential_reload import TLS_METRICS
 from raftkv.transport.statistics import PEER_METRICS
 from raftkv.types import Role
 from tests.support.observe.statuses import LEADER, status
+from tests.support.repo import ROOT
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 
@@ -149,7 +148,7 @@ def test_two_nodes_in_one_process_do_not_share_numbers() -> None:
 
 
 def test_the_page_lists_every_metric_with_its_meaning() -> None:
-    page = Path(__file__).resolve().parents[3] / "docs" / "reference" / "metrics.md"
+    page = ROOT / "docs" / "reference" / "metrics.md"
     rows = [line.strip("| ").split(" | ") for line in page.read_text().splitlines()]
     listed = {row[0].strip("`"): row[-1] for row in rows if row[0].startswith("`raftkv_")}
     assert listed == {

@@ -11,9 +11,9 @@ from raftkv import seams
 from raftkv.resp import parser
 from raftkv.server.clients import memory_budget, reply_queue
 from raftkv.server.pipeline import dispatch, forwarding, request_pipeline
+from tests.support.server.command_table import TABLE
 from tests.tools.commands_page import TITLES
 from tests.tools.reference_pages import DOCS
-from tests.unit.server.test_command_table import TABLE
 
 ERRORS = (DOCS / "reference" / "errors.md").read_text()
 FAILURES = [

@@ -11,7 +11,7 @@ from raftkv.storage.disk_reserve import FREE_SHARE, STEP_BYTES, DiskReserve
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import SnapshotMeta
 from tests.support.storage.crashing_disk import CrashingDisk
-from tests.unit.storage.test_snapshots import meta_at
+from tests.support.storage.snapshots import meta_at
 
 MIB = 1 << 20
 

@@ -22,6 +22,7 @@ from raftkv.storage.wal_format import (
 )
 from raftkv.types import Index
 from tests.support.storage.crashing_disk import Content, CrashingDisk, EventList
+from tests.support.storage.snapshots import meta_at, pieces_of, read, sent, write
 from tests.support.storage.wal_steps import (
     SEGMENT_BYTES,
     append,
@@ -33,7 +34,6 @@ from tests.support.storage.wal_steps import (
     segments,
     sync,
 )
-from tests.unit.storage.test_snapshots import meta_at, pieces_of, read, sent, write
 
 OLD, NEW, OTHER = (make_key(letter * 32) for letter in (b"o", b"n", b"x"))
 OLD_ID, NEW_ID = OLD.id.hex(), NEW.id.hex()

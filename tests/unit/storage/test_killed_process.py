@@ -11,9 +11,10 @@ import pytest
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.snapshots import SnapshotStore, snapshot_name
 from raftkv.types import Index
+from tests.support.repo import ROOT
 from tests.support.storage.crashing_disk import EventList
+from tests.support.storage.snapshots import WHOLE_META, meta_at, pieces_of
 from tests.support.storage.wal_steps import append_entries, entry, recover, sync
-from tests.unit.storage.test_snapshots import WHOLE_META, meta_at, pieces_of
 
 WRITER = """
 import sys
@@ -35,7 +36,7 @@ while True:
 
 @pytest.mark.slow
 def test_what_a_killed_writer_had_synced_is_there(tmp_path: Path) -> None:
-    root = Path(__file__).resolve().parents[3]
+    root = ROOT
     acknowledged = 0
     for round_number in range(5):
         command = [sys.executable, "-c", WRITER, str(tmp_path)]

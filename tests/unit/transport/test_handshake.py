@@ -7,13 +7,13 @@ import hashlib
 import hmac
 import re
 import struct
-from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.encoding.framing import encode_frame
+from raftkv.transport import handshake
 from raftkv.transport.frames import FrameDecoder
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,
@@ -31,8 +31,9 @@ from raftkv.transport.handshake import (
     Side,
 )
 from raftkv.types import NodeId
+from tests.support.planted import assert_catches
+from tests.support.repo import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 SECRET = b"0123456789abcdef0123456789abcdef"
 CLUSTER = "c" * 32
 HELLO = LocalHello(
@@ -645,6 +646,13 @@ def test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new(theirs, ver
         assert dialing.peer.hello.skipped == SKIPS
     else:
         assert dialing.refusal == (RefusalReason.OTHER_SKIPS, True, True)
+
+
+def test_a_planted_bug_that_links_despite_other_skips_is_found():
+    def check():
+        test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new({}, 5, False)
+
+    assert_catches(check, handshake, "_skip_alike", lambda *_: True)
 
 
 def test_a_certificate_proves_one_node_only() -> None:

@@ -19,7 +19,8 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from tests.support.cluster.processes import ROOT, Cluster, ClusterNode
+from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.repo import ROOT
 from tests.tools.bench.harness.ports import Ports
 
 START_S = 30.0

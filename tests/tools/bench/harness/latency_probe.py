@@ -21,8 +21,8 @@ from collections import deque
 from types import TracebackType
 from typing import Any
 
-from tests.support.cluster.processes import ROOT
 from tests.support.cluster.wire import ReplyError, Wire, encode
+from tests.support.repo import ROOT
 
 RATE = 250.0
 CONNECTIONS = 16

@@ -16,7 +16,7 @@ import sys
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from tests.support.cluster.processes import ROOT
+from tests.support.repo import ROOT
 from tests.tools.bench.harness.contenders import Contender, Etcd, RawSyncObj, RedisWithWait
 
 KEYS = 100_000

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv.cli.benchmark.samples import Histogram, Samples, merge, percentile_ms
-from tests.support.cluster.processes import ROOT
+from tests.support.repo import ROOT
 
 WRITERS = 3
 WRITE_BYTES = 200

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.deploy.cluster_files import write_cluster
+from tests.support.cli.runner import Run
 from tests.support.free_ports import free_port
-from tests.unit.cli.conftest import Run
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from click.testing import Result
 from raftkv.cli.benchmark.load import Load, run_load
 from raftkv.cli.commands import bench
 from raftkv.errors import ConnectFailedError
+from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import FakeCluster
-from tests.unit.cli.conftest import Run
 
 SHORT = ("--clients", "4", "--keys", "20", "--value-size", "10")
 

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.deploy.ca import write_certificates
 from raftkv.errors import ConfigError
-from tests.unit.cli.conftest import Run
+from tests.support.cli.runner import Run
 
 
 def shown_to_a_client(directory: Path, name: str, host: str) -> dict[str, object]:

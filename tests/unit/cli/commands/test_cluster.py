@@ -6,9 +6,9 @@ import pytest
 
 from raftkv.cli.commands import cluster as admin
 from raftkv.client.status import NodeStatus, lag_entries, merge_statuses, status_from_reply
+from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import Failing, FakeCluster
 from tests.support.client.paused_time import PausedTime
-from tests.unit.cli.conftest import Run
 
 
 def test_status_is_a_table_of_every_node(run: Run, cluster: FakeCluster) -> None:

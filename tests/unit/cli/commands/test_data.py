@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from raftkv import Client
+from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import FakeCluster
-from tests.unit.cli.conftest import Run
 
 # Command lines on a cluster with a=1, b=text, and what they print.
 LINES = [

@@ -6,8 +6,8 @@ from pathlib import Path
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.storage.identity import save_identity
+from tests.support.cli.runner import Run
 from tests.tools.golden import write_storage as golden
-from tests.unit.cli.conftest import Run
 
 
 def test_a_key_is_made_changed_and_taken_out_of_use(run: Run, tmp_path: Path) -> None:

@@ -7,7 +7,6 @@ import itertools
 import json
 import random
 import re
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -20,8 +19,9 @@ from raftkv.lab.load import LabLoad
 from raftkv.lab.run import LabRun, Result
 from raftkv.lab.scenarios import SCENARIOS
 from tests.support.cli.runner import run_command
+from tests.support.repo import ROOT
 
-PAGE = Path(__file__).resolve().parents[4] / "docs" / "howto" / "lab.md"
+PAGE = ROOT / "docs" / "howto" / "lab.md"
 RESULT = Result("kill-leader", 0.5, 700, 2, 1, (1, 2))
 CHECKS = [Check("nothing is lost", ()), Check("no read is stale", ("a read gave 1 after 2",))]
 

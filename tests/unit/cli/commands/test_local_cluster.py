@@ -19,8 +19,8 @@ from raftkv.cli.commands.local_cluster import (
 from raftkv.cli.commands.up_down import exit_meaning
 from raftkv.deploy.processes import ProcessRecord, identity_of, save_record
 from raftkv.errors import ConfigError
+from tests.support.cli.runner import Run
 from tests.support.free_ports import free_base_port
-from tests.unit.cli.conftest import Run
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.config.loader import load_config
-from tests.unit.cli.conftest import Run
+from tests.support.cli.runner import Run
 
 
 @pytest.fixture(autouse=True)

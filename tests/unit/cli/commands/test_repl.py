@@ -12,15 +12,15 @@ from prompt_toolkit.document import Document
 from prompt_toolkit.input import create_pipe_input
 from prompt_toolkit.output import DummyOutput
 
-import raftkv
 from raftkv import Client
 from raftkv.cli.options import Target
 from raftkv.cli.shell.command_help import CommandBook, load_book
 from raftkv.cli.shell.evaluator import Shell
 from raftkv.cli.shell.prompt import CommandCompleter, open_history, prompt_loop
 from raftkv.errors import CommandError
+from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import Failing, FakeCluster
-from tests.unit.cli.conftest import Run
+from tests.support.repo import ROOT
 
 
 def test_commands_from_a_pipe_answer_raw(run: Run, cluster: FakeCluster) -> None:
@@ -201,7 +201,7 @@ def test_leaving_a_prompt_is_no_failure_whatever_was_typed(
     with subprocess.Popen(
         [sys.executable, "-m", "raftkv", "cli"],
         stdin=theirs, stdout=theirs, stderr=theirs, env=environment,
-        cwd=Path(raftkv.__file__).parents[1],
+        cwd=ROOT,
     ) as shell:  # fmt: skip
         os.close(theirs)
         os.write(ours, b"nonsense\rexit\r")

@@ -13,8 +13,8 @@ from raftkv import Client
 from raftkv.cli.commands import export_import
 from raftkv.cli.migrate import importer
 from raftkv.cli.migrate.jsonl import encode_command
+from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import FakeCluster
-from tests.unit.cli.conftest import Run
 
 
 @pytest.fixture(autouse=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,8 +18,8 @@ from raftkv.kv.apply.batch_codec import (
     encode_batch,
 )
 from raftkv.kv.catalog.opcodes import Opcode, SetFlag
+from tests.support.repo import GOLDEN_KV
 
-GOLDEN = Path(__file__).parents[3] / "golden" / "kv"
 GOLDEN_BATCH = Batch(
     1_700_000_000_123,
     456_789,
@@ -48,13 +47,13 @@ def test_a_batch_comes_back_as_it_was(
 
 
 def test_the_layout_is_that_of_the_golden_file() -> None:
-    golden = (GOLDEN / "batch-2.bin").read_bytes()
+    golden = (GOLDEN_KV / "batch-2.bin").read_bytes()
     assert decode_batch(golden) == GOLDEN_BATCH
     assert encode_batch(*GOLDEN_BATCH[:4]) == golden
 
 
 def test_a_batch_of_the_version_without_history_is_read() -> None:
-    golden = (GOLDEN / "batch-1.bin").read_bytes()
+    golden = (GOLDEN_KV / "batch-1.bin").read_bytes()
     assert decode_batch(golden) == GOLDEN_BATCH._replace(keeps_history=False)
 
 

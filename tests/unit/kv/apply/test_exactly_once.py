@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -34,9 +33,9 @@ from raftkv.kv.state import sessions
 from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, WINDOW_NUMBERS_MAX
 from raftkv.kv.store import KvStore
 from raftkv.types import NoList, Pairs
-from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
+from tests.support.repo import GOLDEN_KV
 
-GOLDEN = Path(__file__).parents[3] / "golden" / "kv"
 EXPIRED = ErrorReply("UNKNOWN session expired")
 WINDOW_FULL = ErrorReply("NOTAPPLIED session window full")
 TTL_MS = 10_000
@@ -75,10 +74,6 @@ def opened(*, ttl_ms: int = TTL_MS) -> tuple[KvStore, int]:
 
 def value_of(store: KvStore, key: bytes = b"n") -> Any:
     return store.execute((Opcode.GET, key))
-
-
-def image_of(store: KvStore) -> bytes:
-    return b"".join(store.start_image().slices())
 
 
 class TestOnce:
@@ -168,11 +163,11 @@ class TestOnce:
         self, number: Any, lowest: Any
     ) -> None:
         store, session = opened()
-        before = image_of(store)
+        before = snapshot_bytes(store)
         assert one(store, once_of(session, number, INCR, lowest)) == INTERNAL_ERROR
         assert value_of(store) is None
         assert store._keyspace.sessions.by_id[session].lowest == 1
-        assert len(image_of(store)) == len(before)
+        assert len(snapshot_bytes(store)) == len(before)
 
 
 class TestWindow:
@@ -410,7 +405,7 @@ class TestImage:
     def test_everything_comes_back(self) -> None:
         store = self.many()
         restored = reload(store)
-        assert image_of(restored) == image_of(store)
+        assert snapshot_bytes(restored) == snapshot_bytes(store)
         mine, theirs = store._keyspace.sessions, restored._keyspace.sessions
         assert (mine.last_id, mine.size_bytes) == (theirs.last_id, theirs.size_bytes)
         for session, twin in zip(mine.by_id.values(), theirs.by_id.values(), strict=True):
@@ -427,12 +422,12 @@ class TestImage:
             )
             check_sessions(store)
         assert store.state_hash == restored.state_hash
-        assert image_of(store) == image_of(restored)
+        assert snapshot_bytes(store) == snapshot_bytes(restored)
 
     @pytest.mark.parametrize("seed", range(4))
     def test_an_image_shows_its_moment_while_writes_go_on(self, seed: int) -> None:
         store = self.many(seed)
-        moment = image_of(store)
+        moment = snapshot_bytes(store)
         slices = store.start_image().slices()
         pieces = [next(slices)]
         chooser = random.Random(seed)
@@ -460,13 +455,13 @@ class TestImage:
         assert len(pieces) > 7
         assert max(map(len, pieces)) < PIECE_BYTES_MAX
         restored = reload(store)
-        assert image_of(restored) == image_of(store)
+        assert snapshot_bytes(restored) == snapshot_bytes(store)
         assert one(restored, once_of(session, 4, INCR)) == values[3]
 
     def test_a_retired_store_is_freed_in_slices(self) -> None:
         store = self.many()
         image = store.start_image()
-        moment = image_of(store)
+        moment = snapshot_bytes(store)
         store.retire()
         while store.free_slice():
             pass
@@ -627,8 +622,8 @@ def golden_batches() -> list[list[Command]]:
 
 
 def test_the_bytes_are_those_of_the_golden_files() -> None:
-    content = (GOLDEN / "image-2-sessions.bin").read_bytes()
-    assert image_of(golden_store()) == content
+    content = (GOLDEN_KV / "image-2-sessions.bin").read_bytes()
+    assert snapshot_bytes(golden_store()) == content
     loader = ImageLoader()
     loader.feed(content)
     store = loader.finish()
@@ -641,6 +636,6 @@ def test_the_bytes_are_those_of_the_golden_files() -> None:
 
 def test_the_bytes_of_a_batch_are_those_of_the_golden_file() -> None:
     commands = [command for batch in golden_batches() for command in batch]
-    content = (GOLDEN / "batch-2-sessions.bin").read_bytes()
+    content = (GOLDEN_KV / "batch-2-sessions.bin").read_bytes()
     assert encode_batch(1, 2, 3, commands) == content
     assert list(decode_batch(content).commands) == commands

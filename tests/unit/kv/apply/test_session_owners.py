@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.apply.exactly_once import NOT_THE_OWNER, session_of_user
 from raftkv.kv.catalog import cluster_version
@@ -12,9 +10,9 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import MAY_NOT_REVOKE
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, reload
+from tests.support.kv.driver import apply, reload, snapshot_bytes
+from tests.support.repo import GOLDEN_KV
 
-GOLDEN = Path(__file__).parents[3] / "golden" / "kv"
 INCR = (Opcode.INCRBY, b"n", 1)
 REFUSED = ErrorReply(NOT_THE_OWNER)
 # Session 1 has no owner, session 2 is of user 1, and session 3 of user 0. These must not change.
@@ -38,13 +36,9 @@ AFTER = [
 ]
 
 
-def image_of(store):
-    return b"".join(store.start_image().slices())
-
-
 def loaded(name):
     loader = ImageLoader()
-    loader.feed((GOLDEN / name).read_bytes())
+    loader.feed((GOLDEN_KV / name).read_bytes())
     return loader.finish()
 
 
@@ -56,15 +50,15 @@ def golden_store():
 
 
 def test_the_bytes_are_those_of_the_golden_files():
-    assert image_of(golden_store()) == (GOLDEN / "image-4-sessions.bin").read_bytes()
-    batch = (GOLDEN / "batch-2-owners.bin").read_bytes()
+    assert snapshot_bytes(golden_store()) == (GOLDEN_KV / "image-4-sessions.bin").read_bytes()
+    batch = (GOLDEN_KV / "batch-2-owners.bin").read_bytes()
     assert encode_batch(1, 2, 3, AFTER) == batch
     assert list(decode_batch(batch).commands) == AFTER
 
 
 def test_a_snapshot_keeps_the_owners():
     store = loaded("image-4-sessions.bin")
-    assert image_of(store) == image_of(golden_store())
+    assert snapshot_bytes(store) == snapshot_bytes(golden_store())
     outcomes = {
         user: apply(store, [(Opcode.OUTCOME, session_of_user(one, user), 1) for one in (1, 2, 3)])
         for user in (0, 1)
@@ -77,7 +71,7 @@ def test_a_snapshot_keeps_the_owners():
 
 def test_a_snapshot_of_release_0_2_0_migrates_at_the_switch():
     store = loaded("image-3-sessions.bin")
-    assert image_of(store) == (GOLDEN / "image-3-sessions.bin").read_bytes()
+    assert snapshot_bytes(store) == (GOLDEN_KV / "image-3-sessions.bin").read_bytes()
     apply(store, AFTER)
     assert store.start_image().meta.format == 4
-    assert image_of(reload(store)) == image_of(golden_store())
+    assert snapshot_bytes(reload(store)) == snapshot_bytes(golden_store())

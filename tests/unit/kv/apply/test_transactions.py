@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -24,6 +23,7 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NoList, Pairs
 from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.repo import GOLDEN_KV
 
 SET, GET, INCRBY, DEL = Opcode.SET, Opcode.GET, Opcode.INCRBY, Opcode.DEL
 
@@ -380,7 +380,6 @@ def test_a_transaction_does_what_its_commands_do_one_by_one(groups: list[list[Co
             assert together.execute((opcode, key)) == alone.execute((opcode, key))
 
 
-GOLDEN = Path(__file__).parents[3] / "golden" / "kv"
 GOLDEN_COMMANDS: list[Command] = [
     (16, 1, b"old", b"k", b"new", 8, 60_000, None, b"set"),
     (17, b"k", 2, b"x"),
@@ -400,10 +399,10 @@ GOLDEN_RESULTS: list[Any] = [
 
 
 def test_the_layout_is_that_of_the_golden_file() -> None:
-    latest = (GOLDEN / "batch-2-transactions.bin").read_bytes()
+    latest = (GOLDEN_KV / "batch-2-transactions.bin").read_bytes()
     assert encode_batch(1_700_000_000_123, 456_789, 99, GOLDEN_COMMANDS) == latest
     assert decode_batch(latest).commands == GOLDEN_COMMANDS
-    golden = (GOLDEN / "batch-1-transactions.bin").read_bytes()
+    golden = (GOLDEN_KV / "batch-1-transactions.bin").read_bytes()
     assert decode_batch(golden).commands == GOLDEN_COMMANDS
     store = KvStore()
     assert store.apply(1, golden) == GOLDEN_RESULTS

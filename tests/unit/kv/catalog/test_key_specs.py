@@ -12,9 +12,9 @@ from raftkv.kv.catalog.request_keys import qualify
 from raftkv.kv.store import KvStore
 from tests.support.differential.redis_process import running_redis
 from tests.support.kv.driver import apply, words
+from tests.support.server.command_table import PARSED, request_for
 from tests.support.server.harness import Node, encode
 from tests.tools.absent_commands import is_newer
-from tests.unit.server.test_command_table import PARSED, request_for
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

@@ -10,7 +10,14 @@ from raftkv.kv.catalog.databases import client_name, database_of, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX, size_of
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, apply_scripts, check_invariants, reload, scripting
+from tests.support.kv.driver import (
+    apply,
+    apply_scripts,
+    check_invariants,
+    reload,
+    scripting,
+    snapshot_bytes,
+)
 
 CLAIM = "XAUTOCLAIM NAME g c 0 0"
 # The commands whose errors quote an argument. NAME is that argument.
@@ -57,10 +64,6 @@ def filled():
     return store
 
 
-def image_of(store):
-    return b"".join(store.start_image().slices())
-
-
 @pytest.mark.parametrize(("name", "shown"), NAMES)
 @pytest.mark.parametrize("line", QUOTING)
 def test_the_error_quotes_the_name_and_the_batch_goes_on(line, name, shown):
@@ -86,7 +89,7 @@ def test_a_retry_is_the_same_on_a_node_that_loaded_a_snapshot(wrap, name, shown)
         retry, outcome = apply(node, [command, (int(Opcode.OUTCOME), SESSION, 1)])
         assert (retry, outcome) == (first, ["applied", first])
     assert restored.state_hash == store.state_hash
-    assert image_of(restored) == image_of(store)
+    assert snapshot_bytes(restored) == snapshot_bytes(store)
     error = first if wrap is tuple else first[0]
     assert error.message == f"NOGROUP No such key '{shown}' or consumer group 'g'"
 

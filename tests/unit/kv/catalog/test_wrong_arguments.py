@@ -11,7 +11,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
 
 KEY, OTHER = b"key", b"other"
 LIMIT = 1 << 20
@@ -66,10 +66,6 @@ def filled() -> KvStore:
     return store
 
 
-def image_of(store: KvStore) -> bytes:
-    return b"".join(store.start_image().slices())
-
-
 def commands(templates: list[tuple[Any, ...]], wrong: list[Any]) -> list[Any]:
     return [
         pytest.param(
@@ -104,10 +100,10 @@ def test_a_wrong_argument_is_an_internal_error_and_nothing_changes(
     assert store.revision == revision
     assert {key: store.execute((int(Opcode.GET), key)) for key in (KEY, OTHER)} == before
     check_invariants(store)
-    assert image_of(reload(store)) == image_of(store)
+    assert snapshot_bytes(reload(store)) == snapshot_bytes(store)
     apply(twin, [command], at_ms=1000)
     assert twin.state_hash == store.state_hash
-    assert image_of(twin) == image_of(store)
+    assert snapshot_bytes(twin) == snapshot_bytes(store)
 
 
 def test_the_other_commands_of_the_batch_are_carried_out() -> None:

@@ -5,10 +5,7 @@ from __future__ import annotations
 import random
 import subprocess
 import sys
-from collections.abc import Callable
-from pathlib import Path
 from typing import Any
-from zlib import crc32
 
 import pytest
 
@@ -19,44 +16,14 @@ from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.snapshot_writer import CONTINUED, TYPE_STRING
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, WRONG_TYPE, parts_of
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.kv.collection_commands import ADD, READ, REMOVE, TYPES, names
+from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices
+from tests.support.repo import ROOT
 
-ROOT = Path(__file__).parents[4]
 FORMATS = (ROOT / "docs" / "reference" / "store-formats.md").read_text()
 
-# How to add elements to a key of each type, to change and remove some, and to read all.
-Adder = Callable[[bytes, list[bytes]], Command]
-ADD: dict[str, Adder] = {
-    "hash": lambda key, names: (
-        int(Opcode.HSET), key, 0, *[word for name in names for word in (name, b"v" + name)]
-    ),
-    "set": lambda key, names: (int(Opcode.SADD), key, *names),
-    "list": lambda key, names: (int(Opcode.LIST_PUSH), key, 1, 0, *names),
-    "zset": lambda key, names: (
-        int(Opcode.ZADD), key, 0,
-        *[word for name in names for word in (b"%d" % (crc32(name) % 999), name)]
-    ),
-}  # fmt: skip
-REMOVE: dict[str, Adder] = {
-    "hash": lambda key, names: (int(Opcode.HDEL), key, *names),
-    "set": lambda key, names: (int(Opcode.SREM), key, *names),
-    # By number: the tests remove from front to back.
-    "zset": lambda key, names: (int(Opcode.ZREM), key, *names),
-    "list": lambda key, names: (int(Opcode.LTRIM), key, len(names), -1),
-}
-READ: dict[str, Callable[[bytes], Command]] = {
-    "hash": lambda key: (int(Opcode.HGETALL), key),
-    "set": lambda key: (int(Opcode.SMEMBERS), key),
-    "list": lambda key: (int(Opcode.LRANGE), key, 0, -1),
-    "zset": lambda key: (int(Opcode.ZRANGE), key, 0, 2, 0, -1, 0, -1),
-}
-TYPES = sorted(ADD)
 
 every_type = pytest.mark.parametrize("kind", TYPES)
-
-
-def names(count: int, first: int = 0) -> list[bytes]:
-    return [b"name:%d" % number for number in range(first, first + count)]
 
 
 def filled(kind: str, size: int, key: bytes = b"k") -> KvStore:
@@ -70,10 +37,6 @@ def value_of(store: KvStore, key: bytes = b"k") -> Any:
     entry = store._keyspace.find(key)
     assert entry is not None
     return entry[0]
-
-
-def image_of(store: KvStore) -> list[bytes]:
-    return list(store.start_image().slices())
 
 
 def test_every_type_is_here_in_the_image_and_on_the_page_of_formats() -> None:
@@ -99,7 +62,7 @@ def test_an_image_brings_back_the_same(kind: str, size: int) -> None:
     apply(store, [REMOVE[kind](b"k", names(size // 3, size // 4)), (1, b"text", b"v")])
     apply(store, [(int(Opcode.EXPIRE), b"k", 5000, None, 0, b"pexpire")])
     again = reload(store)
-    assert image_of(again) == image_of(store)
+    assert snapshot_slices(again) == snapshot_slices(store)
     assert again.execute(READ[kind](b"k")) == store.execute(READ[kind](b"k"))
     first, second = value_of(store), value_of(again)
     assert (first.size, first.content_bytes) == (second.size, second.content_bytes)
@@ -118,7 +81,7 @@ def test_parts_are_bounded_and_of_the_content_only(kind: str) -> None:
     large = filled(kind, 1, key=b"large")
     apply(large, [ADD[kind](b"large", [b"x" * 30_000 + name for name in names(40)])])
     assert max(size for _, size in parts_of(value_of(large, b"large"))) <= PART_BYTES + 70_000
-    assert image_of(reload(large)) == image_of(large)
+    assert snapshot_slices(reload(large)) == snapshot_slices(large)
 
 
 @every_type
@@ -146,7 +109,7 @@ def test_a_collection_without_elements_is_no_key(kind: str) -> None:
 def test_an_open_image_shows_its_moment(kind: str) -> None:
     chooser = random.Random(1)
     store = filled(kind, 5000)
-    moment = image_of(store)
+    moment = snapshot_slices(store)
     slices = store.start_image().slices()
     pieces = [next(slices)]
     for step in range(60):
@@ -211,7 +174,7 @@ def test_a_command_of_another_type_is_refused_without_a_change(kind: str) -> Non
 @every_type
 def test_an_unexpected_failure_leaves_nothing_behind(kind: str) -> None:
     store = filled(kind, 400)
-    before, revision = image_of(store)[1:], store.revision
+    before, revision = snapshot_slices(store)[1:], store.revision
 
     for command in (ADD[kind](b"k", names(500, 300)), REMOVE[kind](b"k", names(400))):
         handler = registry.HANDLERS[Opcode(command[0])]
@@ -223,14 +186,14 @@ def test_an_unexpected_failure_leaves_nothing_behind(kind: str) -> None:
         store._handlers[command[0]] = failing
         (result,) = apply(store, [command])
         assert result.message == "ERR internal error"
-        assert image_of(store)[1:] == before
+        assert snapshot_slices(store)[1:] == before
         assert store.revision == revision
 
 
 @every_type
 @pytest.mark.parametrize("damage", ["cut", "twice", "order"])
 def test_a_damaged_collection_is_refused(kind: str, damage: str) -> None:
-    pieces = image_of(filled(kind, 9_000))
+    pieces = snapshot_slices(filled(kind, 9_000))
     assert len(pieces) > 5
     if damage == "cut":
         del pieces[2]
@@ -276,12 +239,12 @@ def with_history(store: KvStore) -> KvStore:
 
 def test_the_bytes_are_those_of_the_golden_file() -> None:
     golden = (GOLDEN / "image-2-collections.bin").read_bytes()
-    assert b"".join(image_of(with_history(golden_store()))) == golden
+    assert b"".join(snapshot_slices(with_history(golden_store()))) == golden
     loader = ImageLoader()
     loader.feed(golden)
     store = loader.finish()
     check_invariants(store)
-    assert image_of(store) == image_of(with_history(golden_store()))
+    assert snapshot_slices(store) == snapshot_slices(with_history(golden_store()))
     for event in store.history.events(store.revision - 1, 1):
         assert event.previous is not None
         assert event.previous[0].size == 1100
@@ -299,17 +262,19 @@ def test_collections_in_an_image_without_history_are_read() -> None:
 
 
 PROGRAM = """
-from tests.unit.kv.commands.test_collections import *
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.store import KvStore
+from tests.support.kv.collection_commands import ADD, READ, REMOVE, TYPES, names
+from tests.support.kv.driver import apply
+
 store = KvStore()
 for kind in TYPES:
     apply(store, [ADD[kind](kind.encode(), names(900)), READ[kind](kind.encode())])
     apply(store, [REMOVE[kind](kind.encode(), names(300)), READ[kind](kind.encode())])
-for command in RANDOM_WRITES:
-    apply(store, [command, command])
+for count in (None, 3, 200):
+    apply(store, [(int(Opcode.SPOP), b"set", count)] * 2)
 print(store.state_hash.hex())
 """
-# Writes that choose at random, on keys which the program above has filled.
-RANDOM_WRITES: list[Command] = [(int(Opcode.SPOP), b"set", count) for count in (None, 3, 200)]
 
 
 @pytest.mark.slow

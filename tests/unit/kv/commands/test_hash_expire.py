@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from pathlib import Path
 
 import pytest
 
@@ -16,9 +15,10 @@ from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.state.history import EXPIRE, PUT
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from tests.support.cases import first_short
-from tests.support.kv.driver import apply, check_invariants, reload, words
+from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices, words
+from tests.support.repo import GOLDEN
 
-GOLDEN = Path(__file__).parents[3] / "golden" / "kv" / "image-3-fields.bin"
+GOLDEN_FILE = GOLDEN / "kv" / "image-3-fields.bin"
 MISSING = "ERR Mandatory argument FIELDS is missing or not at the right position"
 OTHER_COUNT = "ERR The `numfields` parameter must match the number of arguments"
 
@@ -34,10 +34,6 @@ def ask(store: KvStore, lines: str, at_ms: int = 0) -> list[object]:
     results = apply(store, commands, at_ms=at_ms)
     check_invariants(store)
     return results
-
-
-def image_of(store: KvStore) -> list[bytes]:
-    return list(store.start_image().slices())
 
 
 @pytest.fixture
@@ -108,7 +104,7 @@ HPEXPIRE h 9 FIELDS 3 a b c ; SET h v KEEPTTL ; PTTL h -> -1
 def test_replies(store: KvStore, line: str) -> None:
     requests, _, reply = line.rpartition(" -> ")
     assert repr(ask(store, requests.replace(";", "|"), at_ms=1000)[-1]) == reply
-    assert image_of(reload(store)) == image_of(store)
+    assert snapshot_slices(reload(store)) == snapshot_slices(store)
 
 
 ERRORS = f"""
@@ -242,14 +238,14 @@ def test_fields_are_removed_in_slices() -> None:
         revisions.append(store.revision)
         assert store.execute(parsed("HLEN h")) == 1
         assert store.key_count == 1
-        assert image_of(reload(store)) == image_of(store)
+        assert snapshot_slices(reload(store)) == snapshot_slices(store)
     assert sizes == [max(1, 4001 - EXPIRE_SLICE_KEYS * n) for n in range(1, len(sizes) + 1)]
     assert revisions == list(range(revisions[0], revisions[0] + len(sizes)))
 
 
 def test_what_is_taken_back_has_its_times_again(store: KvStore) -> None:
     ask(store, "HPEXPIRE h 5 FIELDS 1 a | HPEXPIRE h 50 FIELDS 2 b c | HSETEX k EX 5 FIELDS 1 a b")
-    before = image_of(store)
+    before = snapshot_slices(store)
     keyspace = store._keyspace
     for line in (
         "HPERSIST h FIELDS 1 a", "HSET h a 1", "DEL h", "FLUSHALL", "RENAME h k",
@@ -264,7 +260,7 @@ def test_what_is_taken_back_has_its_times_again(store: KvStore) -> None:
         keyspace.roll_back(revision)
         keyspace.log_time_ms -= 6
         check_invariants(store)
-        assert image_of(store) == before
+        assert snapshot_slices(store) == before
 
 
 def test_a_transaction_changes_all_under_one_revision(store: KvStore) -> None:
@@ -316,13 +312,13 @@ def golden_store() -> KvStore:
 
 
 def test_the_bytes_are_those_of_the_golden_file() -> None:
-    golden = GOLDEN.read_bytes()
-    assert b"".join(image_of(golden_store())) == golden
+    golden = GOLDEN_FILE.read_bytes()
+    assert b"".join(snapshot_slices(golden_store())) == golden
     loader = ImageLoader()
     loader.feed(golden)
     store = loader.finish()
     check_invariants(store)
-    assert image_of(store) == image_of(golden_store())
+    assert snapshot_slices(store) == snapshot_slices(golden_store())
     assert [store.execute(parsed(f"PTTL {key}")) for key in ("some", "all", "early")] == [
         -1,
         88,
@@ -452,5 +448,5 @@ def test_against_a_model(seed: int) -> None:
         if number % 20 == 0:
             again = reload(store)
             check_invariants(again)
-            assert image_of(again) == image_of(store)
+            assert snapshot_slices(again) == snapshot_slices(store)
             store = again

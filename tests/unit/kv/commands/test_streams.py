@@ -14,9 +14,9 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.stream_value import Stream
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, parts_of
 from raftkv.kv.store import KvStore
-from tests.differential.test_stream_groups import drawn
 from tests.support.differential.draw import Draw
-from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.differential.streams import stream_request
+from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices
 
 
 def parsed(line: str) -> tuple:
@@ -29,7 +29,7 @@ def filled(seed: int, count: int) -> KvStore:
     store = KvStore()
     draw = Draw(seed, lambda _: "stream")
     for number in range(count):
-        words = drawn(draw)
+        words = stream_request(draw)
         with contextlib.suppress(CommandError):
             apply(store, [PARSERS[words[0]](words, Limits())], at_ms=number)
     return store
@@ -41,16 +41,12 @@ def flattened(commands: list[tuple]) -> tuple:
     return (int(Opcode.EXEC), 0, len(commands), *words)
 
 
-def image_of(store: KvStore) -> list[bytes]:
-    return list(store.start_image().slices())
-
-
 @pytest.mark.parametrize("seed", range(6))
 def test_an_image_brings_back_the_same(seed: int) -> None:
     store = filled(seed, 400)
     check_invariants(store)
     again = reload(store)
-    assert image_of(again) == image_of(store)
+    assert snapshot_slices(again) == snapshot_slices(store)
     for line in ("XINFO STREAM a FULL COUNT 0", "XINFO STREAM b FULL COUNT 0", "XPENDING a g"):
         assert again.execute(parsed(line)) == store.execute(parsed(line))
 
@@ -68,7 +64,7 @@ def test_a_large_stream_has_several_parts() -> None:
     assert len(parts) > 5
     assert all(len(part) <= PART_ELEMENTS for part in parts)
     again = reload(store)
-    assert image_of(again) == image_of(store)
+    assert snapshot_slices(again) == snapshot_slices(store)
     check_invariants(again)
 
 

@@ -11,10 +11,9 @@ from raftkv.kv.commands.leases import LEASE_EXISTS
 from raftkv.kv.lua.effects import Clockwork, Scripting
 from raftkv.kv.state import keyspace, sessions
 from raftkv.kv.store import EXPIRE_SLICE_KEYS
-from tests.support.kv.driver import apply, rehearsed
-from tests.unit.kv.lua.test_scripting import LIMITS, Leader, command, image
-from tests.unit.kv.state.test_entry_memory import leader_at, multi
-from tests.unit.kv.state.test_leases import grant, leased_set
+from tests.support.kv.commands import LIMITS, command, grant, leased_set, multi
+from tests.support.kv.driver import apply, rehearsed, snapshot_bytes
+from tests.support.kv.leader import Leader, leader_at
 
 EXISTS = command("EVAL", "return redis.call('exists','k')", 0)
 REVISION = (int(Opcode.REVISIONS), b"k")
@@ -56,7 +55,7 @@ def test_a_rehearsal_whose_entry_is_lost_expires_no_session(monkeypatch):
     for at_ms in (1000, leader.now_ms):
         for store in (leader.store, leader.follower):
             apply(store, [], at_ms=at_ms)
-        assert image(leader.store) == image(leader.follower)
+        assert snapshot_bytes(leader.store) == snapshot_bytes(leader.follower)
     assert leader.store.session_bytes == 0
 
 

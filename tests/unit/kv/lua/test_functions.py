@@ -12,8 +12,9 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.effects import Clockwork, Scripting
 from raftkv.kv.state import collection, script_cache
 from raftkv.kv.state.script_cache import digest_of
+from tests.support.kv.commands import LIMITS, command
 from tests.support.kv.driver import rehearsed, reload, scripting
-from tests.unit.kv.lua.test_scripting import LIMITS, Leader, command
+from tests.support.kv.leader import Leader
 
 COUNTER = """#!lua name=counter
 local function add(keys, arguments) return redis.call('INCRBY', keys[1], arguments[1]) end

@@ -3,67 +3,26 @@
 from __future__ import annotations
 
 import time
-from typing import Any
 
 import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.lua.effects import Clockwork, Scripting
 from raftkv.kv.state.script_cache import PASSING_MAX, digest_of
 from raftkv.kv.store import KvStore
 from raftkv.types import Members, Pairs
-from tests.support.kv.driver import apply_scripts, check_invariants, rehearsed, reload, scripting
-
-LIMITS = Limits()
-
-
-def command(*words: str | bytes | int) -> tuple[Any, ...]:
-    """Parse a request as the server does."""
-    encoded = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-    return PARSERS[encoded[0].upper()](encoded, LIMITS)
-
-
-class Leader:
-    """A store, the scripts of its clients, and a second node that applies the same log."""
-
-    def __init__(self, scripts: Scripting | None = None) -> None:
-        self.scripts = scripts or scripting()
-        self.store, self.follower = KvStore(), KvStore()
-        self.store.run_scripts_with(self.scripts)
-        self.now_ms = 1000
-
-    def take(self, *commands: tuple[Any, ...], level: int = cluster_version.NEWEST) -> list[Any]:
-        """Carry commands out as one entry on both nodes; return the results."""
-        index = self.store.applied_index + 1
-        stamp = (self.now_ms, self.now_ms, index)
-        before = image(self.store)
-        logged, answers = rehearsed(self.store, self.scripts, stamp, commands, level)
-        assert image(self.store) == before
-        assert not any(map(has_script, logged))
-        payload = encode_batch(*stamp, logged)
-        results = self.store.apply(index, payload)
-        self.follower.apply(index, payload)
-        assert self.store.state_hash == self.follower.state_hash
-        assert image(self.store) == image(self.follower)
-        check_invariants(self.store)
-        return [answers.get(place, result) for place, result in enumerate(results)]
-
-    def run(self, script: str | bytes, *words: str | int, keys: int = 0) -> Any:
-        """Run one script."""
-        return self.take(command("EVAL", script, keys, *words))[0]
-
-    def get(self, key: str) -> Any:
-        """Read a string of the follower."""
-        return self.follower.execute(command("GET", key))
-
-
-def image(store: KvStore) -> bytes:
-    return b"".join(store.start_image().slices())
+from tests.support.kv.commands import LIMITS, command
+from tests.support.kv.driver import (
+    apply_scripts,
+    rehearsed,
+    reload,
+    scripting,
+    snapshot_bytes,
+)
+from tests.support.kv.leader import Leader
 
 
 @pytest.fixture
@@ -205,7 +164,7 @@ def test_scripts_are_in_the_image_and_the_oldest_of_eval_go(leader: Leader) -> N
     for store in (leader.store, leader.follower, reload(leader.store)):
         assert store.execute(command("SCRIPT", "EXISTS", *digests)) == [1, 0, 1, 1]
     restored = reload(leader.store)
-    assert image(restored) == image(leader.store)
+    assert snapshot_bytes(restored) == snapshot_bytes(leader.store)
     leader.take(command("SCRIPT", "FLUSH"))
     assert leader.store.execute(command("SCRIPT", "EXISTS", *digests)) == [0] * 4
 
@@ -241,11 +200,11 @@ def test_time_and_chance_are_those_of_the_entry(leader: Leader) -> None:
 
 def test_a_read_only_script_runs_on_any_store_and_changes_nothing(leader: Leader) -> None:
     leader.take(command("SET", "k", "1"))
-    before = image(leader.store)
+    before = snapshot_bytes(leader.store)
     assert leader.store.execute(command("EVAL_RO", "return redis.call('GET','k')", 0)) == b"1"
     refused = leader.store.execute(command("EVAL_RO", "return redis.call('SET','k','2')", 0))
     assert refused.message.startswith("ERR Write commands are not allowed from read-only scripts.")
-    assert image(leader.store) == before
+    assert snapshot_bytes(leader.store) == before
     assert leader.run("#!lua flags=no-writes\nreturn redis.call('SET','k','2')").message.endswith(
         "on @user_script:2."
     )

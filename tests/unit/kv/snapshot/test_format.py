@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -28,11 +27,11 @@ from raftkv.kv.state.sessions import Sessions
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.repo import GOLDEN_KV
 
 SET = int(Opcode.SET)
 HSET = int(Opcode.HSET)
-GOLDEN_DIRECTORY = Path(__file__).parents[3] / "golden" / "kv"
-GOLDEN = GOLDEN_DIRECTORY / "image-2.bin"
+GOLDEN_FILE = GOLDEN_KV / "image-2.bin"
 
 # What `reload` brings back from the image, and what follows from the rest.
 STORE_IN_IMAGE = {"_keyspace", "applied_index", "state_hash"}
@@ -160,7 +159,7 @@ def test_the_meta_tells_what_the_image_stands_for() -> None:
 
 
 def test_an_image_of_version_1_is_read_and_differs_in_its_number_only() -> None:
-    golden = GOLDEN.read_bytes()
+    golden = GOLDEN_FILE.read_bytes()
     assert b"".join(golden_store().start_image().slices()) == golden
     store = loaded(golden)
     assert store.state_hash == golden_store().state_hash
@@ -170,7 +169,7 @@ def test_an_image_of_version_1_is_read_and_differs_in_its_number_only() -> None:
 def test_an_image_of_version_3_says_the_level() -> None:
     store = golden_store()
     apply(store, [(int(Opcode.SET_LEVEL), 3)])
-    golden = (GOLDEN_DIRECTORY / "image-3.bin").read_bytes()
+    golden = (GOLDEN_KV / "image-3.bin").read_bytes()
     assert b"".join(store.start_image().slices()) == golden
     assert loaded(golden).level == 3
     with pytest.raises(ProtocolError, match="level 9 of the image is not known"):
@@ -192,7 +191,7 @@ def loaded(golden: bytes) -> KvStore:
 
 
 def test_an_image_of_the_version_without_history_is_read() -> None:
-    store = loaded((GOLDEN_DIRECTORY / "image-1.bin").read_bytes())
+    store = loaded((GOLDEN_KV / "image-1.bin").read_bytes())
     assert store.state_hash.hex() == "b0ec8e39c0e41d8527e7589aa81a35b4"
     history = store.history
     assert (history.compacted, history.revision, history.change_count) == (4, 4, 0)

@@ -6,33 +6,26 @@ import tracemalloc
 
 import pytest
 
+from raftkv.kv import store as store_module
+from raftkv.kv.apply import transactions
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
+from raftkv.kv.lua.dry_run import Rehearsal
 from raftkv.kv.state import history
 from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED
-from tests.support.kv.driver import apply, check_invariants, rehearsed
-from tests.unit.kv.lua.test_scripting import Leader, command, image
+from raftkv.kv.state.keyspace import Keyspace
+from tests.support.kv.commands import command, multi
+from tests.support.kv.driver import apply, check_invariants, rehearsed, snapshot_bytes
+from tests.support.kv.leader import MIB, leader_at
+from tests.support.planted import assert_catches
 
-MIB = 1 << 20
 BITMAP = command("SETBIT", "b", 8 * MIB - 1, 1)
 LONG = "local long = string.rep('x', 1e7) local t = {} "
 
 
-def multi(*commands):
-    return (int(Opcode.EXEC), 0, len(commands), *(w for c in commands for w in (len(c), *c)))
-
-
 def setbits(count):
     return [command("SETBIT", "b", position, 1) for position in range(count)]
-
-
-def leader_at(level=cluster_version.NEWEST, maxmemory=0, history_bytes=4 * MIB):
-    leader = Leader()
-    leader.take((int(Opcode.SET_LEVEL), level), (int(Opcode.LIMIT_DATASET), maxmemory))
-    for store in (leader.store, leader.follower):
-        store.history.bound(history.REVISIONS_KEPT, history_bytes)
-    return leader
 
 
 def peak_mib(action):
@@ -115,7 +108,7 @@ def test_an_old_entry_ends_as_if_nothing_had_been_trimmed_early(tail, monkeypatc
     def outcome():
         store = leader_at(cluster_version.SAID).store
         results = apply(store, [BITMAP, *setbits(27), *tail], at_ms=1000)
-        return results, store.state_hash, image(store)
+        return results, store.state_hash, snapshot_bytes(store)
 
     trimmed = outcome()
     monkeypatch.setattr(history.History, "enforce_early", lambda _self: None)
@@ -339,3 +332,55 @@ def test_an_error_that_a_script_makes_up_does_not_drop_its_changes():
     script = f"redis.call('set','k','v') return redis.error_reply([[{OUT_OF_MEMORY}]])"
     leader.take((int(Opcode.ONCE), session, 1, 1, *command("EVAL", script, 0)))
     assert leader.get("k") == b"v"
+
+
+def _record_every_key(self, record=Keyspace.record):
+    key, before, _ = self.undo[0]
+    if len(self.undo) == 1 and before is None and self.held(key) is None:
+        self.history.add((self.revision, history.DELETE, key, None, None))
+    record(self)
+
+
+def _refusable(keyspace, words):
+    transactions._check_room(keyspace, transactions.commands_inside(words))
+    return transactions.repeat_script(keyspace, words)
+
+
+def _old_entry():
+    with pytest.MonkeyPatch.context() as patch:
+        test_an_old_entry_ends_as_if_nothing_had_been_trimmed_early([(int(Opcode.HISTORY),)], patch)
+
+
+PLANTED = {
+    "trims before a look": (_old_entry, store_module, "_after_last_history_read", lambda _: 0),
+    "event of nothing": (
+        test_a_key_made_and_removed_by_a_transaction_leaves_no_event,
+        Keyspace,
+        "record",
+        _record_every_key,
+    ),
+    "limit in old entries": (
+        test_before_level_4_long_results_are_returned,
+        cluster_version,
+        "VERSION_4",
+        cluster_version.SAID,
+    ),
+    "effects refused": (
+        test_the_single_effect_of_a_script_is_not_refused_when_it_is_applied,
+        store_module,
+        "_HANDLERS",
+        store_module._HANDLERS | {int(Opcode.SCRIPTED): _refusable},
+    ),
+    "refusal forgotten": (
+        test_what_a_rehearsal_refused_stays_refused_although_the_entry_expires_more,
+        Rehearsal,
+        "_must_pin",
+        lambda *_: False,
+    ),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", PLANTED)
+def test_a_planted_bug_is_found(name):
+    assert_catches(*PLANTED[name])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
@@ -24,8 +23,8 @@ from raftkv.kv.state.history import (
 )
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from tests.support.kv.driver import apply, check_invariants
+from tests.support.repo import GOLDEN_KV
 
-GOLDEN = Path(__file__).parents[3] / "golden" / "kv"
 SET = int(Opcode.SET)
 PUT, DELETE, EXPIRE = map(int, ChangeKind)
 
@@ -281,8 +280,8 @@ def test_old_values_are_freed_in_slices() -> None:
 def test_batches_from_before_there_was_a_history_leave_none() -> None:
     applied, restored = KvStore(), KvStore()
     old = [
-        (GOLDEN / "batch-1.bin").read_bytes(),
-        (GOLDEN / "batch-1-transactions.bin").read_bytes(),
+        (GOLDEN_KV / "batch-1.bin").read_bytes(),
+        (GOLDEN_KV / "batch-1-transactions.bin").read_bytes(),
     ]
     for store in (applied, restored):
         store.apply(1, old[0])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Generator
 from functools import partial
-from pathlib import Path
 from typing import Any, cast
 
 import msgspec
@@ -35,11 +34,11 @@ from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NoList
 from tests.support import costs
 from tests.support.cases import first_short
-from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.kv.commands import KEYS_MAX, LEASES_MAX, TTL_MS, grant, leased_set
+from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
+from tests.support.repo import GOLDEN
 
-GOLDEN = Path(__file__).parents[3] / "golden" / "kv" / "image-2-leases.bin"
-LEASES_MAX, KEYS_MAX = 1000, 2000
-TTL_MS = 1000
+GOLDEN_FILE = GOLDEN / "kv" / "image-2-leases.bin"
 
 
 def run(store: KvStore, *commands: Command, at_ms: int = 0) -> Any:
@@ -55,16 +54,8 @@ def run_unchecked(store: KvStore, *commands: Command) -> None:
     apply(store, [(int(opcode), *arguments) for opcode, *arguments in commands])
 
 
-def grant(lease_id: int | None = 7, ttl_ms: int = TTL_MS) -> Command:
-    return (Opcode.LEASE_GRANT, ttl_ms, lease_id, LEASES_MAX)
-
-
 def attach(lease_id: int, *keys: bytes, keys_max: int = KEYS_MAX) -> Command:
     return (Opcode.LEASE_ATTACH, lease_id, keys_max, *keys)
-
-
-def leased_set(lease_id: int, key: bytes, value: bytes, flags: int = 0) -> Command:
-    return (Opcode.LEASE_SET, lease_id, KEYS_MAX, 0, None, key, value, flags, None, None, b"set")
 
 
 def set_(key: bytes, value: bytes = b"v") -> Command:
@@ -502,13 +493,9 @@ def golden_store() -> KvStore:
     return store
 
 
-def image_of(store: KvStore) -> bytes:
-    return b"".join(store.start_image().slices())
-
-
 def test_the_bytes_are_those_of_the_golden_file() -> None:
-    golden = GOLDEN.read_bytes()
-    assert image_of(golden_store()) == golden
+    golden = GOLDEN_FILE.read_bytes()
+    assert snapshot_bytes(golden_store()) == golden
     loader = ImageLoader()
     loader.feed(golden)
     store = loader.finish()
@@ -519,7 +506,7 @@ def test_the_bytes_are_those_of_the_golden_file() -> None:
         (2**53 - 1, (500, 1_000_500)),
     ]
     assert store.key_count == 3
-    assert image_of(store) == golden
+    assert snapshot_bytes(store) == golden
 
 
 def test_a_lease_larger_than_a_piece_is_cut() -> None:
@@ -533,7 +520,7 @@ def test_a_lease_larger_than_a_piece_is_cut() -> None:
     again = reload(store)
     check_invariants(again)
     assert again._keyspace.leases.bindings == store._keyspace.leases.bindings
-    assert image_of(again) == image_of(store)
+    assert snapshot_bytes(again) == snapshot_bytes(store)
 
 
 @pytest.mark.parametrize(
@@ -606,11 +593,11 @@ def test_an_image_shows_its_moment_while_leases_change(
         if chooser.random() < 0.1:
             twin = reload(twin)
         if step % 40 == 20:
-            open_images.append((store.start_image().slices(), [], image_of(store)))
+            open_images.append((store.start_image().slices(), [], snapshot_bytes(store)))
         if open_images and chooser.random() < 0.3:
             slices, pieces, _ = chooser.choice(open_images)
             pieces.extend(piece for piece in [next(slices, None)] if piece is not None)
-    assert image_of(store) == image_of(twin)
+    assert snapshot_bytes(store) == snapshot_bytes(twin)
     for slices, pieces, moment in open_images:
         pieces.extend(slices)
         assert b"".join(pieces) == moment

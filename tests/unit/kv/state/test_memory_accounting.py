@@ -21,7 +21,7 @@ from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.store import KvStore
 from raftkv.server.command_table import CommandSpec
 from tests.support.kv.driver import apply, check_invariants, reload
-from tests.unit.server.test_command_table import PARSED, request_for
+from tests.support.server.command_table import PARSED, request_for
 
 SET, DEL = int(Opcode.SET), int(Opcode.DEL)
 FULL = ErrorReply(OUT_OF_MEMORY)

@@ -8,9 +8,10 @@ from raftkv.errors import RaftKvError
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.replica.offline import skip_entry
 from raftkv.replica.offline.skip_entry import commands_of
-from tests.unit.kv.lua.test_scripting import command
-from tests.unit.kv.state.test_entry_memory import multi
+from tests.support.kv.commands import command, multi
+from tests.support.planted import assert_catches
 
 
 def record(*commands):
@@ -55,3 +56,9 @@ def test_an_entry_that_raises_the_version_is_not_skipped():
 def test_other_entries_that_are_not_skipped(entry):
     with pytest.raises(RaftKvError, match="entry 7 cannot be skipped"):
         commands_of(7, entry)
+
+
+def test_a_planted_bug_that_skips_a_version_upgrade_is_found():
+    assert_catches(
+        test_an_entry_that_raises_the_version_is_not_skipped, skip_entry, "_NEVER_SKIPPED", {}
+    )

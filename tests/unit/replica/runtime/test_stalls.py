@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from raftkv.encoding.framing import encode_frame
@@ -20,9 +18,10 @@ from raftkv.replica.runtime.stalls import (
 from raftkv.seams import PEER_BUSY, PEER_RAFT
 from tests.support.engine.harness import Cluster
 from tests.support.replica.fakes import FakeClock, FakeNetwork, FakeObserver
+from tests.support.repo import GOLDEN
 
 TIMEOUT_MS = 300
-GOLDEN = Path(__file__).parents[3] / "golden" / "peer-busy-v5.txt"
+GOLDEN_FILE = GOLDEN / "peer-busy-v5.txt"
 
 
 class Busy:
@@ -50,7 +49,7 @@ def busy() -> Busy:
 
 def test_the_bytes_of_a_frame_never_change() -> None:
     frames = [encode_busy(7, 1500, leads=True), encode_busy(1 << 40, 0, leads=False)]
-    lines = GOLDEN.read_text(encoding="ascii").splitlines()[1:]
+    lines = GOLDEN_FILE.read_text(encoding="ascii").splitlines()[1:]
     assert [encode_frame(PEER_BUSY, body).hex() for body in frames] == lines
 
 

@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from raftkv.seams import NOT_LEADER
 from raftkv.server.commands.registry import standard_commands
 from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
-
-
-def lines(node: Node) -> list[tuple[Any, ...]]:
-    """What was noted since the last call."""
-    found = [fields for name, fields in node.observer.events if name == "audit"]
-    node.observer.events.clear()
-    return [(one["user"], one["action"], one["result"]) for one in found]
+from tests.support.server.requests import audit_lines
 
 
 def ask(cluster: Cluster, client: Client, line: str) -> None:
@@ -66,7 +58,7 @@ def test_others_are_not_noted_and_stay_in_runs() -> None:
     for _ in "1234":
         node.replica.turn()
     assert client.replies() == [b"OK", b"OK", b"OK", b"1"]
-    assert lines(node) == [("default", "FLUSHALL", "OK")]
+    assert audit_lines(node) == [("default", "FLUSHALL", "OK")]
     audited = {one.name for one in standard_commands().all() if one.is_audited}
     assert audited.isdisjoint(("get", "set", "del", "exec"))
 
@@ -78,8 +70,8 @@ def test_through_another_node_only_that_of_the_client_notes_it() -> None:
     ask(cluster, client, "FLUSHALL")
     ask(cluster, client, "ACL DELUSER default")
     assert client.replies()[:2] == [b"OK", b"OK"]
-    assert lines(cluster["n1"]) == []
-    assert lines(cluster["n2"]) == [
+    assert audit_lines(cluster["n1"]) == []
+    assert audit_lines(cluster["n2"]) == [
         ("default", "ACL SETUSER ann on $(redacted)", "OK"),
         ("default", "FLUSHALL", "OK"),
         ("default", "ACL DELUSER default", "ERR The 'default' user cannot be removed"),
@@ -100,7 +92,7 @@ def test_inside_of_others() -> None:
     client.send(pipeline("MULTI", "FLUSHDB", "EXEC"))
     node.replica.turn()
     assert client.replies()[-1] is None
-    assert [one[1:] for one in lines(node)] == [
+    assert [one[1:] for one in audit_lines(node)] == [
         ("FLUSHALL", "OK"),
         ("FLUSHALL", "OK"),
         ("FLUSHDB", "not executed: a watched key has changed"),
@@ -116,7 +108,7 @@ def test_secrets_are_hidden() -> None:
         ("acl", "setuser", "ann", "on", ">secret", "<secret2", "#secret"),
     ):
         node.client().ask(encode(*words))
-    noted = lines(node)
+    noted = audit_lines(node)
     assert len(noted) == 4
     assert "secret" not in repr(noted)
 
@@ -127,12 +119,12 @@ def test_a_request_that_finds_another_leader_is_noted_once() -> None:
     client.send("FLUSHALL")
     node.replica.lead(None)
     node.replica.fail_all(NOT_LEADER)
-    assert lines(node) == []
+    assert audit_lines(node) == []
     node.replica.lead("n1")
     node.wait(50)
     node.replica.turn()
     assert client.replies() == [b"OK"]
-    assert lines(node) == [("default", "FLUSHALL", "OK")]
+    assert audit_lines(node) == [("default", "FLUSHALL", "OK")]
 
 
 def exec_of(*requests: str, watched: tuple[str, ...] = ()) -> list[str]:
@@ -150,7 +142,7 @@ def test_transactions_as_libraries_write_them() -> None:
     assert client.ask(encode(*exec_of("SET a 1", "FlushAll", "KV FLUSHDB 3"))) == [b"OK"] * 3
     assert client.ask(encode("KV", "ONCE", "1", "1", "1", *exec_of("SWAPDB 0 1"))) == [b"OK"]
     assert client.ask(encode(*exec_of("FLUSHDB", watched=("a", "77")))) is None
-    assert lines(node) == [
+    assert audit_lines(node) == [
         ("default", "FlushAll", "OK"),
         ("default", "KV FLUSHDB 3", "OK"),
         ("default", "SWAPDB 0 1", "OK"),
@@ -158,7 +150,7 @@ def test_transactions_as_libraries_write_them() -> None:
     ]
     # A key of that name is no act.
     assert client.ask(encode(*exec_of("SET flushall flushall"))) == [b"OK"]
-    assert lines(node) == []
+    assert audit_lines(node) == []
     assert b"cmdstat_kv|exec:calls=4," in client.ask("INFO commandstats")
 
 
@@ -170,7 +162,7 @@ def test_of_both_branches_it_is_known_which_was_taken(name: str) -> None:
     ask(cluster, client, "KV TXN 1 a VERSION = 0 1 1 FLUSHALL 1 1 FLUSHDB")
     (reply,) = client.replies()
     assert reply[:2] == [1, [b"OK"]]
-    assert lines(cluster[name]) == [
+    assert audit_lines(cluster[name]) == [
         ("default", "FLUSHALL", "OK"),
         ("default", "FLUSHDB", "not executed: the compares decided for the other branch"),
     ]

@@ -15,8 +15,8 @@ from raftkv.kv.acl.requests import CHANNELS, WITHOUT_LOGIN, wide_reads
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.server.command_table import CommandSpec, Kind
 from tests.support.server.admin_port import ELSEWHERE, AdminPort, run
+from tests.support.server.command_table import TABLE, request_for
 from tests.support.server.harness import Cluster, Node, encode
-from tests.unit.server.test_command_table import TABLE, request_for
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

@@ -19,6 +19,7 @@ from raftkv.server.pipeline.forwarding import PEER_FORWARD
 from raftkv.types import NodeId
 from tests.support.server.fake_replica import FakeClock, SharedStore
 from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.requests import logged_in
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 
@@ -33,12 +34,6 @@ def node() -> Node:
     node = Node()
     assert node.client().ask(f"ACL SETUSER ann {RULES}") == b"OK"
     return node
-
-
-def logged_in(node: Node, name: str = "ann", password: str = "pw") -> Client:
-    client = node.client()
-    assert client.ask(f"AUTH {name} {password}") == b"OK"
-    return client
 
 
 class TestChanges:

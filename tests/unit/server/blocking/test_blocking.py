@@ -3,38 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.seams import LEADERSHIP_LOST, OVERLOADED, TIMEOUT
 from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.requests import ask, settle, wait
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
-
-
-def wait(node: Node, line: str) -> Client:
-    """Return a client that waits in a blocking pop."""
-    client = node.client()
-    client.send(line)
-    settle(node)
-    assert client.replies() == []
-    assert client.connection.stream.blocked is not None
-    return client
-
-
-def settle(*nodes: Node) -> None:
-    for _ in range(4):
-        for node in nodes:
-            node.replica.turn()
-
-
-def ask(node: Node, *lines: str) -> list[Any]:
-    client = node.client()
-    client.send(pipeline(*lines))
-    settle(node)
-    return client.replies()
 
 
 class TestAtOnce:

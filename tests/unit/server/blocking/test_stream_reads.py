@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.server.harness import Cluster, Node
-from tests.unit.server.blocking.test_blocking import ask, settle, wait
+from tests.support.server.requests import ask, settle, wait
 
 NEW = [[b"s", [[b"2-0", [b"f", b"new"]]]]]
 

@@ -11,8 +11,8 @@ from raftkv.kv.catalog.key_specs import key_places
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.server.command_table import CommandSpec
 from tests.support.kv.driver import check_invariants, reload
+from tests.support.server.command_table import PARSED, request_for
 from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
-from tests.unit.server.test_command_table import PARSED, request_for
 
 
 def ask_all(client: Client, *lines: str) -> list[Any]:

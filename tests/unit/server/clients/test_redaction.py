@@ -3,9 +3,7 @@
 import pytest
 
 from tests.support.server.harness import Node, encode, pipeline
-from tests.unit.server.auth.test_audit import lines
-from tests.unit.server.auth.test_users import logged_in
-from tests.unit.server.diagnostics.test_slowlog import take
+from tests.support.server.requests import ask_slowly, audit_lines, logged_in
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 
@@ -28,7 +26,7 @@ def test_a_mistyped_password_is_not_audited(line):
     node = Node()
     client = node.client()
     client.ask(line)
-    (noted,) = lines(node)
+    (noted,) = audit_lines(node)
     assert noted[2].startswith("ERR")
     assert "hunter2" not in str(node.observer.events) + str(noted)
 
@@ -47,7 +45,7 @@ def test_a_monitor_sees_no_password(line):
     node = Node()
     monitor = node.client()
     monitor.ask("MONITOR")
-    take(node.client(), line, 0)
+    ask_slowly(node.client(), line, 0)
     (shown,) = monitor.replies()
     assert b"(redacted)" in shown
     assert b"hunter2" not in shown
@@ -77,8 +75,8 @@ def test_a_monitor_sees_only_values_that_it_may_read(node, request_):
     ann, admin = logged_in(node), node.client()
     ann.ask("MONITOR")
     admin.ask("MONITOR")
-    take(node.client(), request_, 0)
-    take(node.client(), "SET own visible", 0)
+    ask_slowly(node.client(), request_, 0)
+    ask_slowly(node.client(), "SET own visible", 0)
     shown = str(ann.replies())
     assert ("private" in shown, "visible" in shown) == (False, True)
     assert "private" in str(admin.replies())
@@ -87,8 +85,8 @@ def test_a_monitor_sees_only_values_that_it_may_read(node, request_):
 @pytest.mark.parametrize("name", HIDDEN)
 def test_the_slow_log_shows_only_values_that_its_reader_may_read(node, name):
     ann, admin = logged_in(node), node.client()
-    take(admin, HIDDEN[name], 20)
-    take(admin, "SET own visible", 20)
+    ask_slowly(admin, HIDDEN[name], 20)
+    ask_slowly(admin, "SET own visible", 20)
     limited, full = ann.ask("SLOWLOG GET"), admin.ask("SLOWLOG GET")
     assert "private" in str(full)
     assert ("private" in str(limited), "visible" in str(limited)) == (False, True)

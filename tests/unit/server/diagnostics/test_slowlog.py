@@ -2,28 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from raftkv.seams import LEADERSHIP_LOST
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
-
-
-def take(client: Client, data: bytes | str, taken_ms: int) -> Any:
-    """Send requests that are answered after some time."""
-    client.send(data)
-    client.node.clock.ms += taken_ms
-    client.node.replica.turn()
-    return client.replies()
+from tests.support.server.harness import Cluster, Node, encode, pipeline
+from tests.support.server.requests import ask_slowly
 
 
 def test_a_request_that_took_long_is_logged_with_its_client() -> None:
     client = Node().client()
     client.ask("CLIENT SETNAME me")
-    take(client, "SET a 1", 9)
-    take(client, "GET a", 10)
-    take(client, "SET b 2", 25)
+    ask_slowly(client, "SET a 1", 9)
+    ask_slowly(client, "GET a", 10)
+    ask_slowly(client, "SET b 2", 25)
     newest, older = client.ask("SLOWLOG GET")
     assert older[0] == 0
     assert newest == [1, older[1], 25_000, [b"SET", b"b", b"2"], b"127.0.0.1:50000", b"me"]
@@ -33,7 +24,7 @@ def test_a_request_that_took_long_is_logged_with_its_client() -> None:
     assert client.ask("SLOWLOG GET 0") == []
     assert client.ask("SLOWLOG RESET") == b"OK"
     assert client.ask("SLOWLOG GET") == []
-    take(client, "GET a", 10)
+    ask_slowly(client, "GET a", 10)
     assert client.ask("SLOWLOG GET")[0][0] == 2
 
 
@@ -48,9 +39,9 @@ def test_a_slow_one_among_many_clients_is_found() -> None:
 
 def test_a_batch_is_one_entry_and_long_requests_are_cut() -> None:
     client = Node().client()
-    take(client, pipeline("SET a 1", "GET a", "GET b"), 10)
-    take(client, encode("MSET", *map(str, range(60))), 10)
-    take(client, encode("SET", "a", "x" * 300), 10)
+    ask_slowly(client, pipeline("SET a 1", "GET a", "GET b"), 10)
+    ask_slowly(client, encode("MSET", *map(str, range(60))), 10)
+    ask_slowly(client, encode("SET", "a", "x" * 300), 10)
     long, many, batch = (entry[3] for entry in client.ask("SLOWLOG GET"))
     assert batch == [b"SET", b"a", b"1", b"... (2 more requests of the same batch)"]
     assert many == [b"MSET", *(b"%d" % n for n in range(30)), b"... (30 more arguments)"]
@@ -60,7 +51,7 @@ def test_a_batch_is_one_entry_and_long_requests_are_cut() -> None:
 def test_a_write_that_is_executed_once_is_shown_as_what_is_inside() -> None:
     client = Node().client()
     session = client.ask("KV SESSION OPEN")
-    take(client, f"KV ONCE {session} 1 1 INCR a", 10)
+    ask_slowly(client, f"KV ONCE {session} 1 1 INCR a", 10)
     assert client.ask("SLOWLOG GET")[0][3] == [b"INCR", b"a"]
 
 
@@ -68,12 +59,12 @@ def test_the_settings_take_effect() -> None:
     client = Node().client()
     client.ask("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3")
     for _ in range(5):
-        take(client, "GET a", 0)
+        ask_slowly(client, "GET a", 0)
     assert client.ask("SLOWLOG LEN") == 3
     client.ask("CONFIG SET slowlog-max-len 2")
     assert [entry[0] for entry in client.ask("SLOWLOG GET")] == [4, 3]
     client.ask("CONFIG SET slowlog-log-slower-than -1")
-    take(client, "GET a", 1000)
+    ask_slowly(client, "GET a", 1000)
     assert client.ask("SLOWLOG LEN") == 2
     assert client.ask("CONFIG GET slowlog-log-slower-than") == [b"slowlog-log-slower-than", b"-1"]
 
@@ -104,11 +95,11 @@ def test_a_forwarded_request_is_logged_where_its_client_is() -> None:
 
 def test_spikes_are_kept_by_the_second() -> None:
     client = Node().client()
-    take(client, "GET a", 50)
+    ask_slowly(client, "GET a", 50)
     assert client.ask("LATENCY LATEST") == []
     client.ask("CONFIG SET latency-monitor-threshold 20")
     for taken_ms in (30, 20, 19, 1000):
-        take(client, "GET a", taken_ms)
+        ask_slowly(client, "GET a", taken_ms)
     ((name, seconds, newest_ms, longest_ms),) = client.ask("LATENCY LATEST")
     assert (name, newest_ms, longest_ms) == (b"command", 1000, 1000)
     assert client.ask("LATENCY HISTORY command") == [[seconds - 1, 30], [seconds, 1000]]

@@ -8,9 +8,9 @@ from raftkv.config.schema import Limits, TimingConfig
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.lua.effects import Clockwork, Scripting
+from tests.support.kv.commands import command, multi
+from tests.support.kv.leader import Leader
 from tests.support.server.harness import Cluster, Node, encode
-from tests.unit.kv.lua.test_scripting import Leader, command
-from tests.unit.kv.state.test_entry_memory import multi
 
 
 @pytest.mark.parametrize("count", [4097, pytest.param(100_000, marks=pytest.mark.long)])

@@ -11,7 +11,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import MAY_NOT_REVOKE
 from raftkv.types import NodeId
 from tests.support.kv.driver import check_invariants
-from tests.unit.server.clients.test_database_isolation import Session, cluster_at
+from tests.support.server.databases import Session, cluster_at
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

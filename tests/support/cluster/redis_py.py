@@ -1,0 +1,12 @@
+"""Connects the cluster client of redis-py to a test cluster."""
+
+from __future__ import annotations
+
+from redis.cluster import ClusterNode as StartupNode
+
+from tests.support.cluster.processes import Cluster
+from tests.support.cluster.wire import split_address
+
+
+def startup_nodes(cluster: Cluster) -> list[StartupNode]:
+    return [StartupNode(*split_address(address)) for address in cluster.addresses]

@@ -1,0 +1,50 @@
+"""Clients and clusters for tests of numbered databases."""
+
+from __future__ import annotations
+
+import shlex
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import MARK, prefix_of
+from tests.support.server.harness import Cluster, encode
+
+P1, P3 = prefix_of(1), prefix_of(3)
+
+
+def request(line):
+    """Split a line; <1> and <3> are the prefixes of these databases, and <M> is their start."""
+    words = [word.encode() for word in shlex.split(line)]
+    return [w.replace(b"<1>", P1).replace(b"<3>", P3).replace(b"<M>", MARK) for w in words]
+
+
+class Session:
+    """A client of a node of a cluster."""
+
+    def __init__(self, cluster, *lines, node="n1"):
+        self.cluster = cluster
+        self.client = cluster[node].client()
+        if lines:
+            self.all(*lines)
+
+    def all(self, *lines):
+        """Send requests together; return all that comes back."""
+        self.client.send(b"".join(encode(*request(line)) for line in lines))
+        for _ in range(len(lines) + 1):
+            self.client.node.replica.answer_indexed()
+            self.cluster.turn()
+        return self.told()
+
+    def ask(self, line):
+        (reply,) = self.all(line)
+        return reply
+
+    def told(self):
+        for node in self.cluster.nodes.values():
+            node.service.agenda.end_turn()
+        return self.client.replies()
+
+
+def cluster_at(level=cluster_version.NEWEST):
+    cluster = Cluster(on_follower="proxy")
+    cluster["n1"].shared.store._keyspace.level = level
+    return cluster

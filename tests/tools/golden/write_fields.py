@@ -1,0 +1,41 @@
+"""Prints the INFO fields and metric names of the release in a checkout.
+
+python -m tests.tools.golden.write_fields CHECKOUT > tests/golden/fields-VERSION.json
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.support.cluster.processes import Cluster
+
+
+def fields(directory: Path, environment: dict[str, str]) -> dict[str, list[str]]:
+    """Return the names that a leader with a little data and one follower shows."""
+    with Cluster(directory, size=2) as cluster:
+        for node in cluster.nodes:
+            node.environment = environment
+        cluster.start()
+        leader = cluster.wait_until_settled()
+        leader.call("SET", "k", "v", "EX", 1000)
+        leader.call("GET", "k")
+        metrics = leader.http("/metrics")[1].splitlines()
+        status = json.loads(leader.http("/api/status")[1])
+        return {
+            "INFO": sorted(leader.info("everything")),
+            "RAFT STATUS": sorted(leader.status() or {}),
+            "CLIENT LIST": sorted(
+                word.split("=")[0] for word in leader.call("CLIENT", "LIST").decode().split()
+            ),
+            "metrics": sorted({line.split()[2] for line in metrics if line.startswith("# TYPE")}),
+            "api/status": sorted(status),
+        }
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as place:
+        found = fields(Path(place), {"PYTHONPATH": sys.argv[1]})
+    print(json.dumps(found, indent=1))
