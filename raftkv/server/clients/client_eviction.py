@@ -1,15 +1,14 @@
-"""What the clients of a node take of its memory together, and who goes when it is too much.
+"""Client eviction: bounds the total memory of all clients (Redis' `maxmemory-clients`).
 
-Redis' `maxmemory-clients`: one client may hold a request that is not complete, or leave
-replies unread, up to limits of its own; many of them could take all that the process has.
-Then those that hold the most are disconnected until the rest fits. One that is just sending or
-reading gives its memory back by itself, and is counted with a part of it.
+Each client may buffer an incomplete request or unread replies up to its own limits, so many clients
+together could exhaust the process. Over the limit, the largest clients are disconnected until the
+rest fit. An active client will free its memory soon, so only a fraction of it counts in that
+ranking.
 
-Only clients that hold something are looked at. They report themselves when a request
-does not end with what was read, or when they take no more replies, so that all others
-cost nothing.
+Only clients that buffer something are inspected. A client registers itself when a read leaves an
+incomplete request or when it stops reading replies; other clients cost nothing.
 
-Owner: server.service. Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -18,14 +17,13 @@ import sys
 from collections.abc import Callable
 from typing import Protocol
 
-# Below this a client is not looked at again before it reports itself.
+# A client below this size is not inspected again until it registers anew.
 _SMALL_BYTES = 16 * 1024
-# Clients whose memory is added up in one tick, on average: a tenth of a millisecond.
+# Average number of clients measured per tick; this takes about 0.1 ms.
 _TICK_CLIENTS = 256
-# What somebody who is busy holds counts as one part in so many of it.
+# An active client's memory is divided by this when clients are ranked for eviction.
 _BUSY_SHARE = 4
-# Of what the process may have, clients get one part in so many: the data, its history and
-# the log need the rest.
+# Clients get the process' memory limit divided by this; data, history and log need the rest.
 _PROCESS_SHARE = 4
 _CGROUP_LIMITS = (
     "/sys/fs/cgroup/memory.max",
@@ -34,38 +32,33 @@ _CGROUP_LIMITS = (
 
 
 class Holder(Protocol):
-    """A client that holds memory."""
+    """A client with buffered requests or replies."""
 
     @property
     def is_busy(self) -> bool:
-        """Whether it takes its replies, and has sent something in the last second."""
+        """Whether the client reads its replies and has sent data in the last second."""
         ...
 
     def held_bytes(self) -> int:
-        """How much it holds at present."""
+        """Return the client's current buffer size."""
         ...
 
     def evict(self) -> None:
-        """Let go of it, and disconnect."""
+        """Free the client's buffers and disconnect it."""
         ...
 
 
 class ClientMemory:
-    """Bounds what clients hold.
+    """Enforces the limit on the total memory of all clients.
 
     Attributes:
-        bytes_max: What all of them may hold; 0 for no limit.
-        held_bytes: What they held when it was last added up.
-        holders: Those that may hold more than a little.
+        bytes_max: The limit; 0 for none.
+        held_bytes: Total at the last measurement.
+        holders: Clients that may hold more than `_SMALL_BYTES`.
     """
 
     def __init__(self, bytes_max: int, evicted: Callable[[int], None]) -> None:
-        """Start without clients.
-
-        Args:
-            bytes_max: See the attributes.
-            evicted: Hears how many clients had to go.
-        """
+        """Set the limit; `evicted` is called with the number of clients after each eviction."""
         self.bytes_max = bytes_max
         self.held_bytes = 0
         self.holders: set[Holder] = set()
@@ -73,7 +66,7 @@ class ClientMemory:
         self._pause = 0
 
     def tick(self) -> None:
-        """Add up what is held, now and then, and disconnect who holds the most if need be."""
+        """Periodically measure the clients, and evict the largest if the total is too high."""
         if self._pause > 0:
             self._pause -= 1
             return
@@ -106,7 +99,7 @@ def _weight(one: tuple[int, Holder]) -> int:
 
 
 def clients_memory_possible() -> int:
-    """Return how much of the memory that this process may have is for clients, in bytes."""
+    """Return the clients' share of the process' memory limit, in bytes."""
     if sys.platform == "win32":
         return 1 << 62
     import os
@@ -122,5 +115,5 @@ def clients_memory_possible() -> int:
             with open(path, encoding="ascii") as file:
                 bounds.append(int(file.read()))
         except (OSError, ValueError):
-            continue  # Not this kind of system, or "max".
+            continue  # No such cgroup file, or it contains "max".
     return min(bounds) // _PROCESS_SHARE

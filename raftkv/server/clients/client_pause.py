@@ -1,10 +1,10 @@
-"""CLIENT PAUSE: requests of this node's clients that wait until a moment.
+"""CLIENT PAUSE: delays the requests of this node's clients until a given time.
 
-All of them, or from the first write on, in the order in which they came. A client with a request
-that waits is not read any further. What had arrived before the pause goes on, and so do the
-requests that other nodes forward here.
+A pause holds all requests, or each client's requests from its first write on, in arrival order. A
+client with a held request is not read any further. Requests that arrived before the pause, and
+those forwarded by other nodes, are not affected.
 
-While there is no pause, nothing here is called but `tick`.
+Outside a pause, only `tick` is called.
 """
 
 from __future__ import annotations
@@ -17,31 +17,30 @@ from raftkv.server.clients.request_hooks import Place, Stage
 from raftkv.server.command_table import CommandTable, Kind
 
 _WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
-# What else a client expects to have no effect while writes are paused.
+# Other commands that a write pause must also hold.
 _LIKE_WRITES: Final = frozenset(("exec", "publish", "spublish"))
 
 
 class Paused(Protocol):
-    """A connection, as far as a pause is concerned."""
+    """The connection interface that a pause needs."""
 
     def set_stage(self, place: Place, stage: Stage | None) -> None:
-        """Let its requests be held back, or no longer."""
+        """Install a request hook, or remove it if `stage` is None."""
         ...
 
     def set_paused(self, paused: bool) -> None:
-        """Read no more of its requests, or go on."""
+        """Stop or resume reading requests."""
         ...
 
     def take(self, requests: list[Request]) -> None:
-        """Carry out what was held back."""
+        """Execute the held requests."""
         ...
 
 
 class Pauses:
-    """The pause of a node, if there is one; true while it lasts."""
+    """The node's pause state; true while a pause is active."""
 
     def __init__(self, table: CommandTable) -> None:
-        """Start without one."""
         self._table = table
         self._until_ms: int | None = None
         self._holds_all = False
@@ -51,7 +50,7 @@ class Pauses:
         return self._until_ms is not None
 
     def begin(self, clients: list[Paused], until_ms: int, *, all_requests: bool) -> None:
-        """Hold back requests; of two pauses, the longer and the stricter counts."""
+        """Start a pause, or extend the active one to the later end and the stricter mode."""
         if self._until_ms is None:
             self._until_ms = until_ms
             self._holds_all = all_requests
@@ -62,16 +61,16 @@ class Pauses:
             self._holds_all |= all_requests
 
     def include(self, client: Paused) -> None:
-        """Hold back the requests of a client."""
+        """Apply the active pause to a client."""
         self._clients[client] = []
         client.set_stage(Place.PAUSE, partial(self._hold, client))
 
     def forget(self, client: Paused) -> None:
-        """A client is gone, and with it what was held back."""
+        """Drop a disconnected client and its held requests."""
         self._clients.pop(client, None)
 
     def end(self) -> None:
-        """Carry out everything that was held back."""
+        """End the pause and execute all held requests."""
         self._until_ms = None
         clients, self._clients = self._clients, {}
         for client in clients:
@@ -82,7 +81,7 @@ class Pauses:
                 client.take(requests)
 
     def tick(self, now_ms: int) -> None:
-        """End the pause when its time is over."""
+        """End the pause if it has expired."""
         if self._until_ms is not None and now_ms >= self._until_ms:
             self.end()
 

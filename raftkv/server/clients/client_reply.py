@@ -1,7 +1,7 @@
-"""CLIENT REPLY: the replies of a client that wants none, or not the next one.
+"""CLIENT REPLY OFF and SKIP: reply queues that drop all replies, or the next one.
 
-They take the place of the `Replies` of a stream at a moment when nothing is unanswered, so others
-pay nothing for them. Messages go on, as in Redis.
+They replace a pipeline's `Replies` while no request is pending, so other clients pay nothing for
+the feature. Push messages are still delivered, as in Redis.
 """
 
 from __future__ import annotations
@@ -13,48 +13,47 @@ from raftkv.server.clients.reply_queue import Replies
 
 
 class MutedReplies(Replies):
-    """Makes no bytes of replies."""
+    """Drops all replies."""
 
     __slots__ = ()
 
     def add(self, reply: bytes, *, slow: bool = False) -> None:
-        """Drop an encoded reply; behind a run it keeps its place, which is counted."""
+        """Drop an encoded reply; after a pending run, an empty one keeps the count correct."""
         if self.queue:
             super().add(b"", slow=slow)
 
     def take(self) -> list[bytes]:
-        """Drop what is answered, and return the messages."""
+        """Drop the finished replies and return the push messages."""
         messages, self.ready = self.ready, []
         super().take()
         return messages
 
 
 class SkippedReply(Replies):
-    """Drops the reply to the request that asked for it, and the next one."""
+    """Drops the replies to CLIENT REPLY SKIP and to the next request."""
 
     __slots__ = ("_left",)
 
     def __init__(
         self, pipeline_max: int, bytes_max: int, report: Callable[[Exception], None]
     ) -> None:
-        """Start with nothing unanswered."""
         super().__init__(pipeline_max, bytes_max, report)
         self._left = 2
 
     def add(self, reply: bytes, *, slow: bool = False) -> None:
-        """Drop an encoded reply if it is the one."""
+        """Queue an encoded reply, unless it is to be skipped."""
         if self._left and not self.queue:
             self._left -= 1
         else:
             super().add(reply, slow=slow)
 
     def take(self) -> list[bytes]:
-        """Return the replies behind the one that is dropped."""
+        """Return the replies after the skipped one."""
         if not self._left or not self.queue:
             return super().take()
         messages, self.ready = self.ready, []
         if self.is_amid_reply:
-            # Made in slices, of which none is needed; what is left of it is nothing.
+            # The skipped reply is encoded in slices; discarding them leaves it empty.
             self.queue[0].slices = None
             self._left = 0
             return messages + super().take()

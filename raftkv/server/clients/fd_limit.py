@@ -1,8 +1,8 @@
-"""How many clients this process has descriptors for.
+"""Derives the maximum number of clients from the file descriptor limit.
 
-The log, snapshots, links to other members and the admin port need some at any
-time, and a node that cannot open the next file of its log ends. So clients may
-have what is left after a reserve for these, whatever `limits.clients_max` says.
+The log, snapshots, peer links and the admin port need descriptors at any time, and a node that
+cannot open its next log segment stops. Clients therefore get only what remains after a reserve,
+regardless of `limits.clients_max`.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ from __future__ import annotations
 import contextlib
 import sys
 
-# For all that is no client: files, 14 links and as many in handshakes, accepted sockets
-# that are turned away, and the connections of monitoring.
+# Reserved for files, 14 peer links and as many handshakes, accepted sockets that are about to be
+# rejected, and monitoring connections.
 RESERVED = 256
 _UNLIMITED = 1 << 30
-# What macOS grants where it calls the limit infinite.
+# The limit that macOS accepts when it reports an infinite hard limit.
 _GRANTED_ANYWHERE = 10_240
 
 
 def clients_possible() -> int:
-    """Take all the descriptors that this process may have; return how many clients may have."""
+    """Raise the descriptor limit as far as possible, and return how many clients fit."""
     if sys.platform == "win32":
         return _UNLIMITED
     import resource

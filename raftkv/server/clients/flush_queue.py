@@ -1,9 +1,9 @@
-"""Who has something to write, and when the event loop lets them.
+"""Schedules the flushing of pipelines that have replies to write.
 
-Streams whose answers have come put themselves on the list; the end of a turn, or the next
-pass of the loop, writes for each of them once. Owns no stream, and does no I/O.
+A pipeline adds itself to the queue when results arrive. Each queued pipeline is flushed once, at
+the end of the replica's turn or in the next event loop iteration. This module does no I/O.
 
-Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from raftkv.server.clients.session import Session
 
 
 class Writer(Protocol):
-    """A stream with answers that are not written yet.
+    """A pipeline with unwritten replies.
 
     Attributes:
-        client: Gets them.
-        session: What it has set.
-        replies: These answers.
+        client: Receives the replies.
+        session: The client's connection settings.
+        replies: The reply queue.
     """
 
     client: Client
@@ -30,23 +30,22 @@ class Writer(Protocol):
     replies: Replies
 
     def flush(self) -> None:
-        """Write what is due."""
+        """Write the replies that are ready."""
         ...
 
 
 class Agenda:
-    """What is to be done at the end of a turn, or soon.
+    """The pipelines to flush, and the event loop hooks that schedule the flush.
 
     Attributes:
-        dirty: Streams with answers that the end of the turn will write.
-        end_turn: Does now what is to be done at the end of a turn.
-        call_soon: Calls back in the next pass of the event loop, and returns a handle; None
-            before the listener has started: then the next tick does it.
-        call_later: Calls back after so many seconds, once the listener has started.
+        dirty: Pipelines to flush at the end of the turn.
+        end_turn: Runs the end-of-turn work, including the flush, immediately.
+        call_soon: Schedules a callback for the next loop iteration and returns a handle. Before the
+            listener starts it returns None, and the next tick does the work.
+        call_later: Schedules a callback after a delay in seconds, once the listener has started.
     """
 
     def __init__(self, end_turn: Callable[[], None]) -> None:
-        """Start with nothing to do; `end_turn` does what is on the list."""
         self.dirty: list[Writer] = []
         self.call_soon: Callable[[Callable[[], None]], object] = _leave_to_the_tick
         self.call_later: Callable[[float, Callable[[], None]], object] = _leave_to_the_tick
@@ -54,7 +53,7 @@ class Agenda:
         self._is_scheduled = False
 
     def flush_soon(self) -> None:
-        """Write what is due once others had their turn; once, however often it is asked for."""
+        """Schedule a flush for the next loop iteration; repeated calls schedule only one."""
         if not self._is_scheduled:
             self._is_scheduled = self.call_soon(self._flush) is not None
 
@@ -63,11 +62,11 @@ class Agenda:
         self.end_turn()
 
     def write_all(self) -> None:
-        """Let each stream on the list write once."""
+        """Flush each queued pipeline once."""
         dirty, self.dirty = self.dirty, []
         for stream in dirty:
             stream.flush()
 
 
 def _leave_to_the_tick(*_: object) -> None:
-    """Stand in for an event loop."""
+    """Do nothing: there is no event loop yet."""

@@ -1,8 +1,8 @@
-"""Memory that clients may take for longer than a request lasts, all of them together.
+"""One shared limit for client state that outlives a request.
 
-What they have queued since MULTI, watch, and listen to is bounded by one limit. Whoever
-takes some checks it first, and gives back what it took. What they hold of unfinished
-requests and unread replies is in `client_memory`.
+It covers MULTI queues, watches and subscriptions. Callers check the budget before they allocate,
+and subtract what they free. Incomplete requests and unread replies are limited by `client_eviction`
+instead.
 """
 
 from __future__ import annotations
@@ -15,18 +15,17 @@ OVERLOADED: Final = "NOTAPPLIED overloaded"
 
 
 class Allowance:
-    """Memory for what clients have queued since MULTI, watch, and listen to.
+    """Memory budget for the MULTI queues, watches and subscriptions of all clients.
 
     Attributes:
-        used_bytes: Of all of them together.
+        used_bytes: Total in use.
     """
 
     def __init__(self, bytes_max: int) -> None:
-        """Start with nothing used."""
         self.used_bytes = 0
         self._bytes_max = bytes_max
 
     def check(self, size: int) -> None:
-        """Raise `CommandError` if there is no room for so many bytes more."""
+        """Raise `CommandError` if `size` more bytes would exceed the budget."""
         if size and self.used_bytes + size > self._bytes_max:
             raise CommandError(OVERLOADED)

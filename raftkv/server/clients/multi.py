@@ -1,21 +1,21 @@
-"""MULTI and WATCH: what one client has queued and watches.
+"""MULTI and WATCH: one client's queued commands and watched keys.
 
-The commands between MULTI and EXEC are looked up when they come, as in Redis, and kept as
-words. EXEC makes one request of them, `KV EXEC` with the watched keys and their revisions,
-which then goes the way of any write: proposed as one command, held, redirected,
-or forwarded once. Nothing of a transaction is known to other nodes before that.
+As in Redis, commands between MULTI and EXEC are looked up on arrival and queued unparsed. EXEC
+combines them with the watched keys and their revisions into one `KV EXEC` request. That is routed
+like any write: proposed as one command, held, redirected, or forwarded once. Other nodes know
+nothing of the transaction before then.
 
-WATCH reads modify revisions linearizably. They are replicated, so that they are
-worth the same on every node and under every leader; what became of them is
-decided when EXEC is applied. While keys are watched, reads of the connection are
-linearizable whatever its level: a stale one could be older than its watch.
+WATCH reads modify revisions linearizably. Revisions are replicated, so they are valid on every node
+and under every leader; they are compared when EXEC is applied. While keys are watched, the
+connection's reads are linearizable regardless of its read level, because a stale read could be
+older than the WATCH.
 
-PUBLISH may be queued, too, because libraries put it after the writes that it tells of. It
-is in no log: once it is certain that the transaction was executed, this node publishes it,
-in its place among the replies.
+PUBLISH may be queued too, because libraries put it after the writes that it announces. It is not
+logged: once the transaction is known to have executed, this node publishes the message and inserts
+the result at its position in the reply.
 
-Invariant: queued words and watched keys always fit one request, and those of all
-connections one limit together.
+Invariant: the queued commands and watched keys of a client always fit in one request, and those of
+all clients fit in one shared memory budget.
 """
 
 from __future__ import annotations
@@ -34,23 +34,23 @@ from raftkv.server.command_table import CommandSpec, check_inside
 from raftkv.types import NoList
 
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
-# Queued, and carried out by this node after the others.
+# Queued, but executed by this node after the transaction.
 _PUBLISHING: Final = frozenset(("publish", "spublish"))
 _Messages = list[tuple[int, list[bytes]]]
-# What a word takes besides its bytes, in the memory of this node.
-_WORD_BYTES: Final = 64
-# Words of KV EXEC besides those of commands and watched keys, and most bytes of them.
-_FRAME_WORDS: Final = 4
-_FRAME_BYTES: Final = 32
+# Memory overhead per queued argument.
+_ARGUMENT_OVERHEAD_BYTES: Final = 64
+# Number and maximum total size of the fixed arguments of KV EXEC.
+_FIXED_ARGUMENTS: Final = 4
+_FIXED_BYTES: Final = 32
 
 
 class Queued(NamedTuple):
-    """What EXEC finds.
+    """A transaction's contents at the time of EXEC.
 
     Attributes:
-        queue: The words of each command.
-        watched: Keys and the modify revisions they had at their WATCH, 0 for none.
-        has_failed: One of the commands was refused.
+        queue: The arguments of each command.
+        watched: Each watched key's modify revision at WATCH; 0 if it did not exist.
+        has_failed: A command was rejected while queuing.
     """
 
     queue: list[list[bytes]]
@@ -59,20 +59,20 @@ class Queued(NamedTuple):
 
 
 class Transaction:
-    """What one client has queued since MULTI, and watches.
+    """One client's MULTI queue and watched keys.
 
     Attributes:
-        queue: The words of each command since MULTI; None outside of it.
-        watched: Keys and the modify revisions they had at their WATCH, 0 for none.
-        queued_bytes: What both take in memory.
-        has_failed: One of the commands was refused: EXEC will be, too.
+        queue: The arguments of each command since MULTI; None outside a transaction.
+        watched: Each watched key's modify revision at WATCH; 0 if it did not exist.
+        queued_bytes: Memory used by `queue` and `watched`.
+        has_failed: A command was rejected while queuing, so EXEC will abort.
     """
 
     __slots__ = (
         "_allowance",
         "_limits",
+        "_request_arguments",
         "_request_bytes",
-        "_request_words",
         "has_failed",
         "queue",
         "queued_bytes",
@@ -80,67 +80,66 @@ class Transaction:
     )
 
     def __init__(self, limits: Limits, allowance: Allowance) -> None:
-        """Start outside of MULTI, with nothing watched."""
         self._limits = limits
         self._allowance = allowance
         self.queue: list[list[bytes]] | None = None
         self.watched: dict[bytes, int] = {}
         self.queued_bytes = 0
         self.has_failed = False
-        self._request_words = self._request_bytes = 0
+        self._request_arguments = self._request_bytes = 0
 
     def begin(self) -> None:
-        """Queue what comes, until EXEC or DISCARD.
+        """Start queuing commands until EXEC or DISCARD.
 
         Raises:
-            CommandError: That is so already.
+            CommandError: A transaction is already open.
         """
         if self.queue is not None:
             raise CommandError("ERR MULTI calls can not be nested")
         self.queue = []
 
     def discard(self) -> None:
-        """Forget what is queued and watched."""
+        """Clear the queue and the watched keys."""
         self.queue = None
         self.watched = {}
         self.has_failed = False
-        self._request_words = self._request_bytes = 0
+        self._request_arguments = self._request_bytes = 0
         self._allowance.used_bytes -= self.queued_bytes
         self.queued_bytes = 0
 
     def take(self) -> Queued:
-        """Return what EXEC is to carry out, and forget it."""
+        """Return the transaction for EXEC, and reset the state."""
         queued = Queued(self.queue or [], self.watched, self.has_failed)
         self.discard()
         return queued
 
     def check(self, spec: CommandSpec) -> None:
-        """Refuse a command that may not be queued, or not be one more.
+        """Check that a command can be queued.
 
         Raises:
-            CommandError: Redis' text for it.
+            CommandError: It is not allowed in a transaction, or the queue is full.
         """
         if spec.name not in _PUBLISHING:
             check_inside(spec)
-        most = self._limits.transaction_commands_max
-        if self.queue is not None and len(self.queue) >= most:
-            raise CommandError(f"ERR transaction exceeds limits.transaction_commands_max ({most})")
+        limit = self._limits.transaction_commands_max
+        if self.queue is not None and len(self.queue) >= limit:
+            raise CommandError(f"ERR transaction exceeds limits.transaction_commands_max ({limit})")
 
     def enqueue(self, words: list[bytes]) -> None:
-        """Queue one command, after MULTI.
+        """Queue one command.
 
         Raises:
-            CommandError: It does not fit.
+            CommandError: A size limit would be exceeded.
         """
         assert self.queue is not None
         self._charge([b"%d" % len(words), *words])
         self.queue.append(words)
 
     def watch(self, keys: list[bytes], revisions: list[int]) -> None:
-        """Let the next EXEC depend on keys; one that is watched already keeps its revision.
+        """Watch keys for the next EXEC; a key that is already watched keeps its revision.
 
         Raises:
-            CommandError: They are too many.
+            CommandError: A size limit would be exceeded.
         """
         for key, revision in zip(keys, revisions, strict=True):
             if key not in self.watched:
@@ -148,41 +147,41 @@ class Transaction:
                 self.watched[key] = revision
 
     def _charge(self, words: list[bytes]) -> None:
-        """Count words of the request that EXEC will become.
+        """Count arguments of the future `KV EXEC` request against the limits.
 
         Raises:
-            CommandError: They do not fit it, or all connections hold too much together.
+            CommandError: The request or the shared memory budget would overflow.
         """
         limits = self._limits
-        count = self._request_words + len(words)
+        count = self._request_arguments + len(words)
         size = self._request_bytes + sum(map(len, words))
-        if count > limits.request_arguments_max - _FRAME_WORDS:
-            most = limits.request_arguments_max
-            raise CommandError(f"ERR transaction exceeds limits.request_arguments_max ({most})")
-        if size > limits.request_bytes_max - _FRAME_BYTES:
-            most = limits.request_bytes_max
-            raise CommandError(f"ERR transaction exceeds limits.request_bytes_max ({most} bytes)")
-        held = size - self._request_bytes + _WORD_BYTES * len(words)
+        if count > limits.request_arguments_max - _FIXED_ARGUMENTS:
+            limit = limits.request_arguments_max
+            raise CommandError(f"ERR transaction exceeds limits.request_arguments_max ({limit})")
+        if size > limits.request_bytes_max - _FIXED_BYTES:
+            limit = limits.request_bytes_max
+            raise CommandError(f"ERR transaction exceeds limits.request_bytes_max ({limit} bytes)")
+        held = size - self._request_bytes + _ARGUMENT_OVERHEAD_BYTES * len(words)
         if self.queued_bytes + held > limits.uncommitted_bytes_max:
             # Unlike an overload, a retry would not help.
-            most = limits.uncommitted_bytes_max
+            limit = limits.uncommitted_bytes_max
             raise CommandError(
-                f"ERR transaction exceeds limits.uncommitted_bytes_max ({most} bytes)"
+                f"ERR transaction exceeds limits.uncommitted_bytes_max ({limit} bytes)"
             )
         self._allowance.check(held)
-        self._request_words, self._request_bytes = count, size
+        self._request_arguments, self._request_bytes = count, size
         self.queued_bytes += held
         self._allowance.used_bytes += held
 
 
 class TransactionRequest(list[bytes]):
-    """A transaction that EXEC has made one request of."""
+    """The `KV EXEC` request that EXEC builds from a transaction."""
 
     __slots__ = ()
 
 
 class AuditedRequest(TransactionRequest):
-    """The same, with those of its commands that have to be noted."""
+    """A transaction request whose commands in `noted` need audit log entries."""
 
     __slots__ = ("noted",)
 
@@ -192,7 +191,7 @@ class AuditedRequest(TransactionRequest):
 def request_of(
     queue: list[list[bytes]], watched: dict[bytes, int], noted: list[list[bytes]]
 ) -> list[bytes]:
-    """Return the transaction as one request."""
+    """Build the `KV EXEC` request for a transaction."""
     request: list[bytes] = TransactionRequest()
     if noted:
         request = AuditedRequest()
@@ -208,17 +207,17 @@ def request_of(
 
 
 class WatchRun(Run):
-    """A WATCH: takes modify revisions, from here or another node, and is answered OK."""
+    """The run of a WATCH: records the revisions, read locally or by the leader, and replies OK."""
 
     def __init__(
         self, asker: Asker, requests: list[list[bytes]], first: int, transaction: Transaction
     ) -> None:
-        """Wait for the revisions of the keys of `requests[first]`."""
+        """Wait for the revisions of the keys in `requests[first]`."""
         super().__init__(asker, requests, first, first + 1)
         self._transaction = transaction
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take the revisions that this node read."""
+        """Record the revisions that this node read."""
         revisions = results[0]
         if isinstance(revisions, list):
             super().resolve([self._answer(revisions)])
@@ -226,7 +225,7 @@ class WatchRun(Run):
             super().resolve(results)
 
     def relay(self, replies: list[bytes]) -> None:
-        """Take the array of revisions that the leader sent, or its error."""
+        """Record the revisions in the leader's reply, or pass on its error."""
         reply = b"".join(replies)
         if reply.startswith(b"*"):
             revisions = [int(line[1:]) for line in reply.split(b"\r\n")[1:-1]]
@@ -237,7 +236,7 @@ class WatchRun(Run):
 
     def _answer(self, revisions: list[int]) -> object:
         if self.asker.quitting:
-            # The client is gone, and nobody would give back what its keys count for.
+            # The client is gone, so memory charged now would never be released.
             return "OK"
         try:
             self._transaction.watch(self.requests[self.first][1:], revisions)
@@ -247,19 +246,18 @@ class WatchRun(Run):
 
 
 class Announcements:
-    """What the transactions of one stream publish that are on their way."""
+    """The PUBLISH commands of one pipeline's in-flight transactions."""
 
     def __init__(self, publish: Callable[[list[bytes]], int]) -> None:
-        """Start without any; `publish` carries out the words of a PUBLISH."""
+        """Keep `publish`, which executes a PUBLISH request."""
         self._publish = publish
-        # By identity of their request: the request, and for each PUBLISH its place among
-        # the commands and its words.
+        # Maps id(request) to the request and the position and arguments of each PUBLISH.
         self._messages: dict[int, tuple[list[bytes], _Messages]] = {}
 
     def separate(
         self, queue: list[list[bytes]], watched: dict[bytes, int], noted: list[list[bytes]]
     ) -> list[bytes]:
-        """Return a transaction as one request, and remember what it publishes."""
+        """Build a transaction's request without its PUBLISH commands, and save those for later."""
         messages = [(place, words) for place, words in enumerate(queue) if publishes(words)]
         request = request_of([words for words in queue if not publishes(words)], watched, noted)
         if messages:
@@ -267,10 +265,10 @@ class Announcements:
         return request
 
     def run_finished(self, run: Run) -> None:
-        """Publish what was in the transactions of a run that were executed."""
+        """Publish the messages of each transaction in `run` that was executed."""
         failure = run.failure
         if not self._messages or (
-            # One that goes to another leader is not finished.
+            # The run will be rerouted to another leader, so it is not finished.
             failure is not None and failure.reason == NOT_LEADER.reason
         ):
             return
@@ -288,17 +286,17 @@ class Announcements:
                 run.replies = replies
 
     def _completed(self, result: object, messages: _Messages) -> object:
-        """Put the replies to PUBLISH between the others, unless nothing was executed."""
+        """Publish the messages and insert their results, if the transaction was executed."""
         if not isinstance(result, list) or isinstance(result, NoList):
             return result
-        # A copy: the result may be kept for a repetition.
+        # Copy the list: the original may be cached for a retry.
         replies = list(result)
         for place, words in messages:
             replies.insert(place, self._publish(words))
         return replies
 
     def _completed_encoded(self, reply: bytes, messages: _Messages, protocol: int) -> bytes:
-        """Do the same to the reply of another node: an array, or an error or a null."""
+        """Like `_completed`, for another node's encoded reply: an array, an error or a null."""
         if not reply.startswith(b"*") or reply.startswith(b"*-"):
             return reply
         replies = split_array(reply)

@@ -1,7 +1,4 @@
-"""Requests as people are shown them: what is inside, cut, and without passwords.
-
-Pure. Callers: `audit`, `slow_log`, `monitors`.
-"""
+"""Redacts passwords and truncates requests for the audit log, SLOWLOG and MONITOR."""
 
 from __future__ import annotations
 
@@ -16,26 +13,26 @@ HIDDEN: Final = b"(redacted)"
 _WITH_SECRETS: Final = (b"AUTH", b"HELLO", b"ACL|SETUSER", b"CONFIG|SET", MALFORMED)
 # ACL SETUSER name ...
 _RULES_AT: Final = 3
-# In the names of Redis' settings that are secret, such as `requirepass`.
+# Substrings that identify Redis' secret settings, such as `requirepass`.
 _SECRETS: Final = (b"pass", b"auth")
 # KV ONCE session number lowest command ...
-_ONCE_WORDS: Final = 5
-# Limits of the slow log of Redis.
-_WORDS_MAX: Final = 32
-_WORD_BYTES_MAX: Final = 128
+_ONCE_ARGUMENTS: Final = 5
+# The limits of Redis' SLOWLOG.
+_ARGUMENTS_MAX: Final = 32
+_ARGUMENT_BYTES_MAX: Final = 128
 
 
 def inside(words: list[bytes]) -> list[bytes]:
-    """Return the write that a request wraps, or the request itself."""
-    if len(words) > _ONCE_WORDS and words[0].upper() == b"KV" and words[1].upper() == b"ONCE":
-        return words[_ONCE_WORDS:]
+    """Return the write wrapped in a KV ONCE request, or any other request unchanged."""
+    if len(words) > _ONCE_ARGUMENTS and words[0].upper() == b"KV" and words[1].upper() == b"ONCE":
+        return words[_ONCE_ARGUMENTS:]
     return words
 
 
 def without_secrets(words: list[bytes]) -> list[bytes]:
-    """Return a request with a mark in the place of each word that may be part of a password.
+    """Redact every argument that may be part of a password.
 
-    A password with a space, typed without quotes, takes several words.
+    A password with a space, typed without quotes, spans several arguments.
     """
     name = name_of(words)
     if name == b"AUTH":
@@ -58,7 +55,7 @@ def _hidden_from(start: int, words: list[bytes]) -> list[bytes]:
 
 
 def _config_without_secrets(words: list[bytes]) -> list[bytes]:
-    """There is no secret setting, but somebody who knows Redis may try to set one."""
+    """Redact Redis' secret settings; raftkv has none, but a user may still try to set one."""
     for place, word in enumerate(words):
         if any(one in word.lower() for one in _SECRETS):
             is_only_a_name = word.replace(b"-", b"").isalpha()
@@ -67,7 +64,7 @@ def _config_without_secrets(words: list[bytes]) -> list[bytes]:
 
 
 def _hello_without_secrets(words: list[bytes]) -> list[bytes]:
-    """Show the version, the names of options and the client's name."""
+    """Redact all but the protocol version, the option names and the client name."""
     return [
         word
         if place == 0
@@ -80,10 +77,10 @@ def _hello_without_secrets(words: list[bytes]) -> list[bytes]:
 
 
 def rules_without_secrets(words: list[bytes]) -> list[bytes]:
-    """Return ACL SETUSER with its rules, up to where a password may begin.
+    """Return an ACL SETUSER request, redacted from the first possible password on.
 
-    Accepted passwords have been replaced by their records. Any other is in a refused request,
-    where the words behind it may belong to it.
+    In an accepted request, passwords have already been replaced by hashes. A plain password occurs
+    only in a rejected request, where the arguments after it may be part of it.
     """
     shown = words[: _RULES_AT - 1]
     for place, word in enumerate(words[_RULES_AT - 1 :], start=_RULES_AT - 1):
@@ -107,8 +104,8 @@ def _looks_like_a_rule(word: bytes) -> bool:
     return True
 
 
-def cut(words: list[bytes], size_max: int = _WORD_BYTES_MAX) -> list[bytes]:
-    """Return a request with long words cut, and with the number of bytes that are missing."""
+def cut(words: list[bytes], size_max: int = _ARGUMENT_BYTES_MAX) -> list[bytes]:
+    """Truncate long arguments, appending the number of omitted bytes."""
     return [
         word
         if len(word) <= size_max
@@ -118,13 +115,15 @@ def cut(words: list[bytes], size_max: int = _WORD_BYTES_MAX) -> list[bytes]:
 
 
 def summary(requests: list[list[bytes]]) -> list[bytes]:
-    """Return the first of requests, cut as in the slow log of Redis, and how many follow it."""
+    """Return the first request, truncated as in Redis' SLOWLOG, and a count of the others."""
     words = inside(requests[0])
     shown = cut(
-        without_secrets(words)[: _WORDS_MAX if len(words) <= _WORDS_MAX else _WORDS_MAX - 1]
+        without_secrets(words)[
+            : _ARGUMENTS_MAX if len(words) <= _ARGUMENTS_MAX else _ARGUMENTS_MAX - 1
+        ]
     )
-    if len(words) > _WORDS_MAX:
-        shown.append(b"... (%d more arguments)" % (len(words) - _WORDS_MAX + 1))
+    if len(words) > _ARGUMENTS_MAX:
+        shown.append(b"... (%d more arguments)" % (len(words) - _ARGUMENTS_MAX + 1))
     if len(requests) > 1:
         shown.append(b"... (%d more requests of the same batch)" % (len(requests) - 1))
     return shown

@@ -1,11 +1,10 @@
-"""All clients that are connected to one node: how many there may be, and who has to go.
+"""Registry of a node's client connections: admission, idle timeouts and fairness.
 
-Takes turns where many want something at once: those who leave are closed a few at a time,
-and those who send megabytes rest until others were read. What they hold of memory together
-is bounded by `client_memory`.
+Bursts are spread over event loop iterations: disconnected clients are closed a few at a time, and a
+client that sends megabytes is paused until the others have been read. `client_eviction` bounds the
+total memory of all clients.
 
-Knows a connection by the narrow `OpenClient` only. Called only on the thread that owns the
-state.
+Connections are accessed only through `OpenClient`. Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -20,26 +19,26 @@ from raftkv.server.clients.client_eviction import ClientMemory, Holder
 from raftkv.server.clients.flush_queue import Agenda
 from raftkv.server.statistics import Statistics
 
-# Until CONFIG SET tcp-keepalive says otherwise; the default of Redis.
+# Redis' default; CONFIG SET tcp-keepalive changes it.
 _KEEPALIVE_SECONDS = 300
 _CLIENTS_POSSIBLE = 1 << 30
-_TELL_FULL_SECONDS = 60
-# Limit: what large reads bring in one pass of the loop, apart from one for each client.
-# The loop would read megabytes from each of them before anything is carried out.
+_LOG_INTERVAL_SECONDS = 60
+# Limit: bytes from large reads per loop iteration, beyond one read per client. Without it, the loop
+# would read megabytes from every client before executing anything.
 READ_BYTES_A_PASS = 1024 * 1024
-# Limit: connections closed in one pass of the loop, which is a millisecond.
+# Limit: connections closed per loop iteration; this takes about 1 ms.
 CLOSES_A_PASS = 32
-# Limit: of those who have left and are still open, so many make room for others.
+# Limit: disconnected but still open sockets that do not count towards `clients_max`.
 LEFT_MAX = 1024
 
 
 class OpenClient(Holder, Protocol):
-    """A connection, as far as its neighbours are concerned.
+    """The connection interface that the registry needs.
 
     Attributes:
         number: CLIENT ID.
         active_second: Clock second of the last input.
-        resting: It is read again in the next pass of the loop only.
+        resting: Reading is paused until the next loop iteration.
     """
 
     number: int
@@ -48,15 +47,15 @@ class OpenClient(Holder, Protocol):
 
     @property
     def is_unused(self) -> bool:
-        """Whether nothing waits for an answer, and no message may come."""
+        """Whether no reply is pending and no push message can arrive."""
         ...
 
     def update_reading(self) -> None:
-        """Read exactly while more input is welcome."""
+        """Pause or resume reading, depending on whether more input can be accepted."""
         ...
 
     def check_taking(self) -> None:
-        """Cut off one that takes nothing while more than the limit waits; called each second."""
+        """Disconnect a stalled client that is over its output limit; called once per second."""
         ...
 
     def close(self) -> None:
@@ -68,18 +67,20 @@ C = TypeVar("C", bound=OpenClient)
 
 
 class Clients(Generic[C]):
-    """The connections of one node.
+    """The client connections of one node.
+
+    CONFIG SET can change `clients_max`, `idle_seconds_max` and `keepalive_seconds`.
 
     Attributes:
-        by_number: Open ones by CLIENT ID.
-        stalled: Those that do not take their replies at present.
-        memory: What they hold of unfinished requests and unread replies.
-        clients_max: How many there may be; CONFIG SET changes it, and the next two.
-        idle_seconds_max: After which one without requests is closed; 0 for never.
-        keepalive_seconds: After which the system looks for one that is silent.
-        clients_possible: By the descriptors of the process; the node knows them.
-        seconds: Whole seconds of the clock, refreshed by a timer, for ages and idle times.
-        emptied: Set when the last connection is gone, once somebody waits for it.
+        by_number: Open connections by CLIENT ID.
+        stalled: Clients that are not reading their replies.
+        memory: Accounts for incomplete requests and unread replies.
+        clients_max: Configured connection limit.
+        idle_seconds_max: Idle time after which a client is closed; 0 for never.
+        keepalive_seconds: Idle time before TCP keepalive probes start.
+        clients_possible: Connection limit imposed by file descriptors; set by the node.
+        seconds: Clock time in whole seconds, refreshed by a timer, for ages and idle times.
+        emptied: If not None, this event is set when the last connection closes.
     """
 
     def __init__(
@@ -91,7 +92,6 @@ class Clients(Generic[C]):
         statistics: Statistics,
         observer: Observer,
     ) -> None:
-        """Start without connections."""
         self.by_number: dict[int, C] = {}
         self.stalled: set[C] = set()
         self.memory = ClientMemory(limits.maxmemory_clients, self._evicted)
@@ -105,54 +105,54 @@ class Clients(Generic[C]):
         self._statistics = statistics
         self._observer = observer
         self._last_number = 0
-        self._told_full_second: int | None = None
-        self._told_evicted_second: int | None = None
-        # Those whose clients have left, of which some wait to be closed.
+        self._logged_full_second: int | None = None
+        self._logged_evicted_second: int | None = None
+        # Connections that the client has closed; some still wait to be closed here.
         self._left: set[int] = set()
         self._leaving: deque[C] = deque()
         self._close_scheduled = False
         self._pass_bytes = 0
         self._resting: list[C] = []
 
-    # ------------------------------------------------------------ come and go
+    # ------------------------------------------------- connecting and closing
 
     def __len__(self) -> int:
-        """How many are connected, not counting those who have left."""
+        """Return the number of clients, excluding those that have disconnected."""
         return len(self.by_number) - len(self._left)
 
     def all(self) -> list[C]:
-        """Return every open connection; there may be other ones meanwhile."""
+        """Return a copy of the open connections, so the set may change during iteration."""
         return list(self.by_number.values())
 
     @property
     def places(self) -> int:
-        """How many there may be."""
+        """Effective connection limit."""
         return min(self.clients_max, self.clients_possible)
 
     @property
     def is_full(self) -> bool:
-        """Whether there are as many as may be, not counting those who have left."""
+        """Whether the connection limit is reached, not counting disconnected clients."""
         count = len(self.by_number)
         left = min(len(self._left), LEFT_MAX)
         return count - left >= self.clients_max or count >= self.clients_possible
 
     def add(self, client: C) -> None:
-        """Let one in, under a number that none had before."""
+        """Register a client under a new, never reused CLIENT ID."""
         self._statistics.connections_accepted += 1
         self._last_number += 1
         client.number = self._last_number
         self.by_number[client.number] = client
 
     def refuse(self, *, draining: bool) -> None:
-        """Count one that is turned away; say once a minute that there is no place."""
+        """Count a rejected connection; log that the node is full at most once per minute."""
         self._statistics.connections_refused += 1
-        told = self._told_full_second
-        if not draining and (told is None or self.seconds - told >= _TELL_FULL_SECONDS):
-            self._told_full_second = self.seconds
+        logged = self._logged_full_second
+        if not draining and (logged is None or self.seconds - logged >= _LOG_INTERVAL_SECONDS):
+            self._logged_full_second = self.seconds
             self._observer.event("clients_refused", places=self.places)
 
     def forget(self, client: C) -> None:
-        """A connection is gone."""
+        """Unregister a closed connection."""
         self.let_go(client)
         self.by_number.pop(client.number, None)
         self._left.discard(client.number)
@@ -160,12 +160,12 @@ class Clients(Generic[C]):
             self.emptied.set()
 
     def let_go(self, client: C) -> None:
-        """Look at what a client holds or takes no longer."""
+        """Stop tracking a client's buffers and stalled output."""
         self.memory.holders.discard(client)
         self.stalled.discard(client)
 
     def close_soon(self, client: C) -> None:
-        """Close one that its client has left, a few of them in each pass of the loop."""
+        """Queue a disconnected client for closing; a few are closed per loop iteration."""
         self._left.add(client.number)
         self._leaving.append(client)
         if not self._close_scheduled:
@@ -178,10 +178,10 @@ class Clients(Generic[C]):
         if self._leaving:
             self._close_scheduled = self._agenda.call_soon(self._close_some) is not None
 
-    # ------------------------------------------------------------ what they send and hold
+    # ------------------------------------------------------------------- input and memory
 
     def note_large_read(self, client: C, size: int) -> None:
-        """Let a client rest until the next pass of the loop if this one has brought enough."""
+        """Pause a client until the next loop iteration if this one's read budget is used up."""
         if not self._pass_bytes:
             self._agenda.call_soon(self._end_pass)
         self._pass_bytes += size
@@ -199,7 +199,7 @@ class Clients(Generic[C]):
 
     @property
     def clients_memory_max(self) -> int:
-        """What clients may hold together, in bytes, as CONFIG SET maxmemory-clients says."""
+        """Total memory limit for all clients in bytes (CONFIG SET maxmemory-clients)."""
         return self.memory.bytes_max
 
     @clients_memory_max.setter
@@ -207,17 +207,17 @@ class Clients(Generic[C]):
         self.memory.bytes_max = size
 
     def _evicted(self, count: int) -> None:
-        """Count clients that held too much; say once a minute that there were some."""
+        """Count evicted clients; log the eviction at most once per minute."""
         self._statistics.connections_evicted += count
-        told = self._told_evicted_second
-        if told is None or self.seconds - told >= _TELL_FULL_SECONDS:
-            self._told_evicted_second = self.seconds
+        logged = self._logged_evicted_second
+        if logged is None or self.seconds - logged >= _LOG_INTERVAL_SECONDS:
+            self._logged_evicted_second = self.seconds
             self._observer.event("clients_evicted", held_bytes_max=self.memory.bytes_max)
 
-    # ------------------------------------------------------------ time
+    # ---------------------------------------------------------- timers
 
     def tick(self) -> None:
-        """Do what the event loop has not been asked for, or did not do."""
+        """Check client memory, and do any deferred work that the event loop has not run."""
         self.memory.tick()
         if self._resting:
             self._end_pass()
@@ -225,7 +225,7 @@ class Clients(Generic[C]):
             self._close_some()
 
     def second_passed(self, now_ms: int) -> None:
-        """Close those that take nothing or ask nothing; called about once a second."""
+        """Close stalled and idle clients; called about once per second."""
         self.seconds = now_ms // 1000
         for client in list(self.stalled):
             client.check_taking()

@@ -1,14 +1,12 @@
-"""The replies of one stream, in the order of its requests.
+"""Keeps a pipeline's replies in request order, and encodes them.
 
-What was answered at once waits here for what the replica, or another node, answers later.
-`take` makes bytes of everything in front of the first run without an answer, in pieces,
-because large values are not copied before the client takes them. Messages that answer
-nothing go out between two replies, never inside one.
+An immediate reply waits here for earlier requests that the replica or another node completes later.
+`take` encodes everything before the first unfinished run. It works in bounded pieces, so large
+values are not copied before the client is ready to read them. Push messages are sent between two
+replies, never inside one.
 
-`take` is all there is between results and bytes, and a run is all that it looks at: this
-is where a compiled writer of replies takes the place of this one.
-
-Pure: knows neither sockets nor who carries requests out. Owner: `stream`.
+`take` is the only step between results and bytes, and it looks only at runs, so a compiled reply
+writer could replace it. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -22,14 +20,14 @@ from raftkv.resp.encoder import ReplyTooLargeError, encode_error, encode_results
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
 from raftkv.server.clients.runs import Run
 
-# Local replies that may wait for an earlier run, besides the count of commands.
+# Limit: bytes of immediate replies that may wait for an earlier run.
 _WAITING_BYTES_MAX = 1024 * 1024
-# Limit: replies made at once, without waiting for anything, before others get their
-# turn and the client has to take some: a few bytes of request can ask for megabytes.
+# Limit: bytes of immediate replies produced before yielding to other clients and to the socket. A
+# request of a few bytes can ask for megabytes.
 _READY_BYTES_MAX = 1024 * 1024
-# Limit: large replies handed on at once; the others follow as the client takes them.
+# Limit: bytes returned by one `take`; the rest follows as the client reads.
 _PIECE_BYTES_MAX = 1024 * 1024
-# What a reply counts for besides its bytes, because making it takes time.
+# Fixed cost added to each immediate reply, for the time it takes to produce.
 _READY_REPLY_BYTES = 1024
 
 NO_LEADER_REPLY = encode_error("CLUSTERDOWN no leader elected")
@@ -37,20 +35,20 @@ NOT_LEADER_REPLY = encode_error("NOTAPPLIED not leader")
 
 
 class Replies:
-    """A queue of runs, and of encoded replies that come after them.
+    """A queue of pending runs and of the encoded replies that follow them.
 
     Attributes:
-        queue: Runs, and encoded replies after the first of them; true while anything waits.
-        ready: Bytes that may go to the client.
-        goes_on: There may be more once the client has taken what `take` returned last.
-        unanswered: Commands whose replies are not ready.
-        waiting_bytes: Of the encoded replies among these.
-        reads_pending: Unanswered runs that are read beside the log.
-        writes_pending: Unanswered runs that go through the log.
-        has_unknown: The outcome of one of the requests is unknown.
-        returned: A run that was certainly not proposed, and all requests of the queue, which
-            is empty then: they may find another way.
-        has_messages: There are messages besides replies, not all taken.
+        queue: Runs, and encoded replies that wait for an earlier run; empty if nothing waits.
+        ready: Bytes that can be sent now.
+        goes_on: The last `take` stopped at its size limit, so more may be ready.
+        unanswered: Number of requests in `queue`.
+        waiting_bytes: Size of the encoded replies in `queue`.
+        reads_pending: Unfinished runs that bypass the log.
+        writes_pending: Unfinished runs that go through the log.
+        has_unknown: The outcome of some request is unknown.
+        returned: A run that was definitely not proposed, and all requests that were in the queue,
+            to be rerouted. The queue is then empty.
+        has_messages: Some push messages have not been sent yet.
     """
 
     __slots__ = (
@@ -77,48 +75,48 @@ class Replies:
         bytes_max: int = 1 << 62,
         report: Callable[[Exception], None] = lambda _error: None,
     ) -> None:
-        """Start empty.
+        """Create an empty queue.
 
         Args:
-            pipeline_max: Commands that may wait for their answers.
-            bytes_max: What encoding one reply may copy.
-            report: Hears of a result of the log that cannot be encoded.
+            pipeline_max: Maximum number of pending requests.
+            bytes_max: Maximum number of bytes copied to encode one reply.
+            report: Called when the result of a logged command cannot be encoded.
         """
         self._bytes_max = bytes_max
         self._report = report
-        # Why not a union type: the casts it needs are calls, once a reply.
+        # Not a union type: that would need a cast, which is a call, for every reply.
         self.queue: deque[Any] = deque()
         self._pipeline_max = pipeline_max
         self.ready: list[bytes] = []
         self.goes_on = False
-        self._ready_bytes = 0  # what the replies in it count for that were made at once
+        self._ready_bytes = 0  # size plus fixed cost of the immediate replies in `ready`
         self.unanswered = self.waiting_bytes = 0
         self.reads_pending = self.writes_pending = 0
         self.has_unknown = False
         self.returned: tuple[Run, list[list[bytes]]] | None = None
-        self._messages: list[bytes] = []  # after a reply of which a part was sent
+        self._messages: list[bytes] = []  # push messages that wait for the current reply to end
         self.has_messages = False
 
     def empty_copy(self, kind: type[Replies]) -> Replies:
-        """Return an empty queue of some kind, with the same limits."""
+        """Return an empty queue of class `kind` with the same limits."""
         return kind(self._pipeline_max, self._bytes_max, self._report)
 
     @property
     def is_full(self) -> bool:
-        """Whether replies, or those that wait for an earlier one, have reached their limits."""
+        """Whether the ready or the pending replies have reached their limit."""
         if not self.queue:
             return self._ready_bytes > _READY_BYTES_MAX
         return self.unanswered >= self._pipeline_max or self.waiting_bytes > _WAITING_BYTES_MAX
 
     @property
     def is_much(self) -> bool:
-        """Whether so much was answered at once that it is the turn of others."""
+        """Whether enough immediate replies were produced to yield to other clients."""
         return self._ready_bytes > _READY_BYTES_MAX
 
-    # ------------------------------------------------------------ in
+    # -------------------------------------------------------- adding
 
     def add(self, reply: bytes, *, slow: bool = False) -> None:
-        """Answer the next request in order with encoded bytes; a slow one is enough for a pass."""
+        """Append the next request's encoded reply; a `slow` one makes the pipeline yield."""
         if self.queue:
             self.queue.append(reply)
             self.unanswered += 1
@@ -128,7 +126,7 @@ class Replies:
             self._ready_bytes += len(reply) + (_READY_BYTES_MAX if slow else _READY_REPLY_BYTES)
 
     def expect(self, run: Run) -> None:
-        """Keep the place of the next requests in order for the answers to a run."""
+        """Reserve the next positions in the reply order for a run."""
         self.queue.append(run)
         self.unanswered += run.end - run.first
         if run.logged:
@@ -137,13 +135,13 @@ class Replies:
             self.reads_pending += 1
 
     def withdraw(self, run: Run) -> None:
-        """Forget the run that was expected last, which was not started."""
+        """Undo the last `expect`, for a run that was not started."""
         self.queue.pop()
         self.unanswered -= run.end - run.first
         self.reads_pending -= 1
 
     def add_message(self, parts: list[bytes]) -> None:
-        """Put an encoded message between two replies."""
+        """Queue an encoded push message between two replies."""
         self.has_messages = True
         if self.queue:
             self._messages += parts
@@ -151,16 +149,16 @@ class Replies:
             self.ready += parts
 
     def forget(self) -> None:
-        """Let go of everything."""
+        """Drop all queued and ready replies."""
         self.queue.clear()
         self.ready = []
 
-    # ------------------------------------------------------------ out
+    # --------------------------------------------------------- taking
 
     def take(self) -> list[bytes]:
-        """Return the replies in front of the first unanswered run, until they are large.
+        """Encode and return the replies before the first unfinished run, up to a size limit.
 
-        Results stay as they are until then: they refer to what is in the store.
+        Results are not encoded earlier because they only reference values in the store.
         """
         queue = self.queue
         ready, self.ready = self.ready, []
@@ -192,7 +190,7 @@ class Replies:
                 elif head.replies is not None:
                     piece = None if head.slices is None else next(head.slices, None)
                     if piece is not None:
-                        # The next one is made when others had their turn.
+                        # Yield to other clients before encoding the next slice.
                         ready.append(piece)
                         room = 1
                         break
@@ -206,10 +204,10 @@ class Replies:
         return ready
 
     def _encodable(self, run: Run, result: object) -> object:
-        """Return a result, or the error that answers in its place.
+        """Return `result`, or an error reply if it cannot be encoded.
 
         Raises:
-            Exception: It is the result of a read and has no encoding, or memory is exhausted.
+            Exception: The result of a read has no encoding, or memory is exhausted.
         """
         try:
             encode_results([result], run.protocol, [], bytes_max=self._bytes_max)
@@ -226,14 +224,14 @@ class Replies:
         return result
 
     def take_ready(self) -> list[bytes]:
-        """Return only what is ready: the client does not take its replies."""
+        """Return only the bytes in `ready`; used while the client is not reading."""
         ready, self.ready = self.ready, []
         self._ready_bytes = 0
         self.goes_on = False
         return ready
 
     def take_messages(self) -> list[bytes]:
-        """Return the messages that waited for the end of a reply, if that is over."""
+        """Return the waiting push messages, unless a reply is partly sent."""
         if self.is_amid_reply:
             return []
         messages, self._messages = self._messages, []
@@ -241,7 +239,7 @@ class Replies:
 
     @property
     def holds_messages(self) -> bool:
-        """Whether messages wait for the end of a reply."""
+        """Whether push messages are waiting for a reply to end."""
         return bool(self._messages)
 
     @property
@@ -251,7 +249,7 @@ class Replies:
         return head is not None and head.__class__ is not bytes and head.slices is not None
 
     def finished_bytes(self) -> int:
-        """Return the size of the replies that `take` would return."""
+        """Return the total size of the replies before the first unfinished run."""
         size = 0
         for head in self.queue:
             if head.__class__ is bytes:
@@ -265,7 +263,7 @@ class Replies:
     # ------------------------------------------------------------ failures
 
     def _answer_failure(self, run: Run, failure: Failure, ready: list[bytes]) -> bool:
-        """Append the replies to a failed run; False when that has to wait."""
+        """Append the error replies for a failed run; return False if they are not due yet."""
         count = run.end - run.first
         if not failure.definite:
             ready += [encode_error(f"UNKNOWN {failure.reason}")] * count
@@ -278,7 +276,7 @@ class Replies:
         return True
 
     def _answer_not_leader(self, run: Run, ready: list[bytes]) -> bool:
-        """Give a run back that was certainly not proposed, if order permits."""
+        """Return an unproposed run for rerouting if that preserves order; otherwise reject it."""
         requests: list[list[bytes]] = []
         messages: list[bytes] = []
         for later in self.queue:
@@ -287,12 +285,12 @@ class Replies:
             if not later.finished:
                 return False
             if later.end == 0:
-                # Of what was read before: it must not be lost with the queue.
+                # A run without requests holds push messages; they must outlive the queue.
                 messages += later.replies
                 continue
             if later.failure is not None and later.failure.reason == NOT_LEADER.reason:
                 requests += later.requests[later.first : later.end]
-        # Something later was carried out or answered: this one can only be refused.
+        # Reroute only if no later request was executed or answered; otherwise reject this run.
         if len(requests) == self.unanswered and not self.has_unknown:
             self.queue.clear()
             self.unanswered = 0

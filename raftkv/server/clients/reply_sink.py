@@ -1,7 +1,7 @@
-"""What a stream of requests knows of its client: something that takes replies.
+"""The interface through which a request pipeline sends replies to its client.
 
-A connection is one, with a socket (`connection`); so is what stands for the client of another
-node (`forwarding`), and for one that is gone.
+It is implemented by socket connections (`connection`), by the stand-in for another node's client
+(`forwarding`), and by `GoneClient`.
 """
 
 from __future__ import annotations
@@ -11,69 +11,68 @@ from typing import Protocol
 
 
 class Client(Protocol):
-    """Where the requests of a stream come from, and its replies go.
+    """The source of a pipeline's requests and the destination of its replies.
 
     Attributes:
-        writable: It takes its replies.
+        writable: The client is accepting output.
     """
 
     writable: bool
 
     @property
     def origin(self) -> str:
-        """Its name, for the log."""
+        """The client's name in log events."""
         ...
 
     def describe(self) -> bytes:
-        """Return its line of CLIENT LIST."""
+        """Return the client's CLIENT LIST line."""
         ...
 
     def send(self, parts: Sequence[bytes]) -> None:
-        """Take replies, or messages between them."""
+        """Send replies or push messages."""
         ...
 
     def messages_taken(self) -> None:
-        """Everything was sent, messages too."""
+        """Called when all output, including push messages, has been sent."""
         ...
 
     def intake_changed(self) -> None:
-        """Whether more requests are welcome may have changed."""
+        """Called when the pipeline may have started or stopped accepting requests."""
         ...
 
     def all_answered(self) -> None:
-        """Everything is answered, and nothing more is taken."""
+        """Called when the pipeline is ending and every request has its reply."""
         ...
 
     def fail(self) -> None:
-        """The stream has ended because of a defect."""
+        """Called when the pipeline is aborted, for example by an internal error."""
         ...
 
 
 class GoneClient:
-    """Stands for a client whose connection is gone: what still comes for it goes nowhere."""
+    """Stand-in for a closed connection; discards all output."""
 
     __slots__ = ("origin", "writable")
 
     def __init__(self, origin: str) -> None:
-        """Keep its name, for the log."""
         self.origin = origin
         self.writable = True
 
     def describe(self) -> bytes:
-        """It is in no list."""
+        """Return an empty line: a closed connection is not in CLIENT LIST."""
         return b""
 
     def send(self, parts: Sequence[bytes]) -> None:
         """Drop replies."""
 
     def messages_taken(self) -> None:
-        """Nobody counts."""
+        """Do nothing."""
 
     def intake_changed(self) -> None:
-        """Nothing more comes."""
+        """Do nothing."""
 
     def all_answered(self) -> None:
-        """Nothing is left to be closed."""
+        """Do nothing."""
 
     def fail(self) -> None:
-        """The same."""
+        """Do nothing."""

@@ -1,10 +1,8 @@
-"""Who sees the requests of a client before they are carried out.
+"""Hooks that see a client's requests between parsing and execution.
 
-Nobody, as a rule: then a connection has its parser, and nothing here costs anything. While
-somebody monitors, pauses clients or has its keys tracked, a `StagedParser` stands in front of the
-parser and hands what it returns through these stages, in the order of `Place`.
-
-Owner: the connection. Callers: `monitors`, `pauses`, `selected`, `tracking`.
+A connection normally has no hooks and uses its parser directly, at no cost. CLIENT PAUSE, MONITOR,
+SELECT and CLIENT TRACKING each install a hook. A `StagedParser` then wraps the parser and passes
+its output through the hooks, in the order of `Place`.
 """
 
 from __future__ import annotations
@@ -14,12 +12,12 @@ from collections.abc import Callable
 
 from raftkv.resp.parser import Request, RequestParser
 
-# Takes whole requests, and returns those that go on.
+# Receives complete requests and returns those that continue.
 Stage = Callable[[list[Request]], list[Request]]
 
 
 class Place(enum.IntEnum):
-    """Where a stage stands: what is held back is not seen by those behind it."""
+    """Order of the hooks; a request held by one hook is not seen by later ones."""
 
     PAUSE = 0
     MONITOR = 1
@@ -28,40 +26,35 @@ class Place(enum.IntEnum):
 
 
 class StagedParser:
-    """Takes the place of a parser."""
+    """Wraps a `RequestParser` and runs hooks on its output."""
 
     __slots__ = ("inner", "stages")
 
     def __init__(self, inner: RequestParser) -> None:
-        """Stand in front of a parser, without stages."""
         self.inner = inner
         self.stages: dict[Place, Stage] = {}
 
     @property
     def error(self) -> str | None:
-        """See `RequestParser`."""
         return self.inner.error
 
     @property
     def carried(self) -> bool:
-        """See `RequestParser`."""
         return self.inner.carried
 
     @property
     def held_bytes(self) -> int:
-        """See `RequestParser`."""
         return self.inner.held_bytes
 
     def forget(self) -> None:
-        """See `RequestParser`."""
         self.inner.forget()
 
     def parse(self, data: bytes) -> list[Request]:
-        """Return the whole requests that go on."""
+        """Parse input and return the complete requests that pass all hooks."""
         return self.pass_on(self.inner.parse(data))
 
     def pass_on(self, requests: list[Request]) -> list[Request]:
-        """Hand requests through all stages."""
+        """Run requests through all hooks."""
         for place in sorted(self.stages):
             if not requests:
                 break
@@ -72,7 +65,7 @@ class StagedParser:
 def with_stage(
     parser: RequestParser | StagedParser, place: Place, stage: Stage | None
 ) -> RequestParser | StagedParser:
-    """Return what stands for a parser once a stage is there, or is none any more."""
+    """Install a hook, or remove it if `stage` is None; return the parser to use from now on."""
     staged = parser if isinstance(parser, StagedParser) else StagedParser(parser)
     if stage is None:
         staged.stages.pop(place, None)

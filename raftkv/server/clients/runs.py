@@ -1,8 +1,8 @@
-"""Slots of the front-end: where the answers to a run of commands arrive.
+"""Runs: groups of requests that wait for their results.
 
-A run is a stretch of consecutive requests of one stream that the replica, or
-another node, carries out together. Filled exactly once, from the thread that
-owns the state. A run knows its stream by the narrow `Asker` only.
+A run is a sequence of consecutive requests from one pipeline that the replica, or another node,
+executes together. It is completed exactly once, on the state thread, and accesses its pipeline only
+through `Asker`.
 """
 
 from __future__ import annotations
@@ -18,14 +18,13 @@ from raftkv.server.clients.session import Session
 
 
 class Asker(Protocol):
-    """The stream whose requests a run is made of.
+    """The pipeline interface that a run needs.
 
     Attributes:
-        session: What its client has set.
-        clock: The node's.
-        waiting_since_ms: Clock time from which the deadline of its requests counts if they
-            have been on their way before; else 0.
-        quitting: Its client is gone, or takes no more answers.
+        session: The client's connection settings.
+        clock: The node's clock.
+        waiting_since_ms: Start of the timeout for requests that were held or rerouted; else 0.
+        quitting: The client has disconnected or accepts no more replies.
     """
 
     session: Session
@@ -34,45 +33,45 @@ class Asker(Protocol):
     quitting: bool
 
     def run_finished(self, run: Run) -> None:
-        """Take note that a run has its results or a failure."""
+        """Called when a run has its results or has failed."""
         ...
 
     def refresh_rights(self) -> None:
-        """Let the rights of its client be those that this node has applied."""
+        """Update the client's permissions to the ACL state that this node has applied."""
         ...
 
     def quit(self) -> None:
-        """Drop what was not carried out, and end."""
+        """Drop the requests that have not started, and end the pipeline."""
         ...
 
     def poison(self) -> None:
-        """Carry out nothing more: the outcome of something is unknown."""
+        """Execute no further requests, because the outcome of an earlier one is unknown."""
         ...
 
 
 class Run:
-    """Implements `seams.Slot` for requests `first` to `end - 1` of one chunk.
+    """Receives the results of `requests[first:end]`; implements `seams.Slot`.
 
     Attributes:
-        asker: The stream that they came from.
-        requests: The chunk; shared, never changed.
+        asker: The pipeline that the requests came from.
+        requests: The requests that were read together; shared, never modified.
         protocol: RESP version at the time of the requests.
-        database: The one that was selected then.
-        logged: Goes through the log.
-        exclusive: Nothing after it is started before it is answered.
-        forwarded: It left for another node.
+        database: Database selected at that time.
+        logged: The run goes through the log.
+        exclusive: No later request starts until this run finishes.
+        forwarded: The run was sent to another node.
         has_stored_names: The other node leaves database prefixes in its replies.
-        is_noted: It was slow, and is in the log of such.
-        arrived_ms: Clock time from which its deadline counts: that of its making, or
-            that at which its requests had to wait for a leader first.
-        results: One for each request, once there are any.
-        replies: Encoded replies of another node, instead of results.
-        slices: What has to come in front of `replies`, made one piece a pass.
-        failure: Why there are none.
+        is_noted: The run is already recorded in the slow log.
+        arrived_ms: Start of the timeout: when the run was created, or when its requests first had
+            to wait for a leader.
+        results: One result per request, once available.
+        replies: Encoded replies from another node, instead of `results`.
+        slices: Output that precedes `replies`, encoded one slice per loop iteration.
+        failure: Why the run has no results.
     """
 
-    # Defaults on the class, not in slots: a run is made for each unpipelined
-    # command, and only what differs is worth the time.
+    # Class-level defaults instead of __slots__: every unpipelined command creates a run, so only
+    # the attributes that differ are assigned.
     logged = False
     exclusive = False
     forwarded = False
@@ -84,7 +83,6 @@ class Run:
     failure: Failure | None = None
 
     def __init__(self, asker: Asker, requests: list[list[bytes]], first: int, end: int) -> None:
-        """Wait for the answers to `requests[first:end]`."""
         self.asker = asker
         self.requests = requests
         self.first = first
@@ -95,34 +93,34 @@ class Run:
 
     @property
     def finished(self) -> bool:
-        """Whether the answers, or the reason why there are none, have arrived."""
+        """Whether results, replies or a failure have arrived."""
         return self.results is not None or self.failure is not None or self.replies is not None
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take one result a request, in order."""
+        """Complete the run with one result per request, in order."""
         self.results = results
         self.asker.run_finished(self)
 
     def relay(self, replies: list[bytes]) -> None:
-        """Take the encoded replies which another node made."""
+        """Complete the run with another node's encoded replies."""
         self.replies = replies
         self.asker.run_finished(self)
 
     def fail(self, failure: Failure) -> None:
-        """Take the reason why the whole run has no result."""
+        """Fail the whole run."""
         self.failure = failure
         self.asker.run_finished(self)
 
 
 class JudgedRun(Run):
-    """Reads that this node's store answers once the leader has said how far it has to be.
+    """Reads that a follower serves once it has applied the leader's read index.
 
-    What their user may do is decided anew by what is applied then: this node may have been
-    behind when they came.
+    The ACL check is repeated at that point, because the node may have been behind when the requests
+    arrived.
     """
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take one result a request, of those that are still allowed."""
+        """Complete the run, replacing the results of requests that are now denied."""
         self.asker.refresh_rights()
         judge = self.asker.session.judge
         if judge is not None:
@@ -135,10 +133,10 @@ class JudgedRun(Run):
 
 
 class SlicedRun(Run):
-    """The run of one read of the whole store, whose answer is encoded in slices."""
+    """The run of one whole-keyspace read, whose reply is encoded in slices."""
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take the one result; a long list is encoded as the answer is written."""
+        """Complete the run; a long list is encoded incrementally as it is written."""
         (result,) = results
         if type(result) is list and len(result) > SLICE_ELEMENTS:
             # Only KEYS has such a result.
@@ -150,50 +148,48 @@ class SlicedRun(Run):
 
 
 class TimedSlot:
-    """The slot of a run whose requests have waited, for a replica that cannot know it.
+    """Enforces the remaining timeout of a run whose requests have already waited.
 
-    The replica gives every run the whole `timing.request_timeout_ms`; this one is
-    answered when what is left of it is over, and what the replica says then is dropped.
+    The replica gives every run the full `timing.request_timeout_ms`. This wrapper fails the run at
+    its original deadline, and ignores any later result.
     """
 
     __slots__ = ("_deadline_ms", "_run", "asker")
 
     def __init__(self, run: Run, deadline_ms: int) -> None:
-        """Stand for a run until a clock time."""
         self.asker = run.asker
         self._run: Run | None = run
         self._deadline_ms = deadline_ms
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take one result a request, in order, if they are in time."""
+        """Pass on the results, unless the run has timed out."""
         run, self._run = self._run, None
         if run is not None:
             run.resolve(results)
 
     def fail(self, failure: Failure) -> None:
-        """Take the reason why the whole run has no result, if it is in time."""
+        """Pass on the failure, unless the run has timed out."""
         run, self._run = self._run, None
         if run is not None:
             run.fail(failure)
 
     def expire(self, now_ms: int) -> bool:
-        """Give the run up if its deadline has come; return whether it has its answer."""
+        """Fail the run if its deadline has passed; return whether it is finished."""
         if self._run is not None and now_ms >= self._deadline_ms:
             self.fail(TIMEOUT if self._run.logged else READ_TIMEOUT)
         return self._run is None
 
 
 class Later:
-    """What a local handler returns when its reply comes later.
+    """Returned by a local command handler whose result arrives asynchronously.
 
     Attributes:
-        start: Called with the slot that takes the one result.
+        start: Starts the work; called with the completion that receives the single result.
         forwarded: The work needs another node.
     """
 
     __slots__ = ("forwarded", "start")
 
     def __init__(self, start: Callable[[Slot], None], *, forwarded: bool = False) -> None:
-        """Keep what starts the work."""
         self.start = start
         self.forwarded = forwarded

@@ -1,10 +1,10 @@
-"""Translates one client's requests for the database that it has selected.
+"""SELECT: adds the selected database's prefix to the keys in a client's requests.
 
-A request is translated when it is read, so SELECT counts for everything read after it. That is
-safe because a SELECT that fails ends its connection. `reply_keys` translates the results back.
+A request is translated when it is read, so SELECT affects everything read after it. That is safe
+because a failed SELECT closes the connection. `reply_keys` removes the prefix from results.
 
-Owner: the connection. Most have none: it is made at the first SELECT of another database than 0,
-when tracking is turned on, or when the input could hold a reserved name.
+Most connections need no translator. It is created at the first SELECT of a database other than 0,
+when tracking is enabled, or when the input may contain a reserved key name.
 """
 
 from __future__ import annotations
@@ -28,26 +28,25 @@ _READS: Final = frozenset(row.name.encode() for row in ROWS if "readonly" in row
 _SECOND_AND_THIRD: Final = rb"""["']?(?:\\?\x00|\\x00)(?:\\?d|\\x64)"""
 _RAW: Final = re.compile(rb"\xfe" + _SECOND_AND_THIRD)
 _ESCAPED: Final = re.compile(rb"\\x[fF][eE]" + _SECOND_AND_THIRD)
-# How much of that can be in one read, with the rest in the next.
+# Maximum length of a match that can be cut off at the end of one read.
 SEAM_BYTES: Final = 12
 
 
 def may_hold_prefix(data: bytes) -> bool:
-    """Whether input may hold the start of a reserved name, however it is spelled."""
+    """Whether input may contain the start of a reserved key name, in any spelling."""
     return _RAW.search(data) is not None or _ESCAPED.search(data) is not None
 
 
 class SelectedDatabase:
-    """Gives the keys in the requests of one client their stored names."""
+    """Translates the keys in one client's requests to their stored names."""
 
     __slots__ = ("_database",)
 
     def __init__(self, database: int) -> None:
-        """Begin in a database."""
         self._database = database
 
     def rename(self, requests: list[Request]) -> list[Request]:
-        """Return requests as the store understands them, or refusals in their place."""
+        """Return the requests with stored key names; invalid ones become `RefusedRequest`."""
         renamed: list[Request] = []
         for words in requests:
             if self._database and words[0] in ONE_KEY and len(words) > 1:
@@ -61,7 +60,7 @@ class SelectedDatabase:
 
     def _qualified(self, words: Request) -> Request:
         if type(words) is not list:
-            return words  # The server has made it.
+            return words  # Built by the server, not sent by the client.
         try:
             return qualify(words, self._database)
         except CommandError as error:

@@ -1,9 +1,7 @@
-"""What a client has set for its connection: plain data, without rules of its own.
+"""Per-connection settings, as plain data.
 
-Commands change it and the stream of requests reads it. A command like RESET, and one that
-gives a connection another user or database, has one place to look at.
-
-Knows neither sockets nor other clients. What is between MULTI and EXEC is in `transactions`.
+Command handlers change the settings, and the request pipeline reads them. Keeping them together
+gives RESET, AUTH and SELECT one place to update. MULTI state is in `multi`.
 """
 
 from __future__ import annotations
@@ -16,29 +14,29 @@ from raftkv.types import Index
 
 
 class Session:
-    """The settings of one stream of requests.
+    """The settings of one client connection.
 
     Attributes:
         protocol: RESP version of new replies, 2 or 3.
         name: CLIENT SETNAME.
         library_name: CLIENT SETINFO LIB-NAME.
         library_version: CLIENT SETINFO LIB-VER.
-        proxied: The routing is `proxy`, not `redirect`.
-        readonly: READONLY was sent: stale reads on a node that does not lead.
-        stale_reads: The read level is `stale` or `bounded`: this node's store answers.
+        proxied: The routing mode is `proxy`, not `redirect`.
+        readonly: READONLY was sent, which allows stale reads on a follower.
+        stale_reads: The read level is `stale` or `bounded`, so the local store serves reads.
         lease_reads: The read level is `lease`.
-        bound_ms: How old what a read sees may be, at the level `bounded`.
-        floor_index: What must be applied for this node's store to answer.
-        is_subscribed: It has subscriptions or watches, and messages may come.
-        database: What SELECT has chosen.
-        selected: Translates the keys of its requests; None as long as none can need it.
-        is_relayed: Another node sent the requests, for a client of its own.
-        user: The name of its user.
-        user_number: That of the user, which tells him from a later one of the same name.
-        is_logged_in: It has proved to be that user; else it is `default`.
-        judge: Decides what it may do; None if that is everything. `accounts` sets it.
-        is_tls: Its client came over TLS, and can use such addresses only.
-        is_page: Its client is a page in a browser, and can go to no other client port.
+        bound_ms: Maximum staleness at the read level `bounded`.
+        floor_index: Log index that must be applied before the local store serves a read.
+        is_subscribed: The client has subscriptions or watches, so push messages may arrive.
+        database: The database chosen by SELECT.
+        selected: Translates key names; None until a request may need it.
+        is_relayed: The requests were forwarded by another node.
+        user: The user's name.
+        user_number: Distinguishes the user from a later one with the same name.
+        is_logged_in: The client has authenticated as `user`; otherwise it acts as `default`.
+        judge: The user's ACL checker, set by `accounts`; None if everything is allowed.
+        is_tls: The client connected over TLS, so it can use only TLS addresses.
+        is_page: The client is a browser page, which cannot follow redirects.
     """
 
     __slots__ = (
@@ -66,7 +64,7 @@ class Session:
     )
 
     def __init__(self, config: Config) -> None:
-        """Start with the routing and the read level of the config."""
+        """Use the configured routing mode and read level."""
         self._config = config
         self.library_name = self.library_version = b""
         self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
@@ -75,7 +73,7 @@ class Session:
         self.reset()
 
     def reset(self) -> None:
-        """Go back to the start, as RESET does: the library keeps its name."""
+        """Restore the defaults, as RESET does; the library name and version are kept."""
         self.protocol = 2
         self.database = 0
         self.user = DEFAULT
@@ -88,29 +86,29 @@ class Session:
         self.choose_default_reads()
 
     def choose_default_reads(self) -> None:
-        """Let reads from now on be of the level that the config says."""
+        """Switch to the configured default read level."""
         reads = self._config.reads
         self.choose_reads(reads.level, reads.staleness_ms_max)
 
     def choose_reads(self, level: str, bound_ms: int | None = None) -> None:
-        """Let reads from now on be of that level; `bound_ms` is for `bounded` only."""
+        """Set the read level; `bound_ms` applies only to `bounded`."""
         self.stale_reads = level in ("stale", "bounded")
         self.lease_reads = level == "lease"
         self.bound_ms = bound_ms if level == "bounded" else None
 
     @property
     def is_restricted(self) -> bool:
-        """Whether only the commands of a RESP2 subscriber are taken.
+        """Whether the client is a RESP2 subscriber, limited to subscription commands.
 
-        RESP2 cannot tell a message from a reply.
+        RESP2 cannot distinguish a push message from a reply.
         """
         return self.is_subscribed and self.protocol == 2
 
 
 def relayed_session(config: Config, protocol: int) -> Session:
-    """Return the session of requests that another node sent.
+    """Return a session for requests forwarded by another node.
 
-    The client's read level was settled by the node that it is connected to.
+    The client's own node has already handled its read level.
     """
     session = Session(config)
     session.protocol = protocol

@@ -1,9 +1,7 @@
-"""Which requests of other clients a user may see in MONITOR and SLOWLOG.
+"""Decides which requests of other clients a user may see in MONITOR and SLOWLOG.
 
-A request shows keys and values, so its viewer must be allowed both to send it and to read
-every key in it. A script may write its arguments to any key.
-
-Pure. Callers: `monitors`, `slow_log`.
+A request reveals keys and values, so the viewer must be allowed both to send it and to read every
+key in it. A script may write its arguments to any key.
 """
 
 from __future__ import annotations
@@ -22,9 +20,9 @@ def may_see(judge: Judge | None, words: Sequence[bytes], *, is_whole: bool = Tru
     """Whether a user may see a request.
 
     Args:
-        judge: The user's rights; None for all rights.
-        words: A request of a known command.
-        is_whole: False if the request was cut, so that not all of its keys are known.
+        judge: The user's ACL checker; None if everything is allowed.
+        words: A request for a known command.
+        is_whole: False if the request was truncated, so that some keys may be missing.
     """
     if judge is None:
         return True
