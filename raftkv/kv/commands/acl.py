@@ -1,10 +1,7 @@
-"""ACL: users are changed by the log, and described as of one moment of it.
+"""ACL commands that read or change the replicated users.
 
-The parser takes ACL SETUSER as a `PreparedRequest` only, in which the server has put records in the
-places of passwords (`access.preparation`). So no password can get into the log.
-
-Pure. Layouts in the docstrings are part of the log format. Called by `store` only. Tests:
-tests/unit/kv/test_acl.py.
+The parser accepts ACL SETUSER only as a `PreparedRequest`, in which the server has replaced
+passwords with their hashes (see `acl.setuser`). No password can therefore reach the log.
 """
 
 from __future__ import annotations
@@ -28,34 +25,34 @@ from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, Pairs
 
-# How many words each command takes, in Redis' notation.
+# The arity of each command, in Redis' notation.
 _ARITIES: Final = {row.name.encode(): shape_of(row).arity for row in ROWS if not row.is_container}
 
 
 class PreparedRequest(list[bytes]):
-    """The words of an ACL SETUSER whose rules are checked, and have no passwords in them."""
+    """The arguments of an ACL SETUSER whose rules are validated and contain no passwords."""
 
     __slots__ = ()
 
 
 class UnpreparedError(CommandError):
-    """An ACL SETUSER as a client has sent it."""
+    """Raised for an ACL SETUSER that has not been turned into a `PreparedRequest` yet."""
 
 
 # ------------------------------------------------------------ handlers
 
 
 def set_user(keyspace: Keyspace, command: Command) -> object:
-    """(name, rule, ...)"""
+    """Operands: name, rule, ..."""
     keyspace.users = keyspace.users.with_rules(command[1], command[2:])
     return "OK"
 
 
 def delete_users(keyspace: Keyspace, command: Command) -> object:
-    """(name, ...)
+    """Operands: one or more user names.
 
     Returns:
-        How many there were.
+        The number of users deleted.
     """
     before = len(keyspace.users.by_name)
     keyspace.users = keyspace.users.without(command[1:])
@@ -63,7 +60,7 @@ def delete_users(keyspace: Keyspace, command: Command) -> object:
 
 
 def get_user(keyspace: Keyspace, command: Command) -> object:
-    """(name)"""
+    """Operands: name."""
     user = keyspace.users.by_name.get(command[1])
     if user is None:
         return None
@@ -88,36 +85,36 @@ def _described(selector: Selector) -> tuple[object, ...]:
 
 
 def list_users(keyspace: Keyspace, _command: Command) -> object:
-    """()"""
+    """Operands: none."""
     users = keyspace.users
     charge(keyspace, len(users.by_name), users.size)
     return [b"user %b %b" % (name, users.by_name[name].rules()) for name in sorted(users.by_name)]
 
 
-def name_users(keyspace: Keyspace, _command: Command) -> object:
-    """()"""
+def list_user_names(keyspace: Keyspace, _command: Command) -> object:
+    """Operands: none."""
     charge(keyspace, len(keyspace.users.by_name))
     return sorted(keyspace.users.by_name)
 
 
-def try_request(keyspace: Keyspace, command: Command) -> object:
-    """(name, word, ...)
+def dry_run(keyspace: Keyspace, command: Command) -> object:
+    """Operands: user name, then the request to check.
 
     Returns:
-        Whether a user may send a request, or why not.
+        "OK" if the user may send the request, otherwise the reason for the denial.
     """
-    _, name, *words = command
+    _, name, *args = command
     user = keyspace.users.by_name.get(name)
     if user is None:
         raise CommandError(f"ERR User '{quoted(name, keyspace.level)}' not found")
-    arity = _ARITIES.get(name_of(words))
+    arity = _ARITIES.get(name_of(args))
     if arity is None:
-        raise CommandError(f"ERR Command '{quoted(words[0], keyspace.level)}' not found")
-    if len(words) != arity if arity > 0 else len(words) < -arity:
-        known = name_of(words).lower().decode()
+        raise CommandError(f"ERR Command '{quoted(args[0], keyspace.level)}' not found")
+    if len(args) != arity if arity > 0 else len(args) < -arity:
+        known = name_of(args).lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
-    judge = Judge(user) if keyspace.level >= cluster_version.VERSION_4 else Level3Judge(user)
-    refusal = judge.refusal(words)
+    checker = Judge(user) if keyspace.level >= cluster_version.VERSION_4 else Level3Judge(user)
+    refusal = checker.refusal(args)
     return "OK" if refusal is None else refusal.explanation
 
 
@@ -126,8 +123,8 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.ACL_DELUSER: delete_users,
     Opcode.ACL_GETUSER: get_user,
     Opcode.ACL_LIST: list_users,
-    Opcode.ACL_USERS: name_users,
-    Opcode.ACL_DRYRUN: try_request,
+    Opcode.ACL_USERS: list_user_names,
+    Opcode.ACL_DRYRUN: dry_run,
 }
 
 # ------------------------------------------------------------ requests
@@ -137,8 +134,8 @@ def parse_acl(arguments: list[bytes], _limits: Limits) -> Command:
     """ACL SETUSER | DELUSER | GETUSER | LIST | USERS | DRYRUN
 
     Raises:
-        UnpreparedError: The rules have to be prepared first.
-        CommandError: A name cannot be one.
+        UnpreparedError: The rules must be prepared first.
+        CommandError: The user name is invalid.
     """
     subcommand = arguments[1].upper()
     if subcommand == b"SETUSER":

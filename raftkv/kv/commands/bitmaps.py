@@ -1,8 +1,6 @@
-"""Commands on the bits of strings, with the semantics of Redis 7.
+"""Bitmap commands (SETBIT, BITCOUNT, BITOP, BITFIELD, ...), with the semantics of Redis 7.
 
-Bit 0 is the highest of the first byte. Same rules as `strings`: the docstring of a
-handler is the layout of its command behind the opcode, and part of the log
-format; validate wholly, then change under one new revision.
+Bit 0 is the most significant bit of the first byte.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from raftkv.kv.state.keyspace import Keyspace
 BAD_POSITION: Final = "ERR bit offset is not an integer or out of range"
 BAD_BIT: Final = "ERR bit is not an integer or out of range"
 NEITHER_BIT: Final = "ERR The bit argument must be 1 or 0."
-NOT_OF_ONE: Final = "ERR BITOP NOT must be called with a single source key."
+NOT_NEEDS_ONE_KEY: Final = "ERR BITOP NOT must be called with a single source key."
 BAD_TYPE: Final = (
     "ERR Invalid bitfield type. Use something like i16 u8. "
     "Note that u64 is not supported but i64 is."
@@ -30,15 +28,15 @@ BAD_TYPE: Final = (
 BAD_OVERFLOW: Final = "ERR Invalid OVERFLOW type specified"
 READS_ONLY: Final = "ERR BITFIELD_RO only supports the GET subcommand"
 
-# Integers that one operation of BITFIELD has in its command.
-_FIELD_WORDS: Final = 6
+# Number of integer operands per BITFIELD operation.
+_FIELD_OPERANDS: Final = 6
 _OPERATIONS: Final = {one.name.encode(): one for one in BitOperation}
 _KINDS: Final = {one.name.encode(): one for one in BitfieldKind}
 _OVERFLOWS: Final = {one.name.encode(): one for one in Overflow}
 
 
 def _position(text: bytes, limits: Limits, *, bits: int = 0) -> int:
-    """Read the position of a bit; with `bits`, `#3` is the third field of that width."""
+    """Parse a bit offset. If `bits` is given, `#3` means three times that width."""
     counted = bits and text.startswith(b"#")
     number = parse_integer(text[1:] if counted else text)
     if number is None:
@@ -62,7 +60,7 @@ def parse_setbit(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def setbit(keyspace: Keyspace, command: Command) -> object:
-    """(key, position, 0 or 1)"""
+    """Operands: key, position, 0 or 1."""
     _, key, position, bit = command
     entry = keyspace.find_for_write(key)
     value = bytearray((string_of(entry) or b"").ljust((position >> 3) + 1, b"\0"))
@@ -81,22 +79,22 @@ def parse_getbit(arguments: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.GETBIT), key, _position(offset, limits))
 
 
-def _in_bits(word: bytes) -> int:
-    """Read BIT or BYTE."""
-    if word.upper() not in (b"BIT", b"BYTE"):
+def _in_bits(arg: bytes) -> int:
+    """Parse BIT (1) or BYTE (0)."""
+    if arg.upper() not in (b"BIT", b"BYTE"):
         raise CommandError(SYNTAX_ERROR)
-    return int(word.upper() == b"BIT")
+    return int(arg.upper() == b"BIT")
 
 
 def getbit(keyspace: Keyspace, command: Command) -> object:
-    """(key, position)"""
+    """Operands: key, position."""
     _, key, position = command
     value = string_of(keyspace.find(key)) or b""
     return _get(value, position, 1)
 
 
 def _get(value: bytes | bytearray, position: int, bits: int) -> int:
-    """Read an unsigned integer; what is behind the string is 0."""
+    """Read an unsigned integer; bits past the end of the string are 0."""
     end = position + bits
     piece = bytes(value[position >> 3 : (end + 7) >> 3]).ljust(
         ((end + 7) >> 3) - (position >> 3), b"\0"
@@ -105,7 +103,7 @@ def _get(value: bytes | bytearray, position: int, bits: int) -> int:
 
 
 def _bit_range(first: int, last: int, size: int) -> tuple[int, int]:
-    """Turn an inclusive range into bounds, as BITCOUNT and BITPOS do."""
+    """Convert an inclusive range into slice bounds, as BITCOUNT and BITPOS do."""
     if first < 0:
         first = max(first + size, 0)
     if last < 0:
@@ -114,15 +112,15 @@ def _bit_range(first: int, last: int, size: int) -> tuple[int, int]:
 
 
 def _masked(value: bytes, first: int, end: int, outside: int) -> tuple[bytes, int]:
-    """Cut out the bytes that have the bits `first` to `end - 1`; other bits become `outside`.
+    """Extract the bytes that hold bits `first` to `end - 1`, with other bits set to `outside`.
 
     Returns:
-        The bytes, and the position of their first bit.
+        The bytes, and the offset of their first bit.
     """
     piece = bytearray(value[first >> 3 : (end + 7) >> 3])
-    before, behind = 0xFF00 >> (first & 7) & 0xFF, (1 << (-end & 7)) - 1
-    for place, mask in ((0, before), (-1, behind)):
-        piece[place] = piece[place] | mask if outside else piece[place] & ~mask
+    before, after = 0xFF00 >> (first & 7) & 0xFF, (1 << (-end & 7)) - 1
+    for at, mask in ((0, before), (-1, after)):
+        piece[at] = piece[at] | mask if outside else piece[at] & ~mask
     return bytes(piece), first & ~7
 
 
@@ -140,15 +138,15 @@ def parse_bitcount(arguments: list[bytes], limits: Limits) -> Command:
         is_empty = first < 0 and last < 0 and first > last
         in_bits = _in_bits(rest[2]) if len(rest) == 3 and not is_empty else 0
     except CommandError as error:
-        # Redis looks at the arguments only if there is such a key.
+        # Redis validates the arguments only if the key exists.
         return (opcode, key, None, None, 0, error.message.encode())
     return (opcode, key, first, last, in_bits, None)
 
 
 def bitcount(keyspace: Keyspace, command: Command) -> object:
-    """(key, first or nil, last or nil, 1 counted in bits else 0, error text or nil)
+    """Operands: key, first or nil, last or nil, 1 for BIT or 0 for BYTE, error text or nil.
 
-    The error is that of bad arguments, which count only if there is such a key.
+    The error text reports invalid arguments, and is raised only if the key exists.
     """
     _, key, first, last, in_bits, error_text = command
     value = string_of(keyspace.find(key))
@@ -186,9 +184,9 @@ def parse_bitpos(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def bitpos(keyspace: Keyspace, command: Command) -> object:
-    """(key, bit, first or nil, last or nil, 1 counted in bits else 0, error text or nil)
+    """Operands: key, bit, first or nil, last or nil, 1 for BIT or 0 for BYTE, error text or nil.
 
-    The error is that of bad arguments, which count only if there is such a key.
+    The error text reports invalid arguments, and is raised only if the key exists.
     """
     _, key, bit, first, last, in_bits, error_text = command
     value = string_of(keyspace.find(key))
@@ -205,7 +203,7 @@ def bitpos(keyspace: Keyspace, command: Command) -> object:
     piece, start = _masked(value, first, end, 1 - bit)
     rest = piece.lstrip(b"\0" if bit else b"\xff")
     if not rest:
-        # Behind a string without a given end there are zeros.
+        # Without an explicit end, the string counts as padded with zeros.
         return -1 if bit or last is not None else end
     byte = rest[0] if bit else rest[0] ^ 0xFF
     return start + ((len(piece) - len(rest)) << 3) + 8 - byte.bit_length()
@@ -217,21 +215,21 @@ def parse_bitop(arguments: list[bytes], limits: Limits) -> Command:
     if operation is None:
         raise CommandError(SYNTAX_ERROR)
     if operation is BitOperation.NOT and len(arguments) != 4:
-        raise CommandError(NOT_OF_ONE)
+        raise CommandError(NOT_NEEDS_ONE_KEY)
     for key in arguments[2:]:
         check_key(key, limits)
     return (int(Opcode.BITOP), int(operation), *arguments[2:])
 
 
 def bitop(keyspace: Keyspace, command: Command) -> object:
-    """(BitOperation, target, key, ...)"""
+    """Operands: BitOperation, target, key, ..."""
     _, operation, target, *keys = command
     values = {key: string_of(keyspace.find(key)) or b"" for key in keys}
     size = max(map(len, values.values()))
     if operation == BitOperation.XOR:
         values = {key: values[key] for key, count in Counter(keys).items() if count % 2}
-    # One number at a time, each key once, and short ones first: with the first byte lowest,
-    # they need no padding, and a step costs no more than the length of its own value.
+    # Combine the values one at a time, each key once, shortest first. As little-endian integers
+    # they need no padding, so each step costs only the length of its own value.
     result = -1 if operation == BitOperation.AND else 0
     for _, key in in_order((len(value), key) for key, value in values.items()):
         number = int.from_bytes(values[key], "little")
@@ -256,9 +254,9 @@ def bitop(keyspace: Keyspace, command: Command) -> object:
 # ---------------------------------------------------------------- BITFIELD
 
 
-def _fields(words: tuple[int, ...]) -> list[tuple[int, ...]]:
-    count = len(words)
-    return [words[place : place + _FIELD_WORDS] for place in range(0, count, _FIELD_WORDS)]
+def _fields(args: tuple[int, ...]) -> list[tuple[int, ...]]:
+    count = len(args)
+    return [args[at : at + _FIELD_OPERANDS] for at in range(0, count, _FIELD_OPERANDS)]
 
 
 def _read(value: bytes | bytearray, signed: int, bits: int, position: int) -> int:
@@ -267,7 +265,7 @@ def _read(value: bytes | bytearray, signed: int, bits: int, position: int) -> in
 
 
 def _field_type(text: bytes) -> tuple[int, int]:
-    """Read `i16` or `u8`; return whether it is signed, and its bits."""
+    """Parse a type such as `i16` or `u8` into (signed, bits)."""
     bits = parse_integer(text[1:])
     signed = text[:1] == b"i"
     if bits is None or text[:1] not in (b"i", b"u") or not 1 <= bits <= 63 + signed:
@@ -275,13 +273,13 @@ def _field_type(text: bytes) -> tuple[int, int]:
     return int(signed), bits
 
 
-def _read_fields(words: list[bytes], limits: Limits) -> list[int]:
-    """Read the operations of BITFIELD, six integers each."""
+def _read_fields(args: list[bytes], limits: Limits) -> list[int]:
+    """Parse the operations of BITFIELD into six integers each."""
     fields: list[int] = []
     overflow = Overflow.WRAP
     position = 0
-    while position < len(words):
-        name, rest = words[position].upper(), words[position + 1 : position + 4]
+    while position < len(args):
+        name, rest = args[position].upper(), args[position + 1 : position + 4]
         kind = _KINDS.get(name)
         if name == b"OVERFLOW" and rest:
             chosen = _OVERFLOWS.get(rest[0].upper())
@@ -293,9 +291,9 @@ def _read_fields(words: list[bytes], limits: Limits) -> list[int]:
         if kind is None or len(rest) < (2 if kind is BitfieldKind.GET else 3):
             raise CommandError(SYNTAX_ERROR)
         signed, bits = _field_type(rest[0])
-        place = _position(rest[1], limits, bits=bits)
+        at = _position(rest[1], limits, bits=bits)
         number = 0 if kind is BitfieldKind.GET else integer_argument(rest[2])
-        fields += (int(kind), signed, bits, place, number, int(overflow))
+        fields += (int(kind), signed, bits, at, number, int(overflow))
         position += 3 if kind is BitfieldKind.GET else 4
     return fields
 
@@ -307,7 +305,7 @@ def parse_bitfield(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def bitfield(keyspace: Keyspace, command: Command) -> object:
-    """(key, then for each: BitfieldKind, 1 signed else 0, bits, position, number, Overflow)"""
+    """Operands: key, then per operation: BitfieldKind, signed, bits, offset, number, Overflow."""
     key = command[1]
     fields = _fields(command[2:])
     ends = [position + bits for kind, _, bits, position, _, _ in fields if kind]
@@ -316,7 +314,7 @@ def bitfield(keyspace: Keyspace, command: Command) -> object:
     value = bytearray(before)
     if ends:
         value = bytearray(before.ljust((max(ends) + 7) >> 3, b"\0"))
-    results = [_carry_out(value, field) for field in fields]
+    results = [_execute_field(value, field) for field in fields]
     if ends:
         put_string(keyspace, key, bytes(value), 0 if entry is None else entry[1])
     return results
@@ -333,7 +331,7 @@ def parse_bitfield_ro(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def bitfield_ro(keyspace: Keyspace, command: Command) -> object:
-    """(key, then for each: 0, 1 signed else 0, bits, position, 0, 0)"""
+    """Operands: key, then per operation: 0, signed (0 or 1), bits, offset, 0, 0."""
     value = string_of(keyspace.find(command[1])) or b""
     return [
         _read(value, signed, bits, position)
@@ -341,14 +339,14 @@ def bitfield_ro(keyspace: Keyspace, command: Command) -> object:
     ]
 
 
-def _carry_out(value: bytearray, field: tuple[int, ...]) -> int | None:
-    """Do one operation on a string that is long enough, and return its result."""
+def _execute_field(value: bytearray, field: tuple[int, ...]) -> int | None:
+    """Execute one BITFIELD operation on `value`, which must be long enough."""
     kind, signed, bits, position, number, overflow = field
     before = _read(value, signed, bits, position)
     if kind == BitfieldKind.GET:
         return before
     if kind == BitfieldKind.SET:
-        # A negative number for an unsigned field is a huge one.
+        # For an unsigned field, a negative number wraps around to a large one.
         wanted = number if signed else number & (1 << 64) - 1
     else:
         wanted = before + number
@@ -364,7 +362,7 @@ def _carry_out(value: bytearray, field: tuple[int, ...]) -> int | None:
 
 
 def _write(value: bytearray, position: int, bits: int, number: int) -> None:
-    """Write the lowest bits of a number."""
+    """Write the low `bits` bits of `number` at bit offset `position`."""
     first, end = position >> 3, (position + bits + 7) >> 3
     shift = -(position + bits) & 7
     mask = ((1 << bits) - 1) << shift

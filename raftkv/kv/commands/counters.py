@@ -1,8 +1,4 @@
-"""Commands on the numbers in strings, with the semantics of Redis 7.
-
-Same rules as `strings`: the docstring of a handler is the layout of its command behind the
-opcode, and part of the log format; validate wholly, then change under one new revision.
-"""
+"""Counter commands (INCR, DECR, INCRBY, INCRBYFLOAT), with the semantics of Redis 7."""
 
 from __future__ import annotations
 
@@ -61,7 +57,7 @@ def parse_decrby(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def incrby(keyspace: Keyspace, command: Command) -> object:
-    """(key, increment)"""
+    """Operands: key, increment."""
     _, key, increment = command
     entry = keyspace.find_for_write(key)
     before = string_of(entry)
@@ -76,7 +72,10 @@ def incrby(keyspace: Keyspace, command: Command) -> object:
 
 
 def parse_incrbyfloat(arguments: list[bytes], limits: Limits) -> Command:
-    """INCRBYFLOAT key increment; the increment counts only behind the type and value of the key."""
+    """INCRBYFLOAT key increment
+
+    The handler validates the increment, after it has checked the key's type.
+    """
     _, key, increment = arguments
     check_key(key, limits)
     check_value(increment, limits)
@@ -84,16 +83,16 @@ def parse_incrbyfloat(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def incrbyfloat(keyspace: Keyspace, command: Command) -> object:
-    """(key, increment as text)"""
+    """Operands: key, increment as text."""
     _, key, increment_text = command
     entry = keyspace.find_for_write(key)
     before = string_of(entry)
-    value = increased(b"0" if before is None else before, increment_text)
+    value = add_decimals(b"0" if before is None else before, increment_text)
     put_string(keyspace, key, value, 0 if entry is None else entry[1])
     return value
 
 
-def increased(text: bytes, increment_text: bytes) -> bytes:
+def add_decimals(text: bytes, increment_text: bytes) -> bytes:
     """Add two decimal numbers as Redis does.
 
     Raises:

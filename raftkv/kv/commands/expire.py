@@ -1,9 +1,7 @@
-"""Commands on deadlines.
+"""Key expiration commands (EXPIRE, TTL, PERSIST, ...).
 
-Time is log time only: a key is dead for every command on every node exactly
-when its deadline is at or before the log time of the batch. Same rules as
-`strings`: the docstring of a handler is the layout of its command behind the
-opcode.
+Only log time is used: a key is expired, for every command on every node, exactly when its deadline
+is at or before the log time of the batch.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ NO_DEADLINE: Final = -1
 
 
 def _parse_expire(name: bytes, *, unit_ms: int, absolute: bool) -> Parser:
-    """Return a parser for one of the four commands that set a deadline.
+    """Return a parser for EXPIRE, PEXPIRE, EXPIREAT or PEXPIREAT.
 
     Source: expireGenericCommand() of Redis 7.
     """
@@ -52,7 +50,7 @@ def _parse_expire(name: bytes, *, unit_ms: int, absolute: bool) -> Parser:
 
 
 def _expire_flags(options: list[bytes]) -> int:
-    """Read NX, XX, GT and LT."""
+    """Parse NX, XX, GT and LT into `ExpireFlag` bits."""
     if not options:
         return 0
     flags = ExpireFlag(0)
@@ -71,21 +69,21 @@ def _expire_flags(options: list[bytes]) -> int:
 
 
 def expire(keyspace: Keyspace, command: Command) -> object:
-    """(key, ttl in ms or nil, deadline in ms or nil, ExpireFlag bits, command name)"""
+    """Operands: key, TTL in ms or nil, deadline in ms or nil, ExpireFlag bits, command name."""
     _, key, ttl_ms, deadline_ms, flags, name = command
     if ttl_ms is not None:
         deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, name)
     entry = keyspace.find_for_write(key)
     if entry is None:
         return 0
-    present_ms = own_deadline(entry)
-    if flags and not is_allowed(flags, present_ms, deadline_ms):
+    current_ms = own_deadline(entry)
+    if flags and not is_allowed(flags, current_ms, deadline_ms):
         return 0
     revision = keyspace.revision + 1
-    # First of all: a deadline of 0 is in the past, while an entry's 0 means none.
+    # Check this first: a requested deadline of 0 is in the past, but a stored 0 means no deadline.
     if deadline_ms <= keyspace.log_time_ms:
         keyspace.remove(key)
-    elif deadline_ms == present_ms:
+    elif deadline_ms == current_ms:
         return 1
     else:
         keyspace.put(key, *with_deadline(entry[0], deadline_ms), revision, shares=True)
@@ -93,20 +91,20 @@ def expire(keyspace: Keyspace, command: Command) -> object:
     return 1
 
 
-def is_allowed(flags: int, present_ms: int, deadline_ms: int) -> bool:
-    """Whether NX, XX, GT and LT let a deadline replace the present one (0: none)."""
-    if flags & ExpireFlag.NX and present_ms:
+def is_allowed(flags: int, current_ms: int, deadline_ms: int) -> bool:
+    """Whether NX, XX, GT and LT allow `deadline_ms` to replace the current deadline (0: none)."""
+    if flags & ExpireFlag.NX and current_ms:
         return False
-    if flags & ExpireFlag.XX and not present_ms:
+    if flags & ExpireFlag.XX and not current_ms:
         return False
-    # No deadline counts as an infinitely late one.
-    if flags & ExpireFlag.GT and (not present_ms or deadline_ms <= present_ms):
+    # A key without a deadline is treated as having an infinite one.
+    if flags & ExpireFlag.GT and (not current_ms or deadline_ms <= current_ms):
         return False
-    return not (flags & ExpireFlag.LT and present_ms and deadline_ms >= present_ms)
+    return not (flags & ExpireFlag.LT and current_ms and deadline_ms >= current_ms)
 
 
 def expire_if(keyspace: Keyspace, command: Command) -> object:
-    """(key, value to compare with, ttl in ms, Extension)"""
+    """Operands: key, value to compare with, TTL in ms, Extension."""
     _, key, compared, ttl_ms, extension = command
     entry = keyspace.find_for_write(key)
     if entry is None or string_of(entry) != compared:
@@ -127,7 +125,7 @@ def expire_if(keyspace: Keyspace, command: Command) -> object:
 
 
 def persist(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     if entry is None or not own_deadline(entry):
@@ -139,14 +137,14 @@ def persist(keyspace: Keyspace, command: Command) -> object:
 
 
 def _deadline_of(entry: Entry | None) -> int:
-    """Return the deadline of a key, or what stands for a missing key or deadline."""
+    """Return the key's deadline, `NO_KEY` or `NO_DEADLINE`."""
     if entry is None:
         return NO_KEY
     return (entry[1] and own_deadline(entry)) or NO_DEADLINE
 
 
 def ttl(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     deadline_ms = _deadline_of(keyspace.find(command[1]))
     if deadline_ms < 0:
         return deadline_ms
@@ -155,7 +153,7 @@ def ttl(keyspace: Keyspace, command: Command) -> object:
 
 
 def pttl(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     deadline_ms = _deadline_of(keyspace.find(command[1]))
     if deadline_ms < 0:
         return deadline_ms
@@ -163,7 +161,7 @@ def pttl(keyspace: Keyspace, command: Command) -> object:
 
 
 def expiretime(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     deadline_ms = _deadline_of(keyspace.find(command[1]))
     if deadline_ms < 0:
         return deadline_ms
@@ -171,7 +169,7 @@ def expiretime(keyspace: Keyspace, command: Command) -> object:
 
 
 def pexpiretime(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     return _deadline_of(keyspace.find(command[1]))
 
 

@@ -1,9 +1,6 @@
-"""Commands on keys of any type: existence, removal, renaming, copying, inspection.
+"""Commands on keys of any type: DEL, EXISTS, RENAME, COPY, MOVE, SWAPDB, OBJECT and MEMORY.
 
-Same rules as `strings`: the docstring of a handler is the layout of its command
-behind the opcode, and part of the log format; validate wholly, then change under
-one new revision. The store keeps no access times and no reference counts, so
-the OBJECT commands answer what is true of it.
+The store tracks neither access times nor reference counts, so OBJECT cannot report them.
 """
 
 from __future__ import annotations
@@ -39,7 +36,7 @@ from raftkv.kv.state.database_counts import held_keys
 from raftkv.kv.state.keyspace import Keyspace, Value, bucket_of
 from raftkv.kv.state.memory_accounting import bytes_of
 
-# Limit: SWAPDB gives every key another name, and other clients wait for it.
+# Limit: SWAPDB renames every key of both databases, and blocks other clients meanwhile.
 SWAPPED_MAX: Final = 10_000
 TOO_MANY_TO_SWAP: Final = (
     f"ERR SWAPDB moves at most {SWAPPED_MAX} keys; let your clients select the other database"
@@ -55,7 +52,7 @@ NO_IDLE_TIME: Final = "ERR idle time is not tracked: reads leave no trace in the
 SAME_OBJECTS: Final = "ERR source and destination objects are the same"
 INT_RANGE_ERROR: Final = "ERR value is out of range, value must between -2147483648 and 2147483647"
 
-# Limit: strings up to this size are `embstr` in Redis; the text of an int64 has at most 20 bytes.
+# Redis reports strings up to this size as `embstr`.
 _EMBEDDED_BYTES_MAX: Final = 44
 
 _OBJECT_HELP: Final = (
@@ -94,12 +91,12 @@ _OBJECT_OPCODES: Final = {
 
 
 def type_name(value: Value) -> str:
-    """Return Redis' name of the type of a value."""
+    """Return the type of a value as TYPE reports it."""
     return "string" if type(value) is bytes else str(value.type_name)
 
 
 def delete(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)"""
+    """Operands: key, ..."""
     removed = 0
     for key in command[1:]:
         if keyspace.find_for_write(key) is not None:
@@ -111,12 +108,12 @@ def delete(keyspace: Keyspace, command: Command) -> object:
 
 
 def exists(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)"""
+    """Operands: key, ..."""
     return sum(keyspace.find(key) is not None for key in command[1:])
 
 
 def type_of(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     entry = keyspace.find(command[1])
     return "none" if entry is None else type_name(entry[0])
 
@@ -134,7 +131,7 @@ def _parse_two_keys(opcode: Opcode) -> Parser:
 
 
 def rename(keyspace: Keyspace, command: Command) -> object:
-    """(source, target)"""
+    """Operands: source, target."""
     _, source, target = command
     entry = keyspace.find_for_write(source)
     if entry is None:
@@ -145,7 +142,7 @@ def rename(keyspace: Keyspace, command: Command) -> object:
 
 
 def renamenx(keyspace: Keyspace, command: Command) -> object:
-    """(source, target)"""
+    """Operands: source, target."""
     _, source, target = command
     if keyspace.find_for_write(source) is None:
         raise CommandError(NO_SUCH_KEY)
@@ -166,10 +163,10 @@ def parse_move(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _name_in(database: int, key: bytes) -> bytes:
-    """Return the stored name that a key would have in another database.
+    """Return the stored name that `key` would have in `database`.
 
     Raises:
-        CommandError: Its name is reserved there.
+        CommandError: The name is reserved in that database.
     """
     name = client_name(key)
     if not database and name.startswith(MARK):
@@ -178,7 +175,7 @@ def _name_in(database: int, key: bytes) -> bytes:
 
 
 def move(keyspace: Keyspace, command: Command) -> object:
-    """(source, target)"""
+    """Operands: source, target."""
     _, source, target = command
     if keyspace.find_for_write(source) is None or keyspace.find_for_write(target) is not None:
         return 0
@@ -188,29 +185,29 @@ def move(keyspace: Keyspace, command: Command) -> object:
 
 def parse_swap(arguments: list[bytes], _limits: Limits) -> Command:
     """SWAPDB database database"""
-    for text, place in zip(arguments[1:], ("first", "second"), strict=True):
+    for text, ordinal in zip(arguments[1:], ("first", "second"), strict=True):
         if parse_integer(text) is None:
-            raise CommandError(f"ERR invalid {place} DB index")
+            raise CommandError(f"ERR invalid {ordinal} DB index")
     first, second = map(parse_database, arguments[1:])
     return (int(Opcode.SWAPDB), first, second)
 
 
 def swap(keyspace: Keyspace, command: Command) -> object:
-    """(database, database)"""
+    """Operands: database, database."""
     _, *databases = command
     first, second = databases
     if first == second:
         return OK
     names = [held_keys(keyspace, one) for one in databases]
-    living = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
-    if sum(map(len, living)) > SWAPPED_MAX:
+    live = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
+    if sum(map(len, live)) > SWAPPED_MAX:
         raise CommandError(TOO_MANY_TO_SWAP)
     if keyspace.level >= cluster_version.VERSION_4 and 0 in databases:
-        if any(client_name(key).startswith(MARK) for keys in living for key in keys):
+        if any(client_name(key).startswith(MARK) for keys in live for key in keys):
             raise CommandError(RESERVED_NAME)
     revision = keyspace.revision
     moved = []
-    for keys, database in zip(living, (second, first), strict=True):
+    for keys, database in zip(live, (second, first), strict=True):
         for key in sorted(keys):
             entry = keyspace.find(key)
             assert entry is not None
@@ -245,13 +242,13 @@ def parse_copy(arguments: list[bytes], limits: Limits) -> Command:
         position += 1
     if source == target:
         raise CommandError(SAME_OBJECTS)
-    # One that older members do not know, as they know no other database.
+    # Copies between databases have their own opcode, because older members know only database 0.
     opcode = Opcode.COPY if prefix_in(source) == prefix_in(target) else Opcode.COPY_TO
     return (int(opcode), source, target, int(flags))
 
 
 def _database(text: bytes) -> int:
-    """Read the number of a database, with the errors of COPY."""
+    """Parse a database index, with the error texts of COPY."""
     number = integer_argument(text)
     if not -(2**31) <= number < 2**31:
         raise CommandError(INT_RANGE_ERROR)
@@ -261,7 +258,7 @@ def _database(text: bytes) -> int:
 
 
 def copy(keyspace: Keyspace, command: Command) -> object:
-    """(source, target, CopyFlag bits)"""
+    """Operands: source, target, CopyFlag bits."""
     _, source, target, flags = command
     entry = keyspace.find_for_write(source)
     if entry is None:
@@ -269,7 +266,7 @@ def copy(keyspace: Keyspace, command: Command) -> object:
     if keyspace.find_for_write(target) is not None and not flags & CopyFlag.REPLACE:
         return 0
     revision = keyspace.revision + 1
-    # The lease stays with the key it was given for.
+    # The copy does not inherit the source's lease.
     keyspace.release(target)
     keyspace.put(target, entry[0], entry[1], revision)
     keyspace.revision = revision
@@ -277,7 +274,7 @@ def copy(keyspace: Keyspace, command: Command) -> object:
 
 
 def _move(keyspace: Keyspace, source: bytes, target: bytes) -> None:
-    """Give the value, deadline and lease of `source`, a live key, to `target`."""
+    """Move the value, deadline and lease of `source`, which must exist, to `target`."""
     keyspace.find_for_write(target)
     entry = keyspace.find(source)
     if entry is None:
@@ -296,18 +293,18 @@ def parse_object(arguments: list[bytes], limits: Limits) -> Command:
     """OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key, OBJECT HELP"""
     subcommand = arguments[1].upper()
     if subcommand == b"HELP":
-        _check_size(arguments, 2, 2, "object|help")
+        _check_arity(arguments, 2, 2, "object|help")
         return (int(Opcode.OBJECT_HELP),)
     opcode = _OBJECT_OPCODES.get(subcommand)
     if opcode is None:
         raise _unknown_subcommand(arguments)
-    _check_size(arguments, 3, 3, "object|" + subcommand.decode().lower())
+    _check_arity(arguments, 3, 3, "object|" + subcommand.decode().lower())
     check_key(arguments[2], limits)
     return (int(opcode), arguments[2])
 
 
 def object_encoding(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     entry = keyspace.find(command[1])
     if entry is None:
         return None
@@ -320,33 +317,33 @@ def object_encoding(keyspace: Keyspace, command: Command) -> object:
 
 
 def object_freq(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     if keyspace.find(command[1]) is None:
         return None
     raise CommandError(NO_FREQUENCY)
 
 
 def object_idletime(keyspace: Keyspace, command: Command) -> object:
-    """(key)
+    """Operands: key.
 
-    Nobody keeps when a key was used. With 0, no program takes a key that is in use for one that
-    may go.
+    Access times are not tracked. Returning 0 keeps cleanup tools from deleting keys that are in
+    use.
     """
     if keyspace.find(command[1]) is None:
         return None
     if keyspace.level < cluster_version.SAID:
-        # What older members answer is in their state hash.
+        # Older members return this error, and results are part of the state hash.
         raise CommandError(NO_IDLE_TIME)
     return 0
 
 
 def object_refcount(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     return None if keyspace.find(command[1]) is None else 1
 
 
 def object_help(_keyspace: Keyspace, _command: Command) -> object:
-    """()"""
+    """Operands: none."""
     return list(_OBJECT_HELP)
 
 
@@ -354,43 +351,41 @@ def parse_memory(arguments: list[bytes], limits: Limits) -> Command:
     """MEMORY USAGE key [SAMPLES count], MEMORY HELP"""
     subcommand = arguments[1].upper()
     if subcommand == b"HELP":
-        _check_size(arguments, 2, 2, "memory|help")
+        _check_arity(arguments, 2, 2, "memory|help")
         return (int(Opcode.MEMORY_HELP),)
     if subcommand != b"USAGE":
         raise _unknown_subcommand(arguments)
-    _check_size(arguments, 3, len(arguments), "memory|usage")
+    _check_arity(arguments, 3, len(arguments), "memory|usage")
     check_key(arguments[2], limits)
     options = arguments[3:]
     if len(options) % 2 or any(option.upper() != b"SAMPLES" for option in options[::2]):
         raise CommandError(SYNTAX_ERROR)
-    # Strings have no samples to take: the number is only checked.
+    # The sample count is validated but not used.
     if any(integer_argument(value) < 0 for value in options[1::2]):
         raise CommandError(SYNTAX_ERROR)
     return (int(Opcode.MEMORY_USAGE), arguments[2])
 
 
-def _check_size(arguments: list[bytes], least: int, most: int, name: str) -> None:
-    """Refuse a wrong number of arguments of a subcommand."""
-    if not least <= len(arguments) <= most:
+def _check_arity(arguments: list[bytes], minimum: int, maximum: int, name: str) -> None:
+    if not minimum <= len(arguments) <= maximum:
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
 
 
 def _unknown_subcommand(arguments: list[bytes]) -> CommandError:
-    """Return the error for a subcommand that does not exist."""
     name = arguments[0].upper().decode()
     shown = arguments[1][:128].decode(errors="replace")
     return CommandError(f"ERR unknown subcommand '{shown}'. Try {name} HELP.")
 
 
 def memory_usage(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     key = command[1]
     entry = keyspace.find(key)
     return None if entry is None else bytes_of(key, entry[0], entry[1])
 
 
 def memory_help(_keyspace: Keyspace, _command: Command) -> object:
-    """()"""
+    """Operands: none."""
     return list(_MEMORY_HELP)
 
 

@@ -1,7 +1,7 @@
-"""Commands on places, which are members of sorted sets, with the semantics of Redis 7.
+"""Geospatial commands (GEOADD, GEOSEARCH, ...) on sorted sets, with the semantics of Redis 7.
 
-Same rules as `strings`. Nothing in a batch is a float: coordinates and distances are in the log
-as the client wrote them. GEOADD is a ZADD there, with the scores that `geography` gives.
+Batches contain no floats, so coordinates and distances are logged as the client wrote them. GEOADD
+is logged as a ZADD whose scores come from `algorithms.geohash`.
 """
 
 from __future__ import annotations
@@ -56,32 +56,32 @@ STORES_ONLY_MEMBERS: Final = (
     "ERR {} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
 )
 
-# Metres.
+# Metres per unit.
 _UNITS: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
-_SHOWN: Final = {
+_FLAG_OPTIONS: Final = {
     b"WITHDIST": GeoFlag.WITH_DISTANCE,
     b"WITHHASH": GeoFlag.WITH_SCORE,
     b"WITHCOORD": GeoFlag.WITH_PLACE,
     b"ANY": GeoFlag.ANY,
 }
-_ALL_SHOWN: Final = GeoFlag.WITH_DISTANCE | GeoFlag.WITH_SCORE | GeoFlag.WITH_PLACE
+_WITH_FLAGS: Final = GeoFlag.WITH_DISTANCE | GeoFlag.WITH_SCORE | GeoFlag.WITH_PLACE
 _STORING: Final = ("georadius", "georadiusbymember")
 
 
-def _place(longitude: bytes, latitude: bytes) -> Place:
-    """Read a place.
+def _parse_point(longitude: bytes, latitude: bytes) -> Place:
+    """Parse a longitude and a latitude.
 
     Raises:
-        CommandError: It is none that the map has.
+        CommandError: A coordinate is not a number or is out of range.
     """
     degrees = [parse_double(text) for text in (longitude, latitude)]
     if degrees[0] is None or degrees[1] is None:
         raise CommandError(NOT_A_FLOAT)
-    place = Place(degrees[0], degrees[1])
-    if abs(place.longitude) > LONGITUDE_MAX or abs(place.latitude) > LATITUDE_MAX:
-        shown = f"{place.longitude:f},{place.latitude:f}"
+    point = Place(degrees[0], degrees[1])
+    if abs(point.longitude) > LONGITUDE_MAX or abs(point.latitude) > LATITUDE_MAX:
+        shown = f"{point.longitude:f},{point.latitude:f}"
         raise CommandError(f"ERR invalid longitude,latitude pair {shown}")
-    return place
+    return point
 
 
 def _unit(text: bytes) -> float:
@@ -99,32 +99,32 @@ def parse_geoadd(arguments: list[bytes], limits: Limits) -> Command:
     while position < len(arguments) and arguments[position].upper() in (b"NX", b"XX", b"CH"):
         flags |= ZaddFlag[arguments[position].upper().decode()]
         position += 1
-    words = arguments[position:]
-    if not words or len(words) % 3 or {ZaddFlag.NX, ZaddFlag.XX} <= set(flags):
+    args = arguments[position:]
+    if not args or len(args) % 3 or {ZaddFlag.NX, ZaddFlag.XX} <= set(flags):
         raise CommandError(SYNTAX_ERROR)
     pairs: list[bytes] = []
-    for place in range(0, len(words), 3):
-        longitude, latitude, member = words[place : place + 3]
+    for start in range(0, len(args), 3):
+        longitude, latitude, member = args[start : start + 3]
         check_value(member, limits)
-        pairs += (b"%d" % score_of(_place(longitude, latitude)), member)
+        pairs += (b"%d" % score_of(_parse_point(longitude, latitude)), member)
     return (int(Opcode.ZADD), arguments[1], int(flags), *pairs)
 
 
 def geopos(keyspace: Keyspace, command: Command) -> object:
-    """(key, member, ...)"""
+    """Operands: key, member, ..."""
     value = sorted_set_of(keyspace.find(command[1]))
     scores = map(value.get, command[2:])
-    return [NoList() if score is None else _shown(place_of(score)) for score in scores]
+    return [NoList() if score is None else _format_point(place_of(score)) for score in scores]
 
 
-def _shown(place: Place) -> Decimals:
-    """Return longitude and latitude as Redis writes them."""
-    texts = ((b"%.17f" % degrees).rstrip(b"0").rstrip(b".") for degrees in place)
+def _format_point(point: Place) -> Decimals:
+    """Format longitude and latitude as Redis does."""
+    texts = ((b"%.17f" % degrees).rstrip(b"0").rstrip(b".") for degrees in point)
     return Decimals(b"0" if text == b"-0" else text for text in texts)
 
 
 def geohash(keyspace: Keyspace, command: Command) -> object:
-    """(key, member, ...)"""
+    """Operands: key, member, ..."""
     value = sorted_set_of(keyspace.find(command[1]))
     scores = map(value.get, command[2:])
     return [None if score is None else text_of(score) for score in scores]
@@ -142,7 +142,7 @@ def parse_geodist(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def geodist(keyspace: Keyspace, command: Command) -> object:
-    """(key, member, member, unit)"""
+    """Operands: key, member, member, unit."""
     _, key, one, other, unit = command
     value = sorted_set_of(keyspace.find(key))
     scores = value.get(one), value.get(other)
@@ -155,18 +155,18 @@ def geodist(keyspace: Keyspace, command: Command) -> object:
 
 
 class _Search(NamedTuple):
-    """What a search has in the log, after its keys.
+    """The operands of a search, after its keys.
 
     Attributes:
-        member: In the middle; or nil.
-        longitude, latitude: Of the middle, as text; or nil.
-        width: Of the box, or the radius, as text.
-        height: Of the box, as text; nil for a circle.
-        unit: Of these and of distances in the result.
-        order: 1 for the nearest first, -1 for the farthest, 0 for any.
-        most: How many members; 0 for all.
+        member: The member at the center, or nil.
+        longitude, latitude: The center as text, or nil.
+        width: The width of the box or the radius of the circle, as text.
+        height: The height of the box as text; nil for a circle.
+        unit: The unit of width, height and the distances in the result.
+        order: 1 for nearest first, -1 for farthest first, 0 for unsorted.
+        max_count: Maximum number of members; 0 for all.
         flags: `GeoFlag` bits.
-        error_text: Of wrong options, which count only if the key holds a sorted set; or nil.
+        error_text: The error for invalid options, raised after the key and member checks; or nil.
     """
 
     member: bytes | None = None
@@ -176,18 +176,18 @@ class _Search(NamedTuple):
     height: bytes | None = None
     unit: bytes = b"M"
     order: int = 0
-    most: int = 0
+    max_count: int = 0
     flags: int = 0
     error_text: bytes | None = None
 
 
 class _Options(NamedTuple):
-    """What the words of a request say.
+    """The options of a search that have been parsed so far.
 
     Attributes:
-        search: As it goes into the log.
-        target: What an old form of the command stores to; or nil.
-        has_center, has_shape: Each was given.
+        search: The operands for the log.
+        target: The STORE or STOREDIST key of GEORADIUS, or None.
+        has_center, has_shape: Whether the request has specified each.
     """
 
     search: _Search
@@ -196,10 +196,10 @@ class _Options(NamedTuple):
     has_shape: bool = False
 
 
-def _check_length(text: bytes, refusal: str, negative: str) -> None:
+def _check_length(text: bytes, not_a_number: str, negative: str) -> None:
     number = parse_double(text)
     if number is None:
-        raise CommandError(refusal)
+        raise CommandError(not_a_number)
     if number < 0:
         raise CommandError(negative)
 
@@ -217,18 +217,20 @@ def _with_box(search: _Search, width: bytes, height: bytes, unit: bytes) -> _Sea
     return search._replace(width=width, height=height, unit=unit.upper())
 
 
-def _where(found: _Options, option: bytes, rest: list[bytes]) -> tuple[_Options, int] | None:
-    """Read an option that says where GEOSEARCH looks.
+def _parse_area_option(
+    found: _Options, option: bytes, rest: list[bytes]
+) -> tuple[_Options, int] | None:
+    """Parse FROMMEMBER, FROMLONLAT, BYRADIUS or BYBOX.
 
     Returns:
-        The options with it, and the words it has besides its own; None if it is another one.
+        The updated options and the number of values consumed; None for any other option.
     """
     search = found.search
     if option == b"FROMMEMBER" and rest and not found.has_center:
         search = search._replace(member=rest[0])
         return found._replace(search=search, has_center=True), 1
     if option == b"FROMLONLAT" and len(rest) > 1 and not found.has_center:
-        _place(rest[0], rest[1])
+        _parse_point(rest[0], rest[1])
         search = search._replace(longitude=rest[0], latitude=rest[1])
         return found._replace(search=search, has_center=True), 2
     if option == b"BYRADIUS" and len(rest) > 1 and not found.has_shape:
@@ -240,20 +242,22 @@ def _where(found: _Options, option: bytes, rest: list[bytes]) -> tuple[_Options,
     return None
 
 
-def _what(found: _Options, name: str, option: bytes, rest: list[bytes]) -> tuple[_Options, int]:
-    """Read any other option; see `_where`.
+def _parse_other_option(
+    found: _Options, name: str, option: bytes, rest: list[bytes]
+) -> tuple[_Options, int]:
+    """Parse any other option; returns the same as `_parse_area_option`.
 
     Raises:
         CommandError: The command has no such option.
     """
     search, target, used = found.search, found.target, 0
-    if option in _SHOWN:
-        search = search._replace(flags=search.flags | _SHOWN[option])
+    if option in _FLAG_OPTIONS:
+        search = search._replace(flags=search.flags | _FLAG_OPTIONS[option])
     elif option in (b"ASC", b"DESC"):
         search = search._replace(order=1 if option == b"ASC" else -1)
     elif option == b"COUNT" and rest:
-        search, used = search._replace(most=integer_argument(rest[0])), 1
-        if search.most <= 0:
+        search, used = search._replace(max_count=integer_argument(rest[0])), 1
+        if search.max_count <= 0:
             raise CommandError(COUNT_TOO_SMALL)
     elif option in (b"STORE", b"STOREDIST") and rest and name in _STORING:
         flags = search.flags & ~GeoFlag.DISTANCES
@@ -266,10 +270,11 @@ def _what(found: _Options, name: str, option: bytes, rest: list[bytes]) -> tuple
     return found._replace(search=search, target=target), used
 
 
-def _options(words: list[bytes], typed: str, search: _Search) -> _Options:
-    """Read the options of GEOSEARCH, or those of the old GEORADIUS and its sisters.
+def _options(args: list[bytes], typed: str, search: _Search) -> _Options:
+    """Parse the options of GEOSEARCH or of the older GEORADIUS commands.
 
-    What is wrong with them is noted, not raised: Redis looks for the key and the member first.
+    Errors are recorded instead of raised, because Redis looks up the key and the member first.
+
     Source: georadiusGeneric() of Redis 7.
     """
     name = typed.lower()
@@ -277,10 +282,10 @@ def _options(words: list[bytes], typed: str, search: _Search) -> _Options:
     found = _Options(search)
     position = 0
     try:
-        while position < len(words):
-            option, rest = words[position].upper(), words[position + 1 : position + 4]
-            read = None if is_old else _where(found, option, rest)
-            found, used = read or _what(found, name, option, rest)
+        while position < len(args):
+            option, rest = args[position].upper(), args[position + 1 : position + 4]
+            read = None if is_old else _parse_area_option(found, option, rest)
+            found, used = read or _parse_other_option(found, name, option, rest)
             position += 1 + used
         _check_options(found, typed, is_old=is_old)
     except CommandError as error:
@@ -289,21 +294,21 @@ def _options(words: list[bytes], typed: str, search: _Search) -> _Options:
 
 
 def _check_options(found: _Options, typed: str, *, is_old: bool) -> None:
-    """Refuse options that do not go together."""
+    """Reject invalid combinations of options."""
     flags = found.search.flags
-    if (found.target is not None or typed.lower() == "geosearchstore") and flags & _ALL_SHOWN:
+    if (found.target is not None or typed.lower() == "geosearchstore") and flags & _WITH_FLAGS:
         storing = "STORE option in GEORADIUS" if is_old else "GEOSEARCHSTORE"
         raise CommandError(STORES_ONLY_MEMBERS.format(storing))
     if not is_old and not found.has_center:
         raise CommandError(ONE_CENTER.format(typed))
     if not is_old and not found.has_shape:
         raise CommandError(ONE_SHAPE.format(typed))
-    if flags & GeoFlag.ANY and not found.search.most:
+    if flags & GeoFlag.ANY and not found.search.max_count:
         raise CommandError(ANY_WITHOUT_COUNT)
 
 
 def _parse_search(name: str) -> Parser:
-    """Return a parser for GEOSEARCH, GEORADIUS and their sisters."""
+    """Return a parser for one of the GEOSEARCH or GEORADIUS commands."""
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         keys = arguments[1:3] if name == "geosearchstore" else arguments[1:2]
@@ -317,7 +322,7 @@ def _parse_search(name: str) -> Parser:
                 search = _with_radius(search, rest[1], rest[2])
                 rest = rest[3:]
             elif name.startswith("georadius"):
-                _place(rest[0], rest[1])
+                _parse_point(rest[0], rest[1])
                 search = _Search(longitude=rest[0], latitude=rest[1])
                 search = _with_radius(search, rest[2], rest[3])
                 rest = rest[4:]
@@ -334,14 +339,14 @@ def _parse_search(name: str) -> Parser:
     return parse
 
 
-class _Found(NamedTuple):
+class _Match(NamedTuple):
     distance: float
     score: float
     member: bytes
 
 
-def _found(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Found]:
-    """Return what a search finds, in its order."""
+def _search(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Match]:
+    """Return the members that match a search, in the requested order."""
     value = sorted_set_of(keyspace.find(key))
     score = None if search.member is None else value.get(search.member)
     if value.size and search.member is not None and score is None:
@@ -353,56 +358,56 @@ def _found(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Found]:
     if score is not None:
         center = place_of(score)
     else:
-        center = _place(search.longitude or b"", search.latitude or b"")
+        center = _parse_point(search.longitude or b"", search.latitude or b"")
     unit = _UNITS[search.unit]
     width = (parse_double(search.width) or 0.0) * unit
     height = None if search.height is None else (parse_double(search.height) or 0.0) * unit
-    most = search.most if search.flags & GeoFlag.ANY else value.size
-    found: list[_Found] = []
+    max_count = search.max_count if search.flags & GeoFlag.ANY else value.size
+    found: list[_Match] = []
     reach = width if height is None else width / 2
     up = width if height is None else height / 2
     everywhere = PI * EARTH_RADIUS
     for low, high in ranges_around(center, min(up, everywhere), min(reach, everywhere)):
         first = persistent_list.rank_of(value.order, (low,))
         for score, member in value.part(first, persistent_list.rank_of(value.order, (high,))):
-            place = place_of(score)
-            metres = _distance_inside(center, place, reach, None if height is None else up)
+            point = place_of(score)
+            metres = _distance_inside(center, point, reach, None if height is None else up)
             if metres is not None:
-                found.append(_Found(metres, score, member))
-                if len(found) == most:
+                found.append(_Match(metres, score, member))
+                if len(found) == max_count:
                     break
-        if len(found) == most:
+        if len(found) == max_count:
             break
-    order = search.order or (1 if search.most and not search.flags & GeoFlag.ANY else 0)
+    order = search.order or (1 if search.max_count and not search.flags & GeoFlag.ANY else 0)
     if order:
         found = in_order(found)[::order]
-    return found[: search.most] if search.most else found
+    return found[: search.max_count] if search.max_count else found
 
 
 def _distance_inside(
-    center: Place, place: Place, width: float, height: float | None
+    center: Place, point: Place, width: float, height: float | None
 ) -> float | None:
-    """Return how far a place is from the middle; None where it lies outside."""
+    """Return the distance of `point` from `center`, or None if it is outside the shape."""
     if height is None:
-        metres = distance(center, place)
+        metres = distance(center, point)
         return metres if metres <= width else None
-    if distance(center, Place(center.longitude, place.latitude)) > height:
+    if distance(center, Place(center.longitude, point.latitude)) > height:
         return None
-    if distance(Place(center.longitude, place.latitude), place) > width:
+    if distance(Place(center.longitude, point.latitude), point) > width:
         return None
-    return distance(center, place)
+    return distance(center, point)
 
 
 def geosearch(keyspace: Keyspace, command: Command) -> object:
-    """(key, then the fields of `_Search`)"""
+    """Operands: key, then the fields of `_Search`."""
     search = _Search(*command[2:])
-    found = _found(keyspace, command[1], search)
+    found = _search(keyspace, command[1], search)
     charge(keyspace, len(found))
     flags = search.flags
-    if not flags & _ALL_SHOWN:
+    if not flags & _WITH_FLAGS:
         return [one.member for one in found]
     unit = _UNITS[search.unit]
-    with_distance, with_score, with_place = (
+    with_distance, with_score, with_coordinates = (
         bool(flags & one) for one in (GeoFlag.WITH_DISTANCE, GeoFlag.WITH_SCORE, GeoFlag.WITH_PLACE)
     )
     result: list[object] = []
@@ -412,19 +417,19 @@ def geosearch(keyspace: Keyspace, command: Command) -> object:
             row.append(b"%.4f" % (one.distance / unit))
         if with_score:
             row.append(int(one.score) if isfinite(one.score) else 0)
-        if with_place:
-            row.append(_shown(place_of(one.score)))
+        if with_coordinates:
+            row.append(_format_point(place_of(one.score)))
         result.append(row)
     return result
 
 
 def geosearchstore(keyspace: Keyspace, command: Command) -> object:
-    """(target, key, then the fields of `_Search`)"""
+    """Operands: target, key, then the fields of `_Search`."""
     _, target, key, *fields = command
     search = _Search(*fields)
     unit = _UNITS[search.unit]
     by_distance = search.flags & GeoFlag.DISTANCES
-    found = _found(keyspace, key, search)
+    found = _search(keyspace, key, search)
     scores = {one.member: one.distance / unit if by_distance else one.score for one in found}
     return store_result(keyspace, target, SortedSet.of(scores))
 

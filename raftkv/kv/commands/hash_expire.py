@@ -1,8 +1,6 @@
-"""Commands on the deadlines of single fields of a hash, with the semantics of Redis 7.4 and 8.0.
+"""Hash field expiration commands (HEXPIRE, HTTL, ...), with the semantics of Redis 7.4 and 8.0.
 
-Same rules as `strings`: the docstring of a handler is the layout of its command behind the opcode,
-and part of the log format; validate wholly, then change under one new revision. What a field that
-is over means to all other commands is in `mortal_hashes`.
+`hash_expire_value` describes how other commands treat expired fields.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import Command, ExpireFlag, FieldFlag, Opcode
 from raftkv.kv.commands.expire import is_allowed
-from raftkv.kv.commands.hash_expire_value import change_mortal, with_times
+from raftkv.kv.commands.hash_expire_value import change_expiring, with_times
 from raftkv.kv.commands.hashes import Hash, hash_of
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Entry, Keyspace
@@ -39,7 +37,7 @@ NEGATIVE_TIME: Final = "ERR invalid expire time, must be >= 0"
 NO_TIME: Final = "ERR missing expire time"
 TWO_CONDITIONS: Final = "ERR Only one of FXX or FNX arguments can be specified"
 TWO_TIMES: Final = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
-# Limit: that of Redis.
+# Limit: the same as in Redis.
 DEADLINE_MAX_MS: Final = (1 << 46) - 1
 
 NO_FIELD: Final = -2
@@ -48,8 +46,8 @@ REFUSED: Final = 0
 DONE: Final = 1
 DELETED: Final = 2
 
-# Among new deadlines: the field goes at once.
-_GONE: Final = -1
+# In a map of new deadlines: delete the field now.
+_DELETE: Final = -1
 _UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 
 
@@ -57,7 +55,7 @@ _UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 
 
 def _expiry(text: bytes, unit_ms: int, *, absolute: bool, name: bytes) -> Expiry:
-    """Read a time; whether a relative one is too far away shows only in the log."""
+    """Parse a time. Only the handler knows the log time, so it checks a TTL's range again."""
     time = integer_argument(text)
     if time < 0:
         raise CommandError(NEGATIVE_TIME)
@@ -67,14 +65,14 @@ def _expiry(text: bytes, unit_ms: int, *, absolute: bool, name: bytes) -> Expiry
     return Expiry(None, time_ms) if absolute else Expiry(time_ms, None)
 
 
-def _fields(words: list[bytes], limits: Limits, bad_count: str = BAD_COUNT) -> list[bytes]:
-    """Read `FIELDS numfields field ...`, to the end of the request."""
-    if words[0].upper() != b"FIELDS":
+def _fields(args: list[bytes], limits: Limits, bad_count: str = BAD_COUNT) -> list[bytes]:
+    """Parse `FIELDS numfields field ...`, which must end the request."""
+    if args[0].upper() != b"FIELDS":
         raise CommandError(NO_FIELDS)
-    count = parse_integer(words[1]) if len(words) > 1 else None
+    count = parse_integer(args[1]) if len(args) > 1 else None
     if count is None or count <= 0:
         raise CommandError(bad_count)
-    fields = words[2:]
+    fields = args[2:]
     if count != len(fields):
         raise CommandError(OTHER_COUNT)
     for field in fields:
@@ -94,15 +92,15 @@ def _parse_fields(opcode: Opcode) -> Parser:
 
 def _parse_hexpire(name: bytes, *, unit_ms: int, absolute: bool) -> Parser:
     def parse(arguments: list[bytes], limits: Limits) -> Command:
-        _, key, time, *words = arguments
+        _, key, time, *args = arguments
         check_key(key, limits)
         expiry = _expiry(time, unit_ms, absolute=absolute, name=name)
         flags = ExpireFlag(0)
-        condition = words[0].upper()
+        condition = args[0].upper()
         if condition in (b"NX", b"XX", b"GT", b"LT"):
             flags = ExpireFlag[condition.decode()]
-            del words[0]
-        fields = _fields(words, limits, BAD_COUNT_OF_HEXPIRE)
+            del args[0]
+        fields = _fields(args, limits, BAD_COUNT_OF_HEXPIRE)
         return (int(Opcode.HEXPIRE), key, *expiry, int(flags), name, *fields)
 
     return parse
@@ -113,35 +111,35 @@ def parse_hgetex(arguments: list[bytes], limits: Limits) -> Command:
 
     Without options it is an HMGET.
     """
-    _, key, *words = arguments
+    _, key, *args = arguments
     check_key(key, limits)
-    option = words[0].upper()
+    option = args[0].upper()
     expiry, flags = NO_EXPIRY, 0
     if option in _UNITS_MS:
         absolute = option.endswith(b"AT")
-        expiry = _expiry(words[1], _UNITS_MS[option], absolute=absolute, name=b"hgetex")
-        del words[:2]
+        expiry = _expiry(args[1], _UNITS_MS[option], absolute=absolute, name=b"hgetex")
+        del args[:2]
     elif option == b"PERSIST":
         flags = int(FieldFlag.PERSIST)
-        del words[0]
+        del args[0]
     else:
-        return (int(Opcode.HMGET), key, *_fields(words, limits))
-    return (int(Opcode.HGETEX), key, flags, *expiry, *_fields(words, limits))
+        return (int(Opcode.HMGET), key, *_fields(args, limits))
+    return (int(Opcode.HGETEX), key, flags, *expiry, *_fields(args, limits))
 
 
 class _Options(NamedTuple):
-    """What is in front of FIELDS in HSETEX."""
+    """The options before FIELDS in HSETEX."""
 
     flags: FieldFlag
     expiry: Expiry
     end: int
 
 
-def _hsetex_options(words: list[bytes]) -> _Options:
+def _hsetex_options(args: list[bytes]) -> _Options:
     flags, expiry = FieldFlag(0), NO_EXPIRY
     position = 0
-    while position < len(words):
-        option = words[position].upper()
+    while position < len(args):
+        option = args[position].upper()
         if option == b"FIELDS":
             return _Options(flags, expiry, position)
         if option in (b"FNX", b"FXX"):
@@ -155,12 +153,12 @@ def _hsetex_options(words: list[bytes]) -> _Options:
                 flags |= FieldFlag.KEEPTTL
             else:
                 position += 1
-                if position == len(words):
+                if position == len(args):
                     raise CommandError(NO_TIME)
                 absolute, unit_ms = option.endswith(b"AT"), _UNITS_MS[option]
-                expiry = _expiry(words[position], unit_ms, absolute=absolute, name=b"hsetex")
+                expiry = _expiry(args[position], unit_ms, absolute=absolute, name=b"hsetex")
         else:
-            text = words[position].split(b"\0", 1)[0].decode(errors="surrogateescape")
+            text = args[position].split(b"\0", 1)[0].decode(errors="surrogateescape")
             raise CommandError(f"ERR unknown argument: {text}")
         position += 1
     raise CommandError(NO_FIELDS)
@@ -168,17 +166,17 @@ def _hsetex_options(words: list[bytes]) -> _Options:
 
 def parse_hsetex(arguments: list[bytes], limits: Limits) -> Command:
     """HSETEX key [FNX|FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS n field value ..."""
-    _, key, *words = arguments
+    _, key, *args = arguments
     check_key(key, limits)
-    flags, expiry, end = _hsetex_options(words)
-    pairs = words[end + 2 :]
-    count = parse_integer(words[end + 1]) if pairs[1:] else 1
+    flags, expiry, end = _hsetex_options(args)
+    pairs = args[end + 2 :]
+    count = parse_integer(args[end + 1]) if pairs[1:] else 1
     if count is None or count <= 0:
         raise CommandError(BAD_COUNT_OF_HSETEX)
     if len(pairs) != 2 * count:
         raise CommandError("ERR wrong number of arguments for 'hsetex' command")
-    for word in pairs:
-        check_value(word, limits)
+    for arg in pairs:
+        check_value(arg, limits)
     return (int(Opcode.HSETEX), key, int(flags), *expiry, *pairs)
 
 
@@ -186,17 +184,17 @@ def parse_hsetex(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _deadline(keyspace: Keyspace, ttl_ms: int | None, deadline_ms: int | None, name: bytes) -> int:
-    """Return the log time that a request names, `_GONE` if that is not in the future.
+    """Return the requested deadline in log time, or `_DELETE` if it is not in the future.
 
     Raises:
-        CommandError: It is too far away.
+        CommandError: The deadline exceeds `DEADLINE_MAX_MS`.
     """
     now_ms = keyspace.log_time_ms
     if ttl_ms is not None:
         if ttl_ms > DEADLINE_MAX_MS - now_ms:
             raise expire_time_error(name)
         deadline_ms = now_ms + ttl_ms
-    return deadline_ms if deadline_ms is not None and deadline_ms > now_ms else _GONE
+    return deadline_ms if deadline_ms is not None and deadline_ms > now_ms else _DELETE
 
 
 def _store(
@@ -206,16 +204,19 @@ def _store(
     value: Hash,
     deadlines: dict[bytes, int],
 ) -> None:
-    """Put a hash, after fields that it has got another deadline, or are `_GONE`."""
-    gone = [field for field, deadline_ms in deadlines.items() if deadline_ms == _GONE]
+    """Store a hash with new `deadlines` for existing fields; `_DELETE` deletes a field."""
+    gone = [field for field, deadline_ms in deadlines.items() if deadline_ms == _DELETE]
     if gone:
         value = value.without({field: value.get(field) or b"" for field in gone})
-        deadlines = {field: one for field, one in deadlines.items() if one != _GONE}
-    change_mortal(keyspace, key, entry, with_times(value, deadlines))
+        deadlines = {field: one for field, one in deadlines.items() if one != _DELETE}
+    change_expiring(keyspace, key, entry, with_times(value, deadlines))
 
 
 def hexpire(keyspace: Keyspace, command: Command) -> object:
-    """(key, ttl in ms or nil, deadline in ms or nil, ExpireFlag bits, command name, field, ...)"""
+    """Set the deadline of some fields.
+
+    Operands: key, TTL in ms or nil, deadline in ms or nil, ExpireFlag bits, command name, fields.
+    """
     _, key, ttl_ms, deadline_ms, flags, name, *fields = command
     wanted_ms = _deadline(keyspace, ttl_ms, deadline_ms, name)
     entry = keyspace.find_for_write(key)
@@ -223,22 +224,22 @@ def hexpire(keyspace: Keyspace, command: Command) -> object:
     new: dict[bytes, int] = {}
     results = []
     for field in fields:
-        present_ms = new.get(field, value.deadline_of(field))
-        if present_ms == _GONE or value.get(field) is None:
+        current_ms = new.get(field, value.deadline_of(field))
+        if current_ms == _DELETE or value.get(field) is None:
             results.append(NO_FIELD)
-        elif flags and not is_allowed(flags, present_ms, wanted_ms):
+        elif flags and not is_allowed(flags, current_ms, wanted_ms):
             results.append(REFUSED)
         else:
-            if wanted_ms != present_ms:
+            if wanted_ms != current_ms:
                 new[field] = wanted_ms
-            results.append(DELETED if wanted_ms == _GONE else DONE)
+            results.append(DELETED if wanted_ms == _DELETE else DONE)
     if new:
         _store(keyspace, key, entry, value, new)
     return results
 
 
 def hpersist(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, ...)"""
+    """Operands: key, field, ..."""
     _, key, *fields = command
     entry = keyspace.find_for_write(key)
     value = hash_of(keyspace, entry)
@@ -258,7 +259,7 @@ def hpersist(keyspace: Keyspace, command: Command) -> object:
 
 
 def hgetex(keyspace: Keyspace, command: Command) -> object:
-    """(key, FieldFlag bits, ttl in ms or nil, deadline in ms or nil, field, ...)"""
+    """Operands: key, FieldFlag bits, TTL in ms or nil, deadline in ms or nil, fields."""
     _, key, flags, ttl_ms, deadline_ms, *fields = command
     is_kept = flags & FieldFlag.PERSIST
     wanted_ms = 0 if is_kept else _deadline(keyspace, ttl_ms, deadline_ms, b"hgetex")
@@ -276,24 +277,26 @@ def hgetex(keyspace: Keyspace, command: Command) -> object:
 
 
 def hsetex(keyspace: Keyspace, command: Command) -> object:
-    """(key, FieldFlag bits, ttl in ms or nil, deadline in ms or nil, field, value, ...)"""
-    _, key, flags, ttl_ms, deadline_ms, *words = command
+    """Operands: key, FieldFlag bits, TTL in ms or nil, deadline in ms or nil, field/value pairs."""
+    _, key, flags, ttl_ms, deadline_ms, *args = command
     has_time = ttl_ms is not None or deadline_ms is not None
     wanted_ms = _deadline(keyspace, ttl_ms, deadline_ms, b"hsetex") if has_time else 0
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
-    fields = dict_from_pairs(words[::2], words[1::2])
+    fields = dict_from_pairs(args[::2], args[1::2])
     if flags & FieldFlag.FNX and any(before.get(field) is not None for field in fields):
         return 0
     if flags & FieldFlag.FXX and any(before.get(field) is None for field in fields):
         return 0
-    value = before.revalued(fields) if flags & FieldFlag.KEEPTTL else before.updated(fields)
+    value = (
+        before.updated_keeping_ttl(fields) if flags & FieldFlag.KEEPTTL else before.updated(fields)
+    )
     _store(keyspace, key, entry, value, dict_from_keys(fields, wanted_ms) if has_time else {})
     return 1
 
 
 def hgetdel(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, ...)"""
+    """Operands: key, field, ..."""
     _, key, *fields = command
     entry = keyspace.find_for_write(key)
     value = hash_of(keyspace, entry)
@@ -313,7 +316,7 @@ def hgetdel(keyspace: Keyspace, command: Command) -> object:
 
 
 def _times(keyspace: Keyspace, command: Command, since_ms: int, unit_ms: int) -> list[int]:
-    """Return for each field how long after a time it is over, rounded up."""
+    """Return each field's deadline relative to `since_ms`, rounded up to `unit_ms`."""
     _, key, *fields = command
     value = hash_of(keyspace, keyspace.find(key))
     results = []
@@ -329,22 +332,22 @@ def _times(keyspace: Keyspace, command: Command, since_ms: int, unit_ms: int) ->
 
 
 def httl(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, ...)"""
+    """Operands: key, field, ..."""
     return _times(keyspace, command, keyspace.log_time_ms, 1000)
 
 
 def hpttl(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, ...)"""
+    """Operands: key, field, ..."""
     return _times(keyspace, command, keyspace.log_time_ms, 1)
 
 
 def hexpiretime(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, ...)"""
+    """Operands: key, field, ..."""
     return _times(keyspace, command, 0, 1000)
 
 
 def hpexpiretime(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, ...)"""
+    """Operands: key, field, ..."""
     return _times(keyspace, command, 0, 1)
 
 

@@ -1,14 +1,13 @@
-"""Hashes of which some fields have a deadline: the value.
+"""The value type of a hash in which some fields have a deadline.
 
-A field is over for every command from its deadline on, in log time. It stays in the value until
-the log removes it (`Keyspace.expire_due`), because a million fields may be over at once: whoever
-looks at a hash asks `at` first. A hash has this type only while one of its fields is mortal.
+A field is expired for every command from its deadline on, in log time. It stays in the value until
+a log entry removes it (`Keyspace.expire_due`), because a million fields may expire at once. Readers
+must therefore call `at` first. A hash has this type only while a field has a deadline.
 
-The entry of a key says when it is dead, which is also when the last field of a hash is over. So
-what the key itself was given is kept here.
+The deadline in the key's entry is the time at which the key disappears, which may be when its last
+field expires. The deadline that was set on the key itself is therefore stored here.
 
-The commands are in `hashes` and `field_times`; `image_loader` makes the values of an image. Tests:
-tests/unit/kv/commands/test_hash_expire.py.
+The commands are in `hashes` and `hash_expire`.
 """
 
 from __future__ import annotations
@@ -23,20 +22,20 @@ from raftkv.kv.state.collection import Collection, Part, change
 from raftkv.kv.state.entries import Entry, own_deadline
 from raftkv.kv.state.keyspace import Keyspace
 
-# What a deadline counts for besides the field: its places in `times` and `order`.
+# Memory accounted per deadline, for its items in `times` and `order`.
 _DEADLINE_BYTES: Final = 150
-# So many fields of a small hash cost as much to remove as a key. Part of the log format.
-_FIELDS_LIKE_A_KEY: Final = 8
+# Removing this many fields of a small hash costs as much as one key. Part of the log format.
+_FIELDS_PER_KEY_COST: Final = 8
 
 
-def change_mortal(
+def change_expiring(
     keyspace: Keyspace,
     key: bytes,
     entry: Entry | None,
     value: Collection,
     revision: int | None = None,
 ) -> None:
-    """Do what `values.change` does, where the hash has mortal fields or had them."""
+    """Like `collection.change`, for a hash that has or had expiring fields."""
     if not value.size:
         change(keyspace, key, entry, value, revision)
         return
@@ -48,14 +47,13 @@ def change_mortal(
 
 
 class MortalHash(Hash):
-    """Fields and their values; `root` has those that are over, too, until the log removes them.
+    """A hash with field deadlines. `root` includes expired fields until the log removes them.
 
     Attributes:
-        times: Maps each mortal field to its deadline.
-        order: Sequence of (deadline, field), ascending; a list in no order while an image is
-            being loaded.
-        key_deadline_ms: What the key was given, 0 for none.
-        now_ms: Log time as of which this is looked at; 0 in the store.
+        times: Maps each expiring field to its deadline.
+        order: Sequence of (deadline, field), ascending; an unsorted list during snapshot loading.
+        key_deadline_ms: The deadline set on the key itself, 0 for none.
+        now_ms: Log time at which the hash is viewed; 0 for the stored value.
     """
 
     __slots__ = ("due_ms", "key_deadline_ms", "now_ms", "order", "times")
@@ -79,32 +77,28 @@ class MortalHash(Hash):
         self.now_ms = now_ms
         self.due_ms = persistent_list.element_at(order, 0)[0] if order else 0
 
-    change = staticmethod(change_mortal)
+    change = staticmethod(change_expiring)
 
     @classmethod
     def empty(cls) -> MortalHash:
-        """See `Collection`."""
         return cls({}, 0, {}, [])
 
     # ------------------------------------------------------------ reading
 
     @property
     def size(self) -> int:
-        """See `Collection`."""
-        return persistent_map.size_of(self.root) - self._over()
+        return persistent_map.size_of(self.root) - self._expired_count()
 
-    def _over(self) -> int:
-        """Return how many of the fields are over."""
+    def _expired_count(self) -> int:
+        """Return the number of expired fields."""
         return persistent_list.rank_of(self.order, (self.now_ms + 1,)) if self.now_ms else 0
 
     @property
     def encoding(self) -> bytes:
-        """See `Collection`."""
         encoding = super().encoding
         return b"listpackex" if encoding == b"listpack" else encoding
 
     def at(self, now_ms: int) -> MortalHash:
-        """See `Hash`."""
         if now_ms < self.due_ms:
             return self
         return MortalHash(
@@ -112,15 +106,12 @@ class MortalHash(Hash):
         )
 
     def living(self) -> Hash:
-        """See `Hash`."""
-        return self.without_first(self._over())
+        return self.without_first(self._expired_count())
 
     def deadline_of(self, field: bytes) -> int:
-        """See `Hash`."""
         return int(persistent_map.leaf_of(self.times, field).get(field, 0))
 
     def get(self, field: bytes) -> bytes | None:
-        """See `Hash`."""
         if self.now_ms and 0 < self.deadline_of(field) <= self.now_ms:
             return None
         return super().get(field)
@@ -128,7 +119,7 @@ class MortalHash(Hash):
     # ------------------------------------------------------------ changing
 
     def _with(self, changed: Hash) -> MortalHash:
-        """Return the hash with other fields or values, and the same deadlines."""
+        """Return a hash with the fields and values of `changed` and the deadlines of this one."""
         return MortalHash(
             changed.root,
             changed.content_bytes,
@@ -139,52 +130,48 @@ class MortalHash(Hash):
         )
 
     def updated(self, fields: dict[bytes, bytes]) -> Hash:
-        """See `Hash`."""
         return with_times(self._with(super().updated(fields)), dict_from_keys(fields, 0))
 
-    def revalued(self, fields: dict[bytes, bytes]) -> Hash:
-        """See `Hash`; one that was over is a new one."""
+    def updated_keeping_ttl(self, fields: dict[bytes, bytes]) -> Hash:
+        """Set values and keep their deadlines; an expired field is treated as new."""
         new = {field: 0 for field in fields if self.get(field) is None}
         return with_times(self._with(super().updated(fields)), new)
 
     def without(self, fields: dict[bytes, bytes]) -> Hash:
-        """See `Hash`."""
         return with_times(self._with(super().without(fields)), dict_from_keys(fields, 0))
 
     def without_first(self, count: int) -> Hash:
-        """Return the hash without the fields whose deadlines are the first."""
+        """Return the hash without the `count` fields that have the earliest deadlines."""
         if not count:
             return self
         names = [field for _, field in persistent_list.part(self.order, 0, count)]
         return self.without({name: persistent_map.leaf_of(self.root, name)[name] for name in names})
 
     def expired(self, now_ms: int, keys_max: int) -> tuple[Hash, int]:
-        """Return the hash without fields that are over, the first ones.
+        """Remove expired fields, earliest first.
 
         Args:
             now_ms: Log time.
-            keys_max: To removing how many keys it may come.
+            keys_max: Work budget, measured in key removals.
 
         Returns:
-            The hash, and to how many it came.
+            The new hash and the part of the budget that was used.
         """
-        # What is in one dict goes together.
-        like_a_key = (
-            _FIELDS_LIKE_A_KEY
+        # Fields in a single leaf are removed together, which is cheaper.
+        fields_per_key = (
+            _FIELDS_PER_KEY_COST
             if persistent_map.size_of(self.root) <= persistent_map.LEAF_MAX
             else 1
         )
-        count = min(keys_max * like_a_key, persistent_list.rank_of(self.order, (now_ms + 1,)))
-        return self.without_first(count), -(-count // like_a_key)
+        count = min(keys_max * fields_per_key, persistent_list.rank_of(self.order, (now_ms + 1,)))
+        return self.without_first(count), -(-count // fields_per_key)
 
     # ------------------------------------------------------------ in the store
 
     def own_deadline(self, _deadline_ms: int) -> int:
-        """See `Collection`."""
         return self.key_deadline_ms
 
     def with_deadline(self, deadline_ms: int) -> tuple[MortalHash, int]:
-        """See `Collection`."""
         order = self.order
         if not self.due_ms:
             order = persistent_list.replaced([], 0, 0, in_order(order))  # type: ignore[arg-type]
@@ -198,7 +185,7 @@ class MortalHash(Hash):
         return held, min(deadline_ms, last_ms) if deadline_ms else last_ms
 
     def elements(self) -> Iterator[Part]:
-        """See `Collection`; fields, values and deadlines, 0 for none."""
+        """Yield field, value and deadline (0 for none) of each field."""
         for leaf in persistent_map.leaves(self.root):
             yield [
                 item
@@ -207,7 +194,7 @@ class MortalHash(Hash):
             ]
 
     def extended(self, part: Part) -> MortalHash:
-        """See `Collection`; `with_deadline` ends it."""
+        """Add a part of a snapshot. Call `with_deadline` after the last part."""
         names, deadlines = part[::3], part[2::3]
         if not all(type(one) is int and one >= 0 for one in deadlines):
             raise TypeError("a deadline of a field is no time")
@@ -221,16 +208,13 @@ class MortalHash(Hash):
         return longer
 
     def roots(self) -> tuple[object, ...]:
-        """See `Collection`."""
         return (self.root, self.times, self.order)
 
 
 def with_times(value: Hash, deadlines: Mapping[bytes, int]) -> Hash:
-    """Return a hash with other deadlines of some fields, 0 for none.
+    """Return `value` with new deadlines for some fields; 0 removes a deadline.
 
-    Args:
-        value: Has each field that gets a deadline.
-        deadlines: By field.
+    Every field that gets a deadline must exist in `value`.
     """
     times: persistent_map.Node = {}
     order: persistent_list.Node = []

@@ -1,14 +1,9 @@
-"""Hashes: the value, and the commands on it, with the semantics of Redis 7.
+"""The hash type and its commands, with the semantics of Redis 7.
 
-Same rules as `strings`: the docstring of a handler is the layout of its command
-behind the opcode, and part of the log format; validate wholly, then change under
-one new revision. Fields keep the order in which they came while there are at
-most 256 of them, and an order that follows from their CRC-32 beyond.
+Up to 256 fields are kept in insertion order; beyond that, the order follows from their CRC-32.
 
-Hashes with fields that have a deadline are in `mortal_hashes`; what they do otherwise is in the
-methods of `Hash`, so that others pay nothing for it.
-
-`image_loader` makes the values of an image.
+Hashes with field deadlines are a subclass in `hash_expire_value`. It overrides methods of `Hash`,
+so that plain hashes pay nothing for the feature.
 """
 
 from __future__ import annotations
@@ -39,7 +34,7 @@ from raftkv.kv.catalog.arguments import (
     parse_random,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, HashFlag, Opcode
-from raftkv.kv.commands.counters import SUM_OVERFLOW, increased
+from raftkv.kv.commands.counters import SUM_OVERFLOW, add_decimals
 from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler
 from raftkv.kv.state.collection import (
     LISTPACK_BYTES_MAX,
@@ -71,17 +66,14 @@ class Hash(Collection):
 
     @classmethod
     def empty(cls) -> Hash:
-        """See `Collection`."""
         return cls({}, 0)
 
     @property
     def size(self) -> int:
-        """See `Collection`."""
         return persistent_map.size_of(self.root)
 
     @property
     def encoding(self) -> bytes:
-        """See `Collection`."""
         if self.size > LISTPACK_ENTRIES_MAX:
             return b"hashtable"
         longest = max(
@@ -90,12 +82,10 @@ class Hash(Collection):
         return b"listpack" if longest <= LISTPACK_BYTES_MAX else b"hashtable"
 
     def elements(self) -> Iterator[Part]:
-        """See `Collection`."""
         for leaf in persistent_map.leaves(self.root):
             yield [item for pair in leaf.items() for item in pair]
 
     def extended(self, part: Part) -> Hash:
-        """See `Collection`."""
         if not all(type(item) is bytes for item in part):
             raise TypeError("a field or value of a hash is not bytes")
         fields = dict_from_pairs(part[::2], part[1::2])
@@ -105,27 +95,27 @@ class Hash(Collection):
             raise ValueError("a field is twice in a hash")
         return Hash(root, self.content_bytes + sum(map(len, part)))
 
-    # How a command puts what it has made of a hash.
+    # Stores the hash that a command has produced.
     change = staticmethod(change)
 
     def at(self, _now_ms: int) -> Hash:
-        """Return the hash as it is at a log time: fields that are over are not there."""
+        """Return a view of the hash at a log time, which hides expired fields."""
         return self
 
     def living(self) -> Hash:
-        """Return the hash with `root` as `at` says, too; takes as long as there are such fields."""
+        """Return the hash without the fields that `at` hides; costs O(expired fields)."""
         return self
 
     def deadline_of(self, _field: bytes) -> int:
-        """Return when a field that it has is over, 0 for never."""
+        """Return the deadline of an existing field, 0 for none."""
         return 0
 
     def get(self, field: bytes) -> bytes | None:
-        """Return the value of a field, None where there is no such field."""
+        """Return the value of a field, or None if it does not exist."""
         return persistent_map.leaf_of(self.root, field).get(field)
 
     def updated(self, fields: dict[bytes, bytes]) -> Hash:
-        """Return the hash with fields added or given another value, none with a deadline."""
+        """Return the hash with `fields` added or overwritten, and their deadlines cleared."""
         content_bytes = self.content_bytes
         root = self.root
         for field, value in fields.items():
@@ -134,11 +124,11 @@ class Hash(Collection):
             content_bytes += len(field) if before is None else -len(before)
         return Hash(persistent_map.updated(root, fields), content_bytes)
 
-    # The same, but the fields keep their deadlines.
-    revalued = updated
+    # Like `updated`, but the fields keep their deadlines.
+    updated_keeping_ttl = updated
 
     def without(self, fields: dict[bytes, bytes]) -> Hash:
-        """Return the hash without some fields that it has; their values are given too."""
+        """Return the hash without `fields`, which maps existing fields to their values."""
         gone_bytes = sum(map(len, fields)) + sum(map(len, fields.values()))
         return Hash(persistent_map.without(self.root, fields), self.content_bytes - gone_bytes)
 
@@ -147,7 +137,7 @@ _EMPTY: Final = Hash.empty()
 
 
 def hash_of(keyspace: Keyspace, entry: Entry | None) -> Hash:
-    """Return the value of a hash's entry as it is now; an empty one where there is no key.
+    """Return the hash in `entry` at the current log time; an empty hash for a missing key.
 
     Raises:
         CommandError: The key holds another type.
@@ -178,7 +168,7 @@ def _parse_hset(name: str, flags: int) -> Parser:
 
 
 def hset(keyspace: Keyspace, command: Command) -> object:
-    """(key, HashFlag bits, field, value, field, value, ...)"""
+    """Operands: key, HashFlag bits, field, value, field, value, ..."""
     _, key, flags = command[:3]
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
@@ -191,7 +181,7 @@ def hset(keyspace: Keyspace, command: Command) -> object:
 
 
 def hdel(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, ...)"""
+    """Operands: key, field, ..."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
@@ -210,7 +200,7 @@ def parse_hincrby(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def hincrby(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, increment)"""
+    """Operands: key, field, increment."""
     _, key, field, increment = command
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
@@ -221,7 +211,7 @@ def hincrby(keyspace: Keyspace, command: Command) -> object:
     number += increment
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError(SUM_OVERFLOW)
-    before.change(keyspace, key, entry, before.revalued({field: b"%d" % number}))
+    before.change(keyspace, key, entry, before.updated_keeping_ttl({field: b"%d" % number}))
     return number
 
 
@@ -238,17 +228,17 @@ def parse_hincrbyfloat(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def hincrbyfloat(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, increment as text)"""
+    """Operands: key, field, increment as text."""
     _, key, field, increment_text = command
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
     text = before.get(field)
     try:
-        value = increased(b"0" if text is None else text, increment_text)
+        value = add_decimals(b"0" if text is None else text, increment_text)
     except CommandError as error:
         message = FIELD_NOT_A_FLOAT if error.message == NOT_A_FLOAT else error.message
         raise CommandError(message) from None
-    before.change(keyspace, key, entry, before.revalued({field: value}))
+    before.change(keyspace, key, entry, before.updated_keeping_ttl({field: value}))
     return value
 
 
@@ -256,56 +246,56 @@ def hincrbyfloat(keyspace: Keyspace, command: Command) -> object:
 
 
 def hget(keyspace: Keyspace, command: Command) -> object:
-    """(key, field)"""
+    """Operands: key, field."""
     return hash_of(keyspace, keyspace.find(command[1])).get(command[2])
 
 
 def hmget(keyspace: Keyspace, command: Command) -> object:
-    """(key, field, ...)"""
+    """Operands: key, field, ..."""
     value = hash_of(keyspace, keyspace.find(command[1]))
     return [value.get(field) for field in command[2:]]
 
 
 def hgetall(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     value = hash_of(keyspace, keyspace.find(command[1])).living()
     charge(keyspace, 2 * value.size, value.content_bytes)
     return Pairs(item for pair in persistent_map.items(value.root) for item in pair)
 
 
 def hkeys(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     value = hash_of(keyspace, keyspace.find(command[1])).living()
     charge(keyspace, value.size, value.content_bytes)
     return persistent_map.keys(value.root)
 
 
 def hvals(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     value = hash_of(keyspace, keyspace.find(command[1])).living()
     charge(keyspace, value.size, value.content_bytes)
     return [one for leaf in persistent_map.leaves(value.root) for one in leaf.values()]
 
 
 def hexists(keyspace: Keyspace, command: Command) -> object:
-    """(key, field)"""
+    """Operands: key, field."""
     return int(hash_of(keyspace, keyspace.find(command[1])).get(command[2]) is not None)
 
 
 def hlen(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     return hash_of(keyspace, keyspace.find(command[1])).size
 
 
 def hstrlen(keyspace: Keyspace, command: Command) -> object:
-    """(key, field)"""
+    """Operands: key, field."""
     return len(hash_of(keyspace, keyspace.find(command[1])).get(command[2]) or b"")
 
 
 def hscan(keyspace: Keyspace, command: Command) -> object:
-    """(key, cursor, pattern or nil, count, error text or nil)
+    """Operands: key, cursor, pattern or nil, count, error text or nil.
 
-    The error is that of bad options, which count only if there is such a key.
+    The error text reports invalid options, and is raised only if the key exists.
     """
     value = hash_of(keyspace, keyspace.find(command[1]))
     cursor, fields = scan_page(value.root, command)
@@ -315,7 +305,7 @@ def hscan(keyspace: Keyspace, command: Command) -> object:
 
 
 def hrandfield(keyspace: Keyspace, command: Command) -> object:
-    """(key, count or nil, 1 with values else 0, seed of 64 bits)"""
+    """Operands: key, count or nil, WITHVALUES (0 or 1), 64-bit seed."""
     _, key, count, with_values, seed = command
     value = hash_of(keyspace, keyspace.find(key)).living()
     size = value.size

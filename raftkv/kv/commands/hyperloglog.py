@@ -1,6 +1,6 @@
-"""Commands that count different elements without keeping them, with the semantics of Redis 7.
+"""HyperLogLog commands (PFADD, PFCOUNT, PFMERGE), with the semantics of Redis 7.
 
-Same rules as `strings`. What is at the keys is explained in `sketches`.
+`algorithms.hyperloglog` describes the stored format.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ _EMPTY: Final = sketch_of(bytes(REGISTERS))
 
 
 def pfadd(keyspace: Keyspace, command: Command) -> object:
-    """(key, element, ...)"""
+    """Operands: key, element, ..."""
     _, key, *elements = command
     entry = keyspace.find_for_write(key)
-    sketch = string_of(entry)
-    changed = updated(_EMPTY if sketch is None else sketch, elements)
+    hll = string_of(entry)
+    changed = updated(_EMPTY if hll is None else hll, elements)
     if changed is None:
-        if sketch is not None:
+        if hll is not None:
             return 0
         changed = _EMPTY
     put_string(keyspace, key, changed, 0 if entry is None else entry[1])
@@ -31,16 +31,16 @@ def pfadd(keyspace: Keyspace, command: Command) -> object:
 
 
 def pfcount(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)"""
+    """Operands: key, ..."""
     found = [string_of(keyspace.find(key)) for key in command[1:]]
-    return estimate(merged([sketch for sketch in found if sketch is not None]))
+    return estimate(merged([hll for hll in found if hll is not None]))
 
 
 def pfmerge(keyspace: Keyspace, command: Command) -> object:
-    """(target, key, ...)"""
+    """Operands: target, key, ..."""
     keys = command[1:]
     found = [string_of(keyspace.find_for_write(key)) for key in keys]
-    registers = merged([sketch for sketch in found if sketch is not None])
+    registers = merged([hll for hll in found if hll is not None])
     entry = keyspace.find_for_write(keys[0])
     put_string(keyspace, keys[0], sketch_of(registers), 0 if entry is None else entry[1])
     return OK

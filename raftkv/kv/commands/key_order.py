@@ -1,14 +1,11 @@
-"""The keys of the store in ascending order, for reads of ranges.
+"""Sorted index of the keys, for range reads.
 
-Each bucket's keys as a sorted list, made in slices when a range is first read and kept
-for the next one. Writes do not look after it: whoever reads lets the history tell which
-keys came and went since. An order that the history cannot follow any more is made anew;
-`Keyspace.free_slice` gives back its memory.
+The index is one sorted list per bucket. It is built in slices on the first range read and kept for
+the next. Writes do not maintain it: each reader replays the keys that the history shows as created
+or deleted since. If that history has been compacted, the index is rebuilt; `Keyspace.free_slice`
+frees the stale one.
 
-While it is made, it is among the open views of the keyspace, which tell it what changes
-in the buckets that it has been through.
-
-Pure. Called by `ranges`. Tests: tests/unit/kv/commands/test_ranges.py.
+During a build, an open view of the keyspace reports changes to the buckets already sorted.
 """
 
 from __future__ import annotations
@@ -20,24 +17,24 @@ from typing import Final
 from raftkv.kv.commands.mvcc_reads import check_revision
 from raftkv.kv.state.keyspace import BUCKET_COUNT, Bucket, Entry, Keyspace, View, bucket_of
 
-# Limit: keys sorted in one slice, to the end of a bucket; about a millisecond.
+# Limit: keys sorted per slice, rounded up to the end of a bucket; about 1 ms.
 SORTED_SLICE_KEYS: Final = 2048
-# Limit: keys of which one slice looks whether they came or went.
+# Limit: changed keys replayed into the index per slice.
 FOLLOWED_SLICE_KEYS: Final = 2048
 
 
 def follow(keyspace: Keyspace, spare: int = 0) -> Generator[None, None, list[list[bytes]]]:
-    """Bring the order up to the present revision.
+    """Bring the index up to the current revision.
 
     Args:
-        keyspace: Of the store.
-        spare: Changes to follow in a slice beyond its limit.
+        keyspace: Holds the index.
+        spare: Extra changes to replay per slice, on top of `FOLLOWED_SLICE_KEYS`.
 
     Returns:
-        The sorted keys of each bucket, dead ones included; right until the caller yields.
+        The sorted keys of each bucket, including expired ones; valid until the caller yields.
 
     Raises:
-        CommandError: This store was replaced.
+        CommandError: The store was replaced by a snapshot.
     """
     history = keyspace.history
     newest = keyspace.revision
@@ -46,16 +43,16 @@ def follow(keyspace: Keyspace, spare: int = 0) -> Generator[None, None, list[lis
         order = keyspace.key_order
         if order is None or order[0] < history.compacted:
             keyspace.key_order = None
-            keyspace.key_order = yield from _made(keyspace)
+            keyspace.key_order = yield from _build(keyspace)
             continue
         revision, lists = order
-        # And what came since the last slice, twice: else writes could outrun this for ever.
+        # Add twice the revisions since the last slice, so that writes cannot outrun this loop.
         limit = FOLLOWED_SLICE_KEYS + spare + 2 * (keyspace.revision - newest)
         newest = keyspace.revision
         changes = history.stretch(revision, limit)
         for _, _, key, before, after in changes:
             if before is None or after is None:
-                _settle(lists, key, is_there=after is not None)
+                _set_presence(lists, key, exists=after is not None)
         if len(changes) < limit:
             keyspace.key_order = (keyspace.revision, lists)
             return lists
@@ -63,20 +60,20 @@ def follow(keyspace: Keyspace, spare: int = 0) -> Generator[None, None, list[lis
         yield
 
 
-def _settle(lists: list[list[bytes]], key: bytes, *, is_there: bool) -> None:
-    """Put a key into the list of its bucket or take it out, unless that is so already."""
+def _set_presence(lists: list[list[bytes]], key: bytes, *, exists: bool) -> None:
+    """Insert `key` into its bucket's list or remove it. Idempotent."""
     keys = lists[bucket_of(key)]
     position = bisect_left(keys, key)
-    if (position < len(keys) and keys[position] == key) == is_there:
+    if (position < len(keys) and keys[position] == key) == exists:
         return
-    if is_there:
+    if exists:
         keys.insert(position, key)
     else:
         del keys[position]
 
 
 class _SortingView(View):
-    """Reads the buckets as they are, and is told what changes behind it."""
+    """Reads the live buckets, and records changes to the buckets that it has already read."""
 
     __slots__ = ("touched",)
 
@@ -85,26 +82,26 @@ class _SortingView(View):
         self.touched: list[bytes] = []
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:
-        """Remember a key of which the caller has to look again whether it is there."""
+        """Record a key whose presence the caller must check again."""
         if number < self._next_bucket and buckets is self._buckets:
             self.touched.append(key)
 
     def frontier(self, buckets: list[Bucket]) -> int:
-        """See `View`: what is behind it counts, which is at the beginning."""
+        """Return 0 while the buckets are current: this view needs changes from the first on."""
         return 0 if buckets is self._buckets else BUCKET_COUNT
 
     def take_sorted(self) -> list[bytes]:
-        """Return the keys of the next bucket as they are now."""
+        """Return the current keys of the next bucket, sorted."""
         keys = sorted(self._buckets[self._next_bucket])
         self._next_bucket += 1
         return keys
 
 
-def _made(keyspace: Keyspace) -> Generator[None, None, tuple[int, list[list[bytes]]] | None]:
-    """Make the order anew.
+def _build(keyspace: Keyspace) -> Generator[None, None, tuple[int, list[list[bytes]]] | None]:
+    """Build the index from scratch.
 
     Returns:
-        It and its revision; None if a flush came between.
+        Its revision and the index; None if the keyspace was flushed meanwhile.
     """
     buckets = keyspace.buckets
     view = _SortingView(keyspace)
@@ -125,7 +122,7 @@ def _made(keyspace: Keyspace) -> Generator[None, None, tuple[int, list[list[byte
             del view.touched[:limit]
             left = len(view.touched)
             for key in touched:
-                _settle(lists, key, is_there=key in buckets[bucket_of(key)])
+                _set_presence(lists, key, exists=key in buckets[bucket_of(key)])
             if buckets is not keyspace.buckets:
                 return None
             if not view.touched:

@@ -1,13 +1,10 @@
-"""Commands on leases: granting, renewing and revoking them, binding keys to them.
+"""Lease commands: grant, renew and revoke leases, and attach keys to them.
 
-Time is lease time only; what that means is in `leases`. A lease and a binding are
-no values: neither takes a revision, only the removal of keys does. A plain
-overwrite of a whole key releases it, as in etcd, and as it takes the time to live
-away; a change of a part of it does not.
+Only lease time is used (see `state.leases`). Changing a lease or a binding creates no revision;
+only the removal of keys does. Overwriting a whole key detaches it from its lease, as in etcd, just
+as it clears the TTL. A partial update keeps the binding.
 
-Same rules as `strings`: the docstring of a handler is the layout of its command
-behind the opcode, and part of the log format. Limits travel in the command, so
-that nodes with other settings agree. Called by `store` only.
+Limits are operands of the command, so that nodes with different settings compute the same result.
 """
 
 from __future__ import annotations
@@ -32,10 +29,10 @@ TOO_MANY_KEYS: Final = "ERR a lease has too many keys (limits.lease_keys_max)"
 
 
 def grant(keyspace: Keyspace, command: Command) -> object:
-    """(ttl in ms, id or nil, most leases allowed)
+    """Operands: TTL in ms, lease id or nil, maximum number of leases.
 
     Returns:
-        The id, a random one where none is given.
+        The lease id, which is random if none was given.
     """
     _, ttl_ms, lease_id, leases_max = command
     held = keyspace.leases.held
@@ -58,13 +55,13 @@ def _free_id(keyspace: Keyspace) -> int:
 
 
 def keep_alive(keyspace: Keyspace, command: Command) -> object:
-    """(id)
+    """Operands: lease id.
 
     Returns:
-        The remaining time in ms: that of the grant.
+        The remaining time in ms, which is the granted TTL again.
     """
     lease_id = command[1]
-    lease = _living(keyspace, lease_id)
+    lease = _require_lease(keyspace, lease_id)
     deadline_ms = keyspace.lease_time_ms + lease.ttl_ms
     if deadline_ms != lease.deadline_ms:
         keyspace.leases.set(lease_id, Lease(lease.ttl_ms, deadline_ms))
@@ -72,15 +69,16 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
 
 
 def revoke(keyspace: Keyspace, command: Command) -> object:
-    """(id; from level 4, the name of a user who may not write every key)
+    """Operands: lease id, then optionally (from cluster version 4) a user name.
 
-    Its keys are lost at once, and removed like those of a lease that has run out.
+    The name is present if the user lacks write permission for some keys. The lease's keys expire
+    immediately, and are removed like those of an expired lease.
 
     Returns:
-        How many keys it had.
+        The number of keys that were attached.
     """
     lease_id = command[1]
-    _living(keyspace, lease_id)
+    _require_lease(keyspace, lease_id)
     if len(command) > 2:
         user = keyspace.users.by_name.get(command[2])
         if user is None or not may_write_all(user, keyspace.leases.keys_of(lease_id)):
@@ -91,23 +89,23 @@ def revoke(keyspace: Keyspace, command: Command) -> object:
 
 
 def describe(keyspace: Keyspace, command: Command) -> object:
-    """(id, with its keys: 1 or 0)"""
+    """Operands: lease id, 1 to include the keys or else 0."""
     _, lease_id, with_keys = command
     lease = keyspace.leases.find(lease_id, keyspace.lease_time_ms)
     if lease is None:
         return NoList()
     keys = keyspace.leases.keys_of(lease_id)
-    facts: list[object] = [b"id", lease_id, b"ttl_ms", lease.ttl_ms]
-    facts += [b"remaining_ms", lease.deadline_ms - keyspace.lease_time_ms]
-    facts += [b"key_count", len(keys)]
+    fields: list[object] = [b"id", lease_id, b"ttl_ms", lease.ttl_ms]
+    fields += [b"remaining_ms", lease.deadline_ms - keyspace.lease_time_ms]
+    fields += [b"key_count", len(keys)]
     if with_keys:
         charge(keyspace, len(keys))
-        facts += [b"keys", sorted(keys)]
-    return Pairs(facts)
+        fields += [b"keys", sorted(keys)]
+    return Pairs(fields)
 
 
 def list_ids(keyspace: Keyspace, command: Command) -> object:
-    """(id to begin behind, most ids)"""
+    """Operands: lease id to start after, maximum number of ids."""
     _, after_id, count = command
     ids = keyspace.leases.ids_after(after_id, count, keyspace.lease_time_ms)
     charge(keyspace, len(ids))
@@ -115,40 +113,44 @@ def list_ids(keyspace: Keyspace, command: Command) -> object:
 
 
 def attach(keyspace: Keyspace, command: Command) -> object:
-    """(id, most keys a lease may have, key, ...)
+    """Operands: lease id, maximum keys per lease, key, ...
 
     Returns:
-        How many of the keys exist; these are bound to the lease now.
+        The number of keys that exist; these are now attached to the lease.
     """
     _, lease_id, keys_max, *keys = command
-    _living(keyspace, lease_id)
-    there = [key for key in dict.fromkeys(keys) if keyspace.find_for_write(key) is not None]
-    _check_room(keyspace, lease_id, there, keys_max)
-    for key in there:
+    _require_lease(keyspace, lease_id)
+    existing = [key for key in dict.fromkeys(keys) if keyspace.find_for_write(key) is not None]
+    _check_key_limit(keyspace, lease_id, existing, keys_max)
+    for key in existing:
         keyspace.bind(key, lease_id)
-    return len(there)
+    return len(existing)
 
 
 def detach(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)
+    """Operands: one or more keys.
 
     Returns:
-        How many of the keys were bound to a lease.
+        The number of keys that were attached to a lease.
     """
-    there = [key for key in command[1:] if keyspace.find_for_write(key) is not None]
+    existing = [key for key in command[1:] if keyspace.find_for_write(key) is not None]
     before = keyspace.leases.bound
-    for key in there:
+    for key in existing:
         keyspace.release(key)
     return before - keyspace.leases.bound
 
 
 def set_leased(keyspace: Keyspace, command: Command) -> object:
-    """(id, most keys a lease may have, ValueCondition, value compared or nil, then as SET_WITH)"""
+    """Execute a SET and attach the key to a lease.
+
+    Operands: lease id, maximum keys per lease, ValueCondition, value to compare with or nil, then
+    the operands of SET_WITH.
+    """
     opcode, lease_id, keys_max, condition, compared, *rest = command
     key = rest[0]
-    _living(keyspace, lease_id)
+    _require_lease(keyspace, lease_id)
     keyspace.find_for_write(key)
-    _check_room(keyspace, lease_id, [key], keys_max)
+    _check_key_limit(keyspace, lease_id, [key], keys_max)
     before = keyspace.revision
     if condition == ValueCondition.ALWAYS:
         result = set_with(keyspace, (opcode, *rest))
@@ -159,14 +161,14 @@ def set_leased(keyspace: Keyspace, command: Command) -> object:
     return result
 
 
-def _living(keyspace: Keyspace, lease_id: int) -> Lease:
+def _require_lease(keyspace: Keyspace, lease_id: int) -> Lease:
     lease = keyspace.leases.find(lease_id, keyspace.lease_time_ms)
     if lease is None:
         raise CommandError(NO_LEASE)
     return lease
 
 
-def _check_room(keyspace: Keyspace, lease_id: int, keys: list[bytes], keys_max: int) -> None:
+def _check_key_limit(keyspace: Keyspace, lease_id: int, keys: list[bytes], keys_max: int) -> None:
     bound = keyspace.leases.keys_of(lease_id)
     if len(bound) + sum(key not in bound for key in keys) > keys_max:
         raise CommandError(TOO_MANY_KEYS)

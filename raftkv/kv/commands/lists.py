@@ -1,10 +1,6 @@
-"""Lists: the value, and the commands on it, with the semantics of Redis 7.
+"""The list type and its commands, with the semantics of Redis 7.
 
-Same rules as `strings`: the docstring of a handler is the layout of its command
-behind the opcode, and part of the log format; validate wholly, then change under
-one new revision. An end is 0 for the left and 1 for the right.
-
-`image_loader` makes the values of an image.
+In operands, an "end" is 0 for the left (head) and 1 for the right (tail).
 """
 
 from __future__ import annotations
@@ -54,7 +50,7 @@ _XX: Final = int(ListFlag.XX)
 
 
 class List(Collection):
-    """Elements in the order of their positions; `root` is a sequence of them."""
+    """A Redis list; `root` is a persistent sequence of its elements."""
 
     __slots__ = ()
 
@@ -65,25 +61,20 @@ class List(Collection):
 
     @classmethod
     def empty(cls) -> List:
-        """See `Collection`."""
         return cls([], 0)
 
     @property
     def size(self) -> int:
-        """See `Collection`."""
         return persistent_list.size_of(self.root)
 
     @property
     def encoding(self) -> bytes:
-        """See `Collection`."""
         return b"quicklist"
 
     def elements(self) -> Iterator[Part]:
-        """See `Collection`."""
         return persistent_list.leaves(self.root)
 
     def extended(self, part: Part) -> List:
-        """See `Collection`."""
         if not all(type(item) is bytes for item in part):
             raise TypeError("an element of a list is not bytes")
         return self.replaced(self.size, self.size, part)
@@ -93,12 +84,12 @@ class List(Collection):
         return persistent_list.part(self.root, first, end) if first < end else []
 
     def replaced(self, first: int, end: int, elements: list[bytes]) -> List:
-        """Return the list with `elements` instead of those from `first` to `end - 1`."""
+        """Return the list with positions `first` to `end - 1` replaced by `elements`."""
         change_bytes = sum(map(len, elements))
         if end > first:
             size = self.size
             kept = size - (end - first)
-            # Count those that are fewer.
+            # Measure the kept or the removed elements, whichever are fewer.
             if kept < end - first:
                 kept_bytes = sum(map(len, self.part(0, first) + self.part(end, size)))
                 change_bytes += kept_bytes - self.content_bytes
@@ -108,10 +99,10 @@ class List(Collection):
         return List(root, self.content_bytes + change_bytes)
 
     def without(self, positions: list[int]) -> List:
-        """Return the list without the elements at some ascending positions."""
+        """Return the list without the elements at `positions`, which must be ascending."""
         if len(positions) > self.size // 64:
             gone = dict_from_keys(positions)
-            kept = [one for place, one in enumerate(self.part(0, self.size)) if place not in gone]
+            kept = [one for offset, one in enumerate(self.part(0, self.size)) if offset not in gone]
             return List(persistent_list.replaced([], 0, 0, kept), sum(map(len, kept)))
         value = self
         for position in reversed(positions):
@@ -123,7 +114,7 @@ class List(Collection):
         start = 0
         for leaf in persistent_list.leaves(self.root):
             if element in leaf:
-                yield from (start + place for place, one in enumerate(leaf) if one == element)
+                yield from (start + offset for offset, one in enumerate(leaf) if one == element)
             start += len(leaf)
 
     def find_last(self, element: bytes) -> Iterator[int]:
@@ -132,16 +123,16 @@ class List(Collection):
         for leaf in reversed(list(persistent_list.leaves(self.root))):
             end -= len(leaf)
             if element in leaf:
-                for place in range(len(leaf) - 1, -1, -1):
-                    if leaf[place] == element:
-                        yield end + place
+                for offset in range(len(leaf) - 1, -1, -1):
+                    if leaf[offset] == element:
+                        yield end + offset
 
 
 _EMPTY: Final = List.empty()
 
 
 def list_of(entry: Entry | None) -> List:
-    """Return the value of a list's entry; an empty one where there is no key.
+    """Return the list in `entry`; an empty list for a missing key.
 
     Raises:
         CommandError: The key holds another type.
@@ -155,20 +146,20 @@ def list_of(entry: Entry | None) -> List:
 
 
 def _pushed(value: List, elements: list[bytes], end: int) -> List:
-    """Return a list with elements added one by one at an end."""
+    """Return the list with `elements` pushed one by one onto `end`."""
     if end == LEFT:
         return value.replaced(0, 0, elements[::-1])
     return value.replaced(value.size, value.size, elements)
 
 
 def _popped(keyspace: Keyspace, value: List, count: int, end: int) -> tuple[list[bytes], List]:
-    """Return some elements from an end, the outermost first, and the list without them."""
+    """Pop up to `count` elements from `end`; return them in pop order, and the remaining list."""
     size = value.size
     count = min(count, size)
     charge(keyspace, count)
-    first, behind = (0, count) if end == LEFT else (size - count, size)
-    elements = value.part(first, behind)
-    rest = value.replaced(first, behind, [])
+    first, stop = (0, count) if end == LEFT else (size - count, size)
+    elements = value.part(first, stop)
+    rest = value.replaced(first, stop, [])
     return (elements if end == LEFT else elements[::-1]), rest
 
 
@@ -186,7 +177,7 @@ def _parse_push(end: int, flags: int) -> Parser:
 
 
 def push(keyspace: Keyspace, command: Command) -> object:
-    """(key, end, ListFlag bits, element, ...)"""
+    """Operands: key, end, ListFlag bits, element, ..."""
     _, key, end, flags, *elements = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -208,16 +199,16 @@ def _parse_pop(name: str, end: int) -> Parser:
     return parse
 
 
-def _end(word: bytes) -> int:
-    """Read LEFT or RIGHT."""
-    end = _ENDS.get(word.upper())
+def _end(arg: bytes) -> int:
+    """Parse LEFT or RIGHT."""
+    end = _ENDS.get(arg.upper())
     if end is None:
         raise CommandError(SYNTAX_ERROR)
     return end
 
 
 def pop(keyspace: Keyspace, command: Command) -> object:
-    """(key, end, count or nil)"""
+    """Operands: key, end, count or nil."""
     _, key, end, count = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -237,7 +228,7 @@ def parse_lmpop(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lmpop(keyspace: Keyspace, command: Command) -> list[Any]:
-    """(end, count, key, ...)"""
+    """Operands: end, count, key, ..."""
     _, end, count, *keys = command
     for key in keys:
         entry = keyspace.find_for_write(key)
@@ -250,7 +241,7 @@ def lmpop(keyspace: Keyspace, command: Command) -> list[Any]:
 
 
 def pop_first(keyspace: Keyspace, command: Command) -> object:
-    """(end, key, ...)"""
+    """Operands: end, key, ..."""
     _, end, *keys = command
     popped = lmpop(keyspace, (command[0], end, 1, *keys))
     return [popped[0], popped[1][0]] if popped else NoList()
@@ -273,7 +264,7 @@ def parse_rpoplpush(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _position(text: bytes) -> tuple[int | None, bytes | None]:
-    """Read a position; Redis looks at it only if there is such a key."""
+    """Parse an index into (index, error text). Redis validates it only if the key exists."""
     try:
         return integer_argument(text), None
     except CommandError as error:
@@ -281,20 +272,20 @@ def _position(text: bytes) -> tuple[int | None, bytes | None]:
 
 
 def lmove(keyspace: Keyspace, command: Command) -> object:
-    """(source, target, end of the source, end of the target)"""
+    """Operands: source, target, end of the source, end of the target."""
     _, source, target, source_end, target_end = command
     source_entry = keyspace.find_for_write(source)
     before = list_of(source_entry)
     if source_entry is None:
         return None
     target_entry = keyspace.find_for_write(target)
-    there = list_of(target_entry)
+    destination = list_of(target_entry)
     elements, rest = _popped(keyspace, before, 1, source_end)
     if source == target:
         change(keyspace, source, source_entry, _pushed(rest, elements, target_end))
     else:
         change(keyspace, source, source_entry, rest)
-        added = _pushed(there, elements, target_end)
+        added = _pushed(destination, elements, target_end)
         change(keyspace, target, target_entry, added, keyspace.revision)
     return elements[0]
 
@@ -309,9 +300,9 @@ def parse_lset(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lset(keyspace: Keyspace, command: Command) -> object:
-    """(key, position or nil, element, error text or nil)
+    """Operands: key, index or nil, element, error text or nil.
 
-    The error is that of a bad position, which counts only if there is such a key.
+    The error text reports an invalid index, and is raised only if the key exists.
     """
     _, key, position, element, error_text = command
     entry = keyspace.find_for_write(key)
@@ -340,7 +331,7 @@ def parse_linsert(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def linsert(keyspace: Keyspace, command: Command) -> object:
-    """(key, distance from the pivot: 0 before or 1 behind it, pivot, element)"""
+    """Operands: key, 0 for BEFORE or 1 for AFTER, pivot, element."""
     _, key, distance, pivot, element = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -367,7 +358,7 @@ def parse_lrem(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lrem(keyspace: Keyspace, command: Command) -> object:
-    """(key, count, element); from the right when negative, all when 0"""
+    """Operands: key, count, element. A negative count removes from the right; 0 removes all."""
     _, key, count, element = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -390,7 +381,7 @@ def _parse_range(opcode: Opcode) -> Parser:
 
 
 def ltrim(keyspace: Keyspace, command: Command) -> object:
-    """(key, first, last), both counted from the end when negative"""
+    """Operands: key, first index, last index. Negative indexes count from the end."""
     _, key, first, last = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -405,12 +396,12 @@ def ltrim(keyspace: Keyspace, command: Command) -> object:
 
 
 def llen(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     return list_of(keyspace.find(command[1])).size
 
 
 def lrange(keyspace: Keyspace, command: Command) -> object:
-    """(key, first, last), both counted from the end when negative"""
+    """Operands: key, first index, last index. Negative indexes count from the end."""
     _, key, first, last = command
     value = list_of(keyspace.find(key))
     start, end = positions_of(first, last, value.size)
@@ -428,9 +419,9 @@ def parse_lindex(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lindex(keyspace: Keyspace, command: Command) -> object:
-    """(key, position or nil, error text or nil)
+    """Operands: key, index or nil, error text or nil.
 
-    The error is that of a bad position, which counts only if there is such a key.
+    The error text reports an invalid index, and is raised only if the key exists.
     """
     _, key, position, error_text = command
     entry = keyspace.find(key)
@@ -471,14 +462,14 @@ def parse_lpos(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lpos(keyspace: Keyspace, command: Command) -> object:
-    """(key, element, rank, count or nil, most elements to look at or 0)
+    """Operands: key, element, rank, count or nil, MAXLEN or 0.
 
-    A rank of 1 is the first match, -1 the last.
+    Rank 1 is the first match, and rank -1 the last.
     """
-    _, key, element, rank, count, looked_at_max = command
+    _, key, element, rank, count, max_length = command
     value = list_of(keyspace.find(key))
     size = value.size
-    reach = min(looked_at_max or size, size)
+    reach = min(max_length or size, size)
     find: Callable[[bytes], Iterator[int]] = value.find if rank > 0 else value.find_last
     wanted = 1 if count is None else count or size
     charge(keyspace, min(wanted, size))

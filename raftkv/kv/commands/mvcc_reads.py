@@ -1,8 +1,4 @@
-"""Commands on revisions: keys as they were, and how far back that is known.
-
-Same rules as `strings`: the docstring of a handler is the layout of its command behind
-the opcode. Called by `store` only. Tests: tests/unit/kv/commands/test_mvcc_reads.py.
-"""
+"""Commands on revisions: read a key now or at a past revision, inspect and compact the history."""
 
 from __future__ import annotations
 
@@ -28,10 +24,10 @@ from raftkv.kv.state.history import CompactedError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Couples, Members, NoList, Pairs
 
-# Limit: changes looked at in one slice of a read of the past, well below a millisecond.
+# Limit: changes examined per slice of a historical read; well below 1 ms.
 SLICE_CHANGES: Final = 8192
 
-# How the commands that list a whole collection would return it.
+# The result type of the command that lists a whole collection of each type.
 _SHAPES: Final[dict[type[Collection], type[list[object]]]] = {
     List: list,
     Set: Members,
@@ -40,10 +36,10 @@ _SHAPES: Final[dict[type[Collection], type[list[object]]]] = {
 
 
 def check_revision(keyspace: Keyspace, revision: int) -> None:
-    """Check that the store can be read as of a revision.
+    """Check that the store can be read at `revision`.
 
     Raises:
-        CommandError: It is compacted, or has not come yet, or this store was replaced.
+        CommandError: The revision is compacted or in the future, or the store was replaced.
     """
     history = keyspace.history
     if history.compacted > keyspace.revision:
@@ -61,20 +57,20 @@ def check_revision(keyspace: Keyspace, revision: int) -> None:
 
 
 def get(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     entry = keyspace.find(command[1])
     if keyspace.level == cluster_version.WITHOUT_HISTORY:
-        # What the oldest members answer is in their state hash.
-        return _described_of_old(entry)
+        # The oldest members return this form, and results are part of the state hash.
+        return _describe_legacy(entry)
     if entry is not None and isinstance(entry[0], Collection):
         charge(keyspace, entry[0].size * entry[0].width, entry[0].content_bytes)
-    return _described(entry, keyspace.log_time_ms)
+    return _describe(entry, keyspace.log_time_ms)
 
 
 def get_at(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """(key, revision)
+    """Operands: key, revision.
 
-    What the key had behind that revision; a deadline that has passed since changes nothing.
+    Returns the key as it was right after that revision, even if its deadline has passed since.
     """
     _, key, revision = command
     yield
@@ -82,32 +78,27 @@ def get_at(keyspace: Keyspace, command: Command) -> Generator[None, None, object
     newest = keyspace.revision
     while True:
         check_revision(keyspace, seen)
-        # And what came since the last slice, twice: else writes could outrun this for ever.
+        # Add twice the revisions since the last slice, so that writes cannot outrun this loop.
         limit = SLICE_CHANGES + 2 * (keyspace.revision - newest)
         newest = keyspace.revision
         changes = keyspace.history.stretch(seen, limit)
         for change in changes:
             if change[2] == key:
-                return _described(change[3])
+                return _describe(change[3])
         if len(changes) < limit:
-            return _described(keyspace.held(key))
+            return _describe(keyspace.held(key))
         seen = changes[-1][0]
         yield
 
 
-def _described(entry: Entry | None, now_ms: int = 0) -> object:
-    """Return value, revisions and type of an entry; nothing where there is none.
-
-    Args:
-        entry: Of a key.
-        now_ms: See `shown`.
-    """
+def _describe(entry: Entry | None, now_ms: int = 0) -> object:
+    """Return an entry's value, revisions and type, or nil. `now_ms` is as in `value_result`."""
     if entry is None:
         return NoList()
     value, _, create_revision, modify_revision, version = entry
     return Pairs(
         (
-            *(b"value", shown(value, now_ms)),
+            *(b"value", value_result(value, now_ms)),
             *(b"create_revision", create_revision),
             *(b"modify_revision", modify_revision),
             *(b"version", version),
@@ -116,8 +107,8 @@ def _described(entry: Entry | None, now_ms: int = 0) -> object:
     )
 
 
-def _described_of_old(entry: Entry | None) -> object:
-    """Return value and revisions of a string, as before there were types."""
+def _describe_legacy(entry: Entry | None) -> object:
+    """Return a string's value and revisions, in the format that predates the other types."""
     if entry is None:
         return NoList()
     _, _, create_revision, modify_revision, version = entry
@@ -131,15 +122,12 @@ def _described_of_old(entry: Entry | None) -> object:
     )
 
 
-def shown(value: Value, now_ms: int) -> object:
-    """Return a value as a result: bytes, or all elements in the order of the store.
-
-    As GET, HGETALL, LRANGE, SMEMBERS and ZRANGE WITHSCORES return them.
+def value_result(value: Value, now_ms: int) -> object:
+    """Return a whole value as GET, HGETALL, LRANGE, SMEMBERS or ZRANGE WITHSCORES would.
 
     Args:
-        value: Of a key.
-        now_ms: Log time for what is there now; 0 for what was there once, of which a
-            deadline that has passed since changes nothing.
+        value: The stored value.
+        now_ms: Log time for a current value; 0 for a past value, whose deadlines are ignored.
     """
     if type(value) is bytes:
         return value
@@ -153,7 +141,7 @@ def shown(value: Value, now_ms: int) -> object:
 
 
 def history(keyspace: Keyspace, _command: Command) -> object:
-    """()"""
+    """Operands: none."""
     held = keyspace.history
     return Pairs(
         (
@@ -168,9 +156,9 @@ def history(keyspace: Keyspace, _command: Command) -> object:
 
 
 def compact(keyspace: Keyspace, command: Command) -> object:
-    """(revision, revisions kept, bytes kept)
+    """Operands: revision, revisions to keep, bytes to keep.
 
-    Drops the changes up to `revision`; the bounds are those of the leader.
+    Drops the changes up to `revision`. The two retention limits are the leader's settings.
     """
     _, revision, revisions_kept, bytes_kept = command
     if min(revision, revisions_kept, bytes_kept) < 0:

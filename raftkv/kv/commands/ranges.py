@@ -1,11 +1,8 @@
-"""KV RANGE: keys in ascending order, as of one revision, a page at a time.
+"""KV RANGE: read keys in ascending order, as of one revision, one page at a time.
 
-A range is read at a revision: the present one, or an earlier one that the history still
-reaches. What has changed since is taken back in what is read, so that neither the slices
-of one page nor the pages of one range have to stop the writes between them.
-
-Same rules as `strings`: the docstring of a handler is the layout of its command behind
-the opcode. Called by `store` only. Tests: tests/unit/kv/commands/test_ranges.py.
+The revision is the current one, or an earlier one that the history still covers. The reader undoes
+later changes in its own copy of the result, so writes can continue between the slices of a page and
+between pages.
 """
 
 from __future__ import annotations
@@ -20,42 +17,42 @@ from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import PREFIXES_END, PREFIXES_START, prefix_in
 from raftkv.kv.catalog.opcodes import Command, Opcode, RangeReadFlag
 from raftkv.kv.commands.key_order import follow
-from raftkv.kv.commands.mvcc_reads import check_revision, shown
+from raftkv.kv.commands.mvcc_reads import check_revision, value_result
 from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.state.entries import Entry, value_bytes
 from raftkv.kv.state.history import Chunk
 from raftkv.kv.state.keyspace import BUCKET_COUNT, Keyspace
 from raftkv.types import Pairs
 
-# Limit: keys on one page, whatever LIMIT says.
+# Limit: keys per page, regardless of LIMIT.
 RANGE_KEYS_MAX: Final = 10_000
 # Limit: bytes of keys and values after which a page ends.
 RANGE_BYTES_MAX: Final = 1024 * 1024
-# Limit: keys looked at in one slice; about two milliseconds, half of it to begin the merge.
+# Limit: keys examined per slice; about 2 ms, half of which sets up the merge.
 SLICE_KEYS: Final = 384
-# Limit: changes taken back in one slice.
+# Limit: changes undone per slice.
 SLICE_CHANGES: Final = 1024
-# Limit: dead keys that a count looks at in one piece; where more wait for their removal,
-# it walks the range.
+# Limit: expired keys that a count subtracts in one step. If more are awaiting removal, the count
+# walks the range instead.
 DEAD_KEYS_MAX: Final = 4096
 
-# A first key, and the one after the last or nothing.
+# Inclusive start key and exclusive end key; an empty end is unbounded.
 _Span: TypeAlias = tuple[bytes, bytes]
 _Found: TypeAlias = list[tuple[bytes, Entry]]
 
 
 class _Past:
-    """What the store had at a revision where it has something else by now.
+    """The difference between the store at a past revision and the store now.
 
     Attributes:
-        spans: Start and end of each stretch of the range that lies in its database.
-        revision: The one in question.
-        seen: The revision up to which changes are taken back.
-        entries: What each key had that has changed since.
-        gone: Sorted lists of those keys that had something; a key may be in several.
-        count: How many more keys of the range there were.
-        now_ms: Log time at which it is read; 0 at an earlier revision: what was, was.
-        lost: Keys that are dead for their lease.
+        spans: The parts of the range that lie in its database.
+        revision: The revision being read.
+        seen: The revision up to which changes have been undone.
+        entries: The old entry of each key that has changed since; None if it did not exist.
+        gone: Sorted lists of the changed keys that did exist; a key may be in several.
+        count: Number of keys in the range then, minus the number now.
+        now_ms: Log time of the read; 0 for an explicit revision, where deadlines are ignored.
+        lost: Keys whose lease has expired.
     """
 
     def __init__(self, keyspace: Keyspace, wanted: int | None, spans: list[_Span]) -> None:
@@ -67,7 +64,7 @@ class _Past:
         self.entries: dict[bytes, Entry | None] = {}
         self.gone: list[list[bytes]] = []
         self.count = 0
-        # At present a key that waits for its removal is dead to everybody.
+        # A read of the current revision hides expired keys that await removal.
         self.now_ms = keyspace.log_time_ms if wanted is None else 0
         self.lost = keyspace.lost_keys() if wanted is None else frozenset()
 
@@ -76,23 +73,23 @@ class _Past:
         return any(start <= key and (not end or key < end) for start, end in self.spans)
 
     def has(self, key: bytes, entry: Entry) -> bool:
-        """Whether a key that has, or had, this entry is not dead."""
+        """Whether the key with this entry is live for this read."""
         return not 0 < entry[1] <= self.now_ms and key not in self.lost
 
     def follow(self, spare: int) -> Generator[None, None, None]:
-        """Take back what has changed up to now; nothing is missing until the caller yields.
+        """Undo all changes up to the current revision. The result is valid until the caller yields.
 
         Args:
-            spare: Changes to take back in a slice beyond its limit.
+            spare: Extra changes to undo per slice, on top of `SLICE_CHANGES`.
 
         Raises:
-            CommandError: The history does not reach the revision any more.
+            CommandError: The revision has been compacted.
         """
         keyspace = self._keyspace
         newest = keyspace.revision
         while True:
             check_revision(keyspace, self.revision)
-            # And what came since the last slice, twice: else writes could outrun this for ever.
+            # Add twice the revisions since the last slice, so that writes cannot outrun this loop.
             limit = SLICE_CHANGES + spare + 2 * (keyspace.revision - newest)
             newest = keyspace.revision
             changes = keyspace.history.stretch(self.seen, limit)
@@ -119,9 +116,9 @@ class _Past:
 
 
 def _spans(start: bytes, end: bytes, flags: int) -> list[_Span]:
-    """Cut a range down to the database in which it starts; an empty end means none.
+    """Clip a range to the database in which it starts; an empty end is unbounded.
 
-    The keys of database 0 lie on both sides of those of the others.
+    The keys of database 0 sort both before and after those of the other databases.
     """
     prefix = prefix_in(start)
     if not flags & RangeReadFlag.ONE_DATABASE:
@@ -137,14 +134,12 @@ def _spans(start: bytes, end: bytes, flags: int) -> list[_Span]:
 
 
 def key_range(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """(start, end or empty, limit, revision or nil, RangeReadFlag bits)
-
-    From `start` on, up to but without `end`, or to the last key where that is empty.
+    """Operands: start, exclusive end (empty: no end), limit, revision or nil, RangeReadFlag bits.
 
     Returns:
-        The number of keys with COUNT; else a map of the revision, 1 or 0 for whether there
-        is more, the key to go on from or nil, and the items: keys with KEYSONLY, else
-        arrays of key, value, create revision, modify revision and version.
+        With COUNT, the number of keys. Otherwise a map of `revision`, `more` (1 or 0), `next` (the
+        first key of the next page, or nil) and `items`. An item is a key with KEYSONLY, otherwise
+        an array of key, value, create revision, modify revision and version.
     """
     _, start, end, limit, wanted, flags = command
     yield
@@ -158,14 +153,13 @@ def key_range(keyspace: Keyspace, command: Command) -> Generator[None, None, obj
 
 
 def _page(keyspace: Keyspace, past: _Past, limit: int, flags: int) -> Generator[None, None, object]:
-    """Read one page."""
     items: list[object] = []
     size = 0
     position: bytes | None = b""
     following: bytes | None = None
     while position is not None and following is None:
         lists = yield from _lists(keyspace, past)
-        # One more than fits tells where the next page begins.
+        # Read one extra key, which is the start of the next page.
         room = min(limit - len(items) + 1, SLICE_KEYS)
         found, position = _walk(keyspace, past, lists, position, room)
         for key, entry in found:
@@ -187,19 +181,19 @@ def _page(keyspace: Keyspace, past: _Past, limit: int, flags: int) -> Generator[
 
 def _item(key: bytes, entry: Entry, now_ms: int) -> list[object]:
     value, _, create_revision, modify_revision, version = entry
-    return [key, shown(value, now_ms), create_revision, modify_revision, version]
+    return [key, value_result(value, now_ms), create_revision, modify_revision, version]
 
 
 def _count(keyspace: Keyspace, past: _Past) -> Generator[None, None, int]:
-    """Count the keys of a range, from the order where that is all it takes."""
+    """Count the keys of a range, by binary search where possible."""
     lists = yield from _lists(keyspace, past)
-    dead = keyspace.deadlines.bisect_left((past.now_ms + 1, b"")) if past.now_ms else 0
-    if dead <= DEAD_KEYS_MAX and not past.lost:
+    expired = keyspace.deadlines.bisect_left((past.now_ms + 1, b"")) if past.now_ms else 0
+    if expired <= DEAD_KEYS_MAX and not past.lost:
         count = past.count
         for keys in lists[:BUCKET_COUNT]:
             for start, end in past.spans:
                 count += (bisect_left(keys, end) if end else len(keys)) - bisect_left(keys, start)
-        due = [one[1] for one in islice(keyspace.deadlines, dead) if len(one) == 2]
+        due = [one[1] for one in islice(keyspace.deadlines, expired) if len(one) == 2]
         return count - sum(map(past.covers, due))
     count = 0
     position: bytes | None = b""
@@ -212,10 +206,10 @@ def _count(keyspace: Keyspace, past: _Past) -> Generator[None, None, int]:
 
 
 def _lists(keyspace: Keyspace, past: _Past) -> Generator[None, None, list[list[bytes]]]:
-    """Bring the order and the past to the present; both are right until the caller yields.
+    """Bring the sorted key lists and `past` up to date. Both are valid until the caller yields.
 
     Returns:
-        The sorted keys of each bucket, and behind them those of the past.
+        The sorted keys of each bucket, followed by the lists in `past.gone`.
     """
     spare = 0
     while True:
@@ -224,7 +218,7 @@ def _lists(keyspace: Keyspace, past: _Past) -> Generator[None, None, list[list[b
         yield from past.follow(spare)
         if keyspace.key_order is not None and keyspace.key_order[0] == keyspace.revision:
             return [*lists, *past.gone]
-        # Each went on while the other was behind: next time both can, in one slice.
+        # Each fell behind while the other caught up. Allow both to finish in one slice next time.
         spare = 2 * (keyspace.revision - newest)
 
 
@@ -235,17 +229,11 @@ def _walk(
     start: bytes,
     count: int,
 ) -> tuple[_Found, bytes | None]:
-    """Merge the lists from a key on.
-
-    Args:
-        keyspace: Of the store.
-        past: What is to be taken back.
-        lists: Sorted; together they have all keys of the range.
-        start: First key.
-        count: Keys to look at.
+    """Merge the sorted `lists`, which cover the range, and examine `count` keys from `start`.
 
     Returns:
-        Keys that there were, in order; and the next one to look at, if there is one.
+        The keys that existed at the revision of `past`, in order and with their entries; and the
+        next key to examine, if any.
     """
     found: _Found = []
     keys = chain.from_iterable(_merged(lists, max(start, low), high) for low, high in past.spans)
@@ -258,7 +246,7 @@ def _walk(
 
 
 def _merged(lists: list[list[bytes]], start: bytes, end: bytes) -> Iterator[bytes]:
-    """Yield the keys of sorted lists in order, each once; from `start` on, up to `end`."""
+    """Yield the distinct keys of sorted lists in order, from `start` up to but excluding `end`."""
     heap = []
     for number, keys in enumerate(lists):
         position = bisect_left(keys, start)

@@ -1,15 +1,12 @@
-"""Commands on the whole store: SCAN, KEYS, RANDOMKEY, counts, flush.
+"""Commands on the whole keyspace: SCAN, KEYS, RANDOMKEY, DBSIZE, FLUSHDB and control entries.
 
-Nothing here looks at a million keys in one piece. KEYS and COUNTKEYSINSLOT are
-generators which freeze a view up to their first yield, and then walk it and yield
-between slices. SCAN walks the
-buckets in order and each bucket in the order of a hash of its keys; its cursor
-is a position in that order, the same on every node, so a scan may go on at
-another node and behind a change of leader. A key that is there from begin to
-end of a scan is returned at least once, because its position never changes.
+KEYS and COUNTKEYSINSLOT are generators, so that a large keyspace does not block the node. They open
+a frozen view before their first yield, then walk it in slices.
 
-Same rules as `strings`: the docstring of a handler is the layout of its command
-behind the opcode.
+SCAN visits the buckets in order, and the keys of each bucket in the order of their CRC-32. The
+cursor is a position in that order, which is the same on every node, so a scan can continue on
+another node or after a change of leader. A key's position never changes, so a key that exists
+throughout a scan is returned at least once.
 """
 
 from __future__ import annotations
@@ -47,28 +44,28 @@ from raftkv.kv.state.keyspace import BUCKET_COUNT, SLOT_SHIFT, Keyspace
 
 SlicedHandler: TypeAlias = Callable[[Keyspace, Command], Generator[None, None, object]]
 
-# Limit: keys that one SCAN call returns or skips at most, whatever COUNT says.
+# Limit: keys that one SCAN call returns or skips, regardless of COUNT.
 SCAN_KEYS_MAX: Final = 10_000
 
-# Limit: keys whose hashes one SCAN call computes before it ends at a bucket's end: of a
-# million keys those of one bucket.
+# Limit: after hashing this many keys, a SCAN call stops at the end of the bucket. With a million
+# keys in the store, that is one bucket per call.
 SCAN_HASHED_KEYS_MAX: Final = 768
 
-# Limit: buckets whose order is kept for the next call, about 50 bytes a key.
+# Limit: buckets whose scan order is cached for the next call, at about 50 bytes per key.
 SCAN_ORDERS_MAX: Final = 32
 
-# Limit: keys looked at in one slice of a sliced read, to the end of a bucket: likewise.
+# Limit: keys examined per slice of a sliced read, rounded up to the end of a bucket.
 SLICE_KEYS: Final = 768
 _random_key_seeds: Final = count(1)
 
-# A cursor has 42 bits, so that clients which keep it as a float lose nothing.
+# A cursor has 42 bits, so that clients can store it as a float without loss.
 _HASH_BITS: Final = 32
 _HASH_MASK: Final = (1 << _HASH_BITS) - 1
 _RANDOM_TRIES: Final = 100
-# RANDOMKEY chooses among this many keys of a database, or among those that it has found after
-# looking at this many more of any database.
+# RANDOMKEY samples this many keys of the database. It settles for fewer once it has examined
+# `_SAMPLE_EXAMINED_MAX` keys of any database since the first hit.
 _SAMPLE_KEYS: Final = 32
-_SAMPLE_LOOKED_AT: Final = 8192
+_SAMPLE_EXAMINED_MAX: Final = 8192
 _OTHER_DATABASES: Final = tuple(map(prefix_of, range(1, DATABASES)))
 
 
@@ -97,20 +94,20 @@ def parse_scan(arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def scan(keyspace: Keyspace, command: Command) -> object:
-    """(cursor, pattern or nil, count, type name or nil)
+    """Operands: cursor, pattern or nil, count, type name or nil.
 
-    The server adds a function behind them where not all keys may be shown to a client; such a
-    command is in no log.
+    If the client may not see all keys, the server appends a filter function. Such a command never
+    enters the log.
 
     Returns:
         [next cursor as decimal text, keys]; the cursor is 0 at the end.
     """
-    _, cursor, pattern, count, wanted_type, *shown = command
+    _, cursor, pattern, count, wanted_type, *key_filter = command
     matches = None if pattern is None else compile_pattern(pattern)
-    hidden = _hidden(keyspace, pattern)
+    hidden = _hidden_prefixes(keyspace, pattern)
     number, first_hash = cursor >> _HASH_BITS, cursor & _HASH_MASK
     now_ms = keyspace.log_time_ms
-    has_lost = keyspace.leases.has_dead(keyspace.lease_time_ms)
+    lease_expired = keyspace.leases.has_dead(keyspace.lease_time_ms)
     found: list[bytes] = []
     room = min(count, SCAN_KEYS_MAX)
     hashed = 0
@@ -122,7 +119,7 @@ def scan(keyspace: Keyspace, command: Command) -> object:
             hashes, keys = _order_of(keyspace, number)
             first = bisect_left(hashes, first_hash)
             end = min(first + room, len(keys))
-            # Keys of equal hash go together: a cursor cannot point between them.
+            # Return keys with equal hashes together: a cursor cannot point between them.
             while 0 < end < len(keys) and hashes[end] == hashes[end - 1]:
                 end += 1
             room -= end - first
@@ -130,11 +127,11 @@ def scan(keyspace: Keyspace, command: Command) -> object:
                 key
                 for key in keys[first:end]
                 if not 0 < bucket[key][1] <= now_ms
-                and not (has_lost and keyspace.find(key) is None)
+                and not (lease_expired and keyspace.find(key) is None)
                 and (matches is None or matches(key))
                 and not (hidden and key.startswith(hidden))
                 and (wanted_type is None or type_name(bucket[key][0]).encode() == wanted_type)
-                and (not shown or shown[0](key))
+                and (not key_filter or key_filter[0](key))
             ]
             if end < len(keys):
                 first_hash = hashes[end]
@@ -144,11 +141,11 @@ def scan(keyspace: Keyspace, command: Command) -> object:
     return [b"%d" % position, found]
 
 
-def _hidden(keyspace: Keyspace, pattern: bytes | None) -> tuple[bytes, ...]:
-    """Return the beginnings of the names that a pattern must not find.
+def _hidden_prefixes(keyspace: Keyspace, pattern: bytes | None) -> tuple[bytes, ...]:
+    """Return the key prefixes that `pattern` must not match.
 
-    One with a database prefix stays in that database by itself. A reserved name that an earlier
-    release stored in database 0 is found only by a pattern that begins with `MARK`.
+    A pattern with a database prefix cannot match outside that database anyway. A reserved name that
+    an earlier release stored in database 0 is matched only by a pattern that starts with `MARK`.
     """
     pattern = pattern or b""
     if keyspace.databases is None or prefix_in(pattern):
@@ -157,7 +154,7 @@ def _hidden(keyspace: Keyspace, pattern: bytes | None) -> tuple[bytes, ...]:
 
 
 def _order_of(keyspace: Keyspace, number: int) -> tuple[list[int], list[bytes]]:
-    """Return the hashes and keys of a bucket in the order of a scan."""
+    """Return the hashes and keys of a bucket in scan order."""
     order = keyspace.orders.get(number)
     if order is None:
         bucket = keyspace.buckets[number]
@@ -175,15 +172,15 @@ def parse_pattern(arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """(pattern); and a function, as in `scan`"""
+    """Operands: pattern, then optionally a filter function as in `scan`."""
     found: list[bytes] = []
     view = keyspace.view()
-    looked_at = 0
+    examined = 0
     try:
         yield
         matches = compile_pattern(command[1])
-        hidden = _hidden(keyspace, command[1])
-        shown = command[2:]
+        hidden = _hidden_prefixes(keyspace, command[1])
+        key_filter = command[2:]
         now_ms = view.log_time_ms
         for _ in range(BUCKET_COUNT):
             bucket = view.take_next_held()
@@ -193,11 +190,11 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
                 if not 0 < entry[1] <= now_ms
                 and matches(key)
                 and not (hidden and key.startswith(hidden))
-                and (not shown or shown[0](key))
+                and (not key_filter or key_filter[0](key))
             ]
-            looked_at += len(bucket)
-            if looked_at >= SLICE_KEYS:
-                looked_at = 0
+            examined += len(bucket)
+            if examined >= SLICE_KEYS:
+                examined = 0
                 yield
     finally:
         view.close()
@@ -205,11 +202,11 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
 
 
 def count_keys_in_slot(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """(slot)"""
+    """Operands: slot."""
     slot = command[1]
     count = 0
     view = keyspace.view()
-    looked_at = 0
+    examined = 0
     try:
         yield
         now_ms = view.log_time_ms
@@ -220,9 +217,9 @@ def count_keys_in_slot(keyspace: Keyspace, command: Command) -> Generator[None, 
             for key, entry in bucket.items():
                 if (is_home or b"{" in key) and key_slot(key) == slot:
                     count += not 0 < entry[1] <= now_ms
-            looked_at += len(bucket)
-            if looked_at >= SLICE_KEYS:
-                looked_at = 0
+            examined += len(bucket)
+            if examined >= SLICE_KEYS:
+                examined = 0
                 yield
     finally:
         view.close()
@@ -235,10 +232,10 @@ def parse_random_key(_arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def random_key(keyspace: Keyspace, command: Command) -> object:
-    """(seed of 64 bits, database; 0 where it is missing)"""
+    """Operands: 64-bit seed, then optionally the database (default 0)."""
     state, *rest = command[1:]
     if rest or has_others(keyspace):
-        choose = _sampled_key if keyspace.level >= cluster_version.VERSION_4 else _random_key_of
+        choose = _sampled_key if keyspace.level >= cluster_version.VERSION_4 else _legacy_random_key
         return choose(keyspace, state, rest[0] if rest else 0)
     total = keyspace.entry_count()
     if not keyspace.key_count():
@@ -248,7 +245,7 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
         key = _key_at(keyspace, chosen % total)
         if keyspace.find(key) is not None:
             return key
-    # Nearly all keys are dead and wait for their removal: take the first live one.
+    # Nearly all keys are expired but not yet removed: take the first live one.
     for number in range(BUCKET_COUNT):
         for key in _order_of(keyspace, number)[1]:
             if keyspace.find(key) is not None:
@@ -257,11 +254,11 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
 
 
 def _sampled_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
-    """Return a random key of one database, out of those in some buckets from a random one on."""
+    """Return a random key of `database`, sampled from consecutive buckets at a random start."""
     state, first = next_random(seed)
     prefix = prefix_of(database)
     found: list[bytes] = []
-    looked_at = 0
+    examined = 0
     for step in range(BUCKET_COUNT):
         bucket = keyspace.buckets[(first + step) % BUCKET_COUNT]
         if database:
@@ -270,26 +267,26 @@ def _sampled_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
             keys = [key for key in bucket if not key.startswith(MARK)]
         found += [key for key in keys if keyspace.find(key) is not None]
         if found:
-            looked_at += len(bucket)
-            if len(found) >= _SAMPLE_KEYS or looked_at >= _SAMPLE_LOOKED_AT:
+            examined += len(bucket)
+            if len(found) >= _SAMPLE_KEYS or examined >= _SAMPLE_EXAMINED_MAX:
                 break
     return sorted(found)[next_random(state)[1] % len(found)] if found else None
 
 
-def _random_key_of(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
-    """Return a key of one database as entries below level 4 do; close seeds give the same."""
+def _legacy_random_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
+    """Choose a key as log entries before cluster version 4 do. Nearby seeds give the same key."""
     first = seed % BUCKET_COUNT
     for number in (*range(first, BUCKET_COUNT), *range(first)):
         keys = [key for key in keyspace.buckets[number] if database_of(key) == database]
-        living = sorted(key for key in keys if keyspace.find(key) is not None)
-        if living:
-            chosen: bytes = living[seed // BUCKET_COUNT % len(living)]
+        live = sorted(key for key in keys if keyspace.find(key) is not None)
+        if live:
+            chosen: bytes = live[seed // BUCKET_COUNT % len(live)]
             return chosen
     return None
 
 
 def _key_at(keyspace: Keyspace, position: int) -> bytes:
-    """Return one of the keys, counted through all buckets in the order of a scan."""
+    """Return the key at `position` in scan order, counting across all buckets."""
     for number, bucket in enumerate(keyspace.buckets):
         if position < len(bucket):
             return _order_of(keyspace, number)[1][position]
@@ -297,7 +294,7 @@ def _key_at(keyspace: Keyspace, position: int) -> bytes:
     raise AssertionError("there are fewer keys than counted")
 
 
-def _parse_nothing(opcode: Opcode) -> Parser:
+def _parse_no_arguments(opcode: Opcode) -> Parser:
     def parse(_arguments: list[bytes], _limits: Limits) -> Command:
         return (int(opcode),)
 
@@ -305,7 +302,10 @@ def _parse_nothing(opcode: Opcode) -> Parser:
 
 
 def dbsize(keyspace: Keyspace, command: Command) -> object:
-    """(database; 0 where it is missing; nil for all, with how many of their keys may expire)"""
+    """Operands: optionally the database (default 0).
+
+    With nil, returns [database, keys, expiring keys] for every non-empty database.
+    """
     counts = key_counts(keyspace)
     if len(command) > 1 and command[1] is None:
         return [
@@ -317,7 +317,7 @@ def dbsize(keyspace: Keyspace, command: Command) -> object:
 
 
 def parse_flush(arguments: list[bytes], _limits: Limits) -> Command:
-    """FLUSHALL [ASYNC | SYNC]; both free memory in slices, behind the answer."""
+    """FLUSHALL [ASYNC | SYNC]; both modes free the memory incrementally, after the reply."""
     if len(arguments) > 2 or (
         len(arguments) == 2 and arguments[1].upper() not in (b"ASYNC", b"SYNC")
     ):
@@ -328,7 +328,7 @@ def parse_flush(arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def flush(keyspace: Keyspace, command: Command) -> object:
-    """(database; all of them where it is missing)"""
+    """Operands: optionally the database (default: all databases)."""
     if len(command) > 1:
         flush_database(keyspace, command[1])
     elif keyspace.flush():
@@ -337,16 +337,16 @@ def flush(keyspace: Keyspace, command: Command) -> object:
 
 
 def checkpoint(keyspace: Keyspace, command: Command) -> object:
-    """()
+    """Notify the replica that a checkpoint was reached.
 
-    Changes nothing that is replicated: it only tells the replica where it is.
+    No operands; changes no replicated state.
     """
     keyspace.at_checkpoint = True
     return OK
 
 
 def limit_dataset(keyspace: Keyspace, command: Command) -> object:
-    """(bytes, 0 for no limit)"""
+    """Operands: `maxmemory` in bytes, 0 for no limit."""
     bytes_max = command[1]
     if bytes_max.__class__ is not int or bytes_max < 0:
         raise TypeError("a limit that is no number of bytes")
@@ -354,16 +354,16 @@ def limit_dataset(keyspace: Keyspace, command: Command) -> object:
     return OK
 
 
-def set_level(keyspace: Keyspace, command: Command) -> object:
-    """(level)
+def set_cluster_version(keyspace: Keyspace, command: Command) -> object:
+    """Operands: new cluster version.
 
     Raises:
-        ProtocolError: This version does not know what begins with it; the node must stop.
+        ProtocolError: This release does not support that version; the node must stop.
     """
-    (_, level) = command
-    if level > cluster_version.NEWEST:
-        raise ProtocolError(f"level {level} is not known to this version")
-    keyspace.level = max(keyspace.level, level)
+    (_, version) = command
+    if version > cluster_version.NEWEST:
+        raise ProtocolError(f"level {version} is not known to this version")
+    keyspace.level = max(keyspace.level, version)
     return OK
 
 
@@ -374,7 +374,7 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.FLUSH: flush,
     Opcode.CHECKPOINT: checkpoint,
     Opcode.LIMIT_DATASET: limit_dataset,
-    Opcode.SET_LEVEL: set_level,
+    Opcode.SET_LEVEL: set_cluster_version,
 }
 SLICED_HANDLERS: Final[dict[Opcode, SlicedHandler]] = {
     Opcode.KEYS: keys,
@@ -384,7 +384,7 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"KEYS": parse_pattern,
     b"SCAN": parse_scan,
     b"RANDOMKEY": parse_random_key,
-    b"DBSIZE": _parse_nothing(Opcode.DBSIZE),
+    b"DBSIZE": _parse_no_arguments(Opcode.DBSIZE),
     b"FLUSHDB": parse_flush,
     b"FLUSHALL": parse_flush,
 }

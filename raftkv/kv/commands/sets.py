@@ -1,10 +1,6 @@
-"""Sets: the value, and the commands on it, with the semantics of Redis 7.
+"""The set type and its commands, with the semantics of Redis 7.
 
-Same rules as `strings`: the docstring of a handler is the layout of its command
-behind the opcode, and part of the log format; validate wholly, then change under
-one new revision. The order of the members is that of the fields of a hash.
-
-`image_loader` makes the values of an image.
+Members are ordered in the same way as the fields of a hash.
 """
 
 from __future__ import annotations
@@ -47,13 +43,13 @@ from raftkv.kv.state.collection import (
 from raftkv.kv.state.keyspace import Entry, Keyspace
 from raftkv.types import Members
 
-# Up to this size Redis keeps a set of integers as such.
+# Redis reports a set of integers up to this size as `intset`.
 # Source: set-max-intset-entries in redis.conf of Redis 7.
 _INTSET_ENTRIES_MAX: Final = 512
 
 
 class Set(Collection):
-    """Members that are all different; `root` maps each to None."""
+    """A Redis set; `root` maps each member to None."""
 
     __slots__ = ()
 
@@ -64,23 +60,20 @@ class Set(Collection):
 
     @classmethod
     def empty(cls) -> Set:
-        """See `Collection`."""
         return cls({}, 0)
 
     @classmethod
     def of(cls, members: Iterable[bytes]) -> Set:
-        """Return the set of some members, in their order."""
+        """Build a set from `members`, in the given order."""
         root = dict_from_keys(members)
         return cls(persistent_map.updated({}, root), sum(map(len, root)))
 
     @property
     def size(self) -> int:
-        """See `Collection`."""
         return persistent_map.size_of(self.root)
 
     @property
     def encoding(self) -> bytes:
-        """See `Collection`."""
         if self.size > _INTSET_ENTRIES_MAX:
             return b"hashtable"
         integers = all(
@@ -89,11 +82,9 @@ class Set(Collection):
         return b"intset" if integers else b"hashtable"
 
     def elements(self) -> Iterator[Part]:
-        """See `Collection`."""
         return map(list, persistent_map.leaves(self.root))
 
     def extended(self, part: Part) -> Set:
-        """See `Collection`."""
         if not all(type(item) is bytes for item in part):
             raise TypeError("a member of a set is not bytes")
         size = self.size
@@ -103,7 +94,6 @@ class Set(Collection):
         return Set(root, self.content_bytes + sum(map(len, part)))
 
     def has(self, member: bytes) -> bool:
-        """Whether it is a member."""
         return member in persistent_map.leaf_of(self.root, member)
 
     def members(self) -> list[bytes]:
@@ -120,7 +110,7 @@ class Set(Collection):
         )
 
     def without(self, members: list[bytes]) -> Set:
-        """Return the set without some different members that it has."""
+        """Return the set without `members`, which must be distinct and present."""
         gone_bytes = sum(map(len, members))
         return Set(persistent_map.without(self.root, members), self.content_bytes - gone_bytes)
 
@@ -129,7 +119,7 @@ _EMPTY: Final = Set.empty()
 
 
 def set_of(entry: Entry | None) -> Set:
-    """Return the value of a set's entry; an empty one where there is no key.
+    """Return the set in `entry`; an empty set for a missing key.
 
     Raises:
         CommandError: The key holds another type.
@@ -146,7 +136,7 @@ def set_of(entry: Entry | None) -> Set:
 
 
 def sadd(keyspace: Keyspace, command: Command) -> object:
-    """(key, member, ...)"""
+    """Operands: key, member, ..."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
@@ -157,7 +147,7 @@ def sadd(keyspace: Keyspace, command: Command) -> object:
 
 
 def srem(keyspace: Keyspace, command: Command) -> object:
-    """(key, member, ...)"""
+    """Operands: key, member, ..."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
@@ -177,7 +167,7 @@ def parse_spop(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def spop(keyspace: Keyspace, command: Command) -> object:
-    """(key, count or nil), chosen by the seed of the batch"""
+    """Operands: key, count or nil. The batch's seed determines which members are popped."""
     _, key, count = command
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
@@ -203,49 +193,49 @@ def parse_smove(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def smove(keyspace: Keyspace, command: Command) -> object:
-    """(source, target, member)"""
+    """Operands: source, target, member."""
     _, source, target, member = command
     source_entry = keyspace.find_for_write(source)
     if source_entry is None:
         return 0
     before = set_of(source_entry)
     target_entry = keyspace.find_for_write(target)
-    there = set_of(target_entry)
+    destination = set_of(target_entry)
     if not before.has(member):
         return 0
     if source != target:
         change(keyspace, source, source_entry, before.without([member]))
-        if not there.has(member):
-            added = there.updated([member])
+        if not destination.has(member):
+            added = destination.updated([member])
             change(keyspace, target, target_entry, added, keyspace.revision)
     return 1
 
 
 def sismember(keyspace: Keyspace, command: Command) -> object:
-    """(key, member)"""
+    """Operands: key, member."""
     return int(set_of(keyspace.find(command[1])).has(command[2]))
 
 
 def smismember(keyspace: Keyspace, command: Command) -> object:
-    """(key, member, ...)"""
+    """Operands: key, member, ..."""
     value = set_of(keyspace.find(command[1]))
     return [int(value.has(member)) for member in command[2:]]
 
 
 def smembers(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     value = set_of(keyspace.find(command[1]))
     charge(keyspace, value.size, value.content_bytes)
     return Members(value.members())
 
 
 def scard(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     return set_of(keyspace.find(command[1])).size
 
 
 def srandmember(keyspace: Keyspace, command: Command) -> object:
-    """(key, count or nil, 0, seed of 64 bits)"""
+    """Operands: key, count or nil, 0 (unused), 64-bit seed."""
     _, key, count, _, seed = command
     value = set_of(keyspace.find(key))
     size = value.size
@@ -259,9 +249,9 @@ def srandmember(keyspace: Keyspace, command: Command) -> object:
 
 
 def sscan(keyspace: Keyspace, command: Command) -> object:
-    """(key, cursor, pattern or nil, count, error text or nil)
+    """Operands: key, cursor, pattern or nil, count, error text or nil.
 
-    The error is that of bad options, which count only if there is such a key.
+    The error text reports invalid options, and is raised only if the key exists.
     """
     return list(scan_page(set_of(keyspace.find(command[1])).root, command))
 
@@ -270,7 +260,7 @@ def sscan(keyspace: Keyspace, command: Command) -> object:
 
 
 def _intersection(sets: list[Set], limit: int = 0) -> list[bytes]:
-    """Return the members of all sets, in the order of the smallest; at most `limit`, if not 0."""
+    """Return the common members, in the order of the smallest set; at most `limit` (0: all)."""
     smallest, *others = sorted(_distinct(sets), key=lambda one: one.size)
     found: list[bytes] = []
     for member, _ in persistent_map.items(smallest.root):
@@ -292,7 +282,7 @@ def _union(sets: list[Set]) -> dict[bytes, None]:
 def _difference(sets: list[Set]) -> list[bytes]:
     members = sets[0].members()
     others = _distinct(sets[1:])
-    # Whichever takes fewer steps: the union of the others, or looking in each of them.
+    # Build the union of the other sets or probe each of them, whichever takes fewer steps.
     if sum(other.size for other in others) < len(members) * len(others):
         unwanted = _union(others)
         return [member for member in members if member not in unwanted]
@@ -312,17 +302,17 @@ def _sets(keyspace: Keyspace, keys: Iterable[bytes]) -> list[Set]:
 
 
 def sinter(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)"""
+    """Operands: key, ..."""
     return _members(keyspace, _intersection(_sets(keyspace, command[1:])))
 
 
 def sunion(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)"""
+    """Operands: key, ..."""
     return _members(keyspace, list(_union(_sets(keyspace, command[1:]))))
 
 
 def sdiff(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)"""
+    """Operands: key, ..."""
     return _members(keyspace, _difference(_sets(keyspace, command[1:])))
 
 
@@ -344,24 +334,24 @@ def parse_sintercard(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def sintercard(keyspace: Keyspace, command: Command) -> object:
-    """(limit or 0, key, ...)"""
+    """Operands: limit or 0, key, ..."""
     return len(_intersection(_sets(keyspace, command[2:]), command[1]))
 
 
 def sinterstore(keyspace: Keyspace, command: Command) -> object:
-    """(target, key, ...)"""
+    """Operands: target, key, ..."""
     members = _intersection(_sets(keyspace, command[2:]))
     return store_result(keyspace, command[1], Set.of(members))
 
 
 def sunionstore(keyspace: Keyspace, command: Command) -> object:
-    """(target, key, ...)"""
+    """Operands: target, key, ..."""
     members = _union(_sets(keyspace, command[2:]))
     return store_result(keyspace, command[1], Set.of(members))
 
 
 def sdiffstore(keyspace: Keyspace, command: Command) -> object:
-    """(target, key, ...)"""
+    """Operands: target, key, ..."""
     members = _difference(_sets(keyspace, command[2:]))
     return store_result(keyspace, command[1], Set.of(members))
 

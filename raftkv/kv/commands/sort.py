@@ -1,11 +1,8 @@
-"""SORT: the elements of a list, set or sorted set in an order, or what they lead to.
+"""SORT and SORT_RO, for lists, sets and sorted sets.
 
-The order is total, so that all nodes agree: elements of equal weight are in the order of
-their bytes. With BY and GET other keys are read, whose names come of a pattern and an
-element; each is looked up alone, and one that is not there counts for nothing.
-
-Same rules as `strings`: the docstring of a handler is the layout of its command behind
-the opcode, and part of the log format.
+The order is total, so that all nodes agree: elements of equal weight are ordered bytewise. BY and
+GET read other keys, whose names are built from a pattern and an element. Each is looked up
+separately; a missing one yields weight 0 or nil.
 """
 
 from __future__ import annotations
@@ -38,10 +35,10 @@ from raftkv.kv.state.keyspace import Entry, Keyspace
 NOT_A_SCORE: Final = "ERR One or more scores can't be converted into double"
 # The pattern that stands for the element itself.
 _ITSELF: Final = b"#"
-# What strtod() skips.
+# The leading whitespace that strtod() skips.
 _BLANKS: Final = b" \t\n\v\f\r"
-# Words of each option.
-_OPTION_WORDS: Final = {
+# Number of arguments of each option, including its name.
+_OPTION_LENGTHS: Final = {
     b"ASC": 1, b"DESC": 1, b"ALPHA": 1, b"LIMIT": 3, b"BY": 2, b"GET": 2, b"STORE": 2,
 }  # fmt: skip
 
@@ -63,10 +60,10 @@ def _parse_sort(*, may_store: bool) -> Parser:
         position = 2
         while position < len(arguments):
             option = arguments[position].upper()
-            end = position + _OPTION_WORDS.get(option, len(arguments))
+            end = position + _OPTION_LENGTHS.get(option, len(arguments))
             if end > len(arguments) or (option == b"STORE" and not may_store):
                 raise CommandError(SYNTAX_ERROR)
-            words = arguments[position + 1 : end]
+            args = arguments[position + 1 : end]
             if option == b"ASC":
                 flags &= ~SortFlag.DESCENDING
             elif option == b"DESC":
@@ -74,16 +71,16 @@ def _parse_sort(*, may_store: bool) -> Parser:
             elif option == b"ALPHA":
                 flags |= SortFlag.ALPHA
             elif option == b"LIMIT":
-                first, count = map(integer_argument, words)
+                first, count = map(integer_argument, args)
             elif option == b"STORE":
-                check_key(words[0], limits)
-                target = words[0]
+                check_key(args[0], limits)
+                target = args[0]
             else:
-                check_value(words[0], limits)
+                check_value(args[0], limits)
                 if option == b"BY":
-                    by = words[0]
+                    by = args[0]
                 else:
-                    patterns.append(words[0])
+                    patterns.append(args[0])
             position = end
         rest = (arguments[1], int(flags), by, first, count, *patterns)
         if target is None:
@@ -94,23 +91,23 @@ def _parse_sort(*, may_store: bool) -> Parser:
 
 
 def sort(keyspace: Keyspace, command: Command) -> object:
-    """(key, SortFlag bits, BY pattern or nil, first, count or -1, GET pattern, ...)"""
+    """Operands: key, SortFlag bits, BY pattern or nil, offset, count or -1, GET patterns."""
     return _rows(keyspace, command[1:], stores=False)
 
 
 def sort_store(keyspace: Keyspace, command: Command) -> object:
-    """(target, then as SORT)"""
+    """Operands: target, then the operands of SORT."""
     rows = _rows(keyspace, command[2:], stores=True)
     found = [b"" if row is None else row for row in rows]
     return store_result(keyspace, command[1], List.empty().replaced(0, 0, found))
 
 
-def _rows(keyspace: Keyspace, words: Command, *, stores: bool) -> list[bytes | None]:
-    """Return the elements in their order, or for each what the GET patterns lead to.
+def _rows(keyspace: Keyspace, args: Command, *, stores: bool) -> list[bytes | None]:
+    """Return the sorted elements or, with GET, the values that the patterns select for each.
 
     Source: sortCommandGeneric() of Redis 7.
     """
-    key, flags, by, first, count, *patterns = words
+    key, flags, by, first, count, *patterns = args
     entry = keyspace.find(key)
     elements = _elements_of(entry)
     size = len(elements)
@@ -119,7 +116,7 @@ def _rows(keyspace: Keyspace, words: Command, *, stores: bool) -> list[bytes | N
     if by is None or b"*" in by:
         elements = _sorted(keyspace, elements, by, flags)
     elif is_set and stores:
-        # Nothing may be stored in an order that says nothing.
+        # A set has no defined order, and a stored result must have one.
         elements = _sorted(keyspace, elements, None, flags | SortFlag.ALPHA)
     elif flags & SortFlag.DESCENDING and not is_set:
         elements.reverse()
@@ -145,7 +142,7 @@ def _elements_of(entry: Entry | None) -> list[bytes]:
 
 
 def _sorted(keyspace: Keyspace, elements: list[bytes], by: bytes | None, flags: int) -> list[bytes]:
-    """Sort elements by themselves, or by the values that a pattern leads to."""
+    """Sort elements by their own value, or by the values that the `by` pattern selects."""
     weights: list[bytes | None] = list(elements)
     if by is not None:
         weights = [look_up(keyspace, by, element) for element in elements]
@@ -155,7 +152,7 @@ def _sorted(keyspace: Keyspace, elements: list[bytes], by: bytes | None, flags: 
     elif by is None:
         ordered = in_order(elements)
     else:
-        # What leads nowhere comes first.
+        # Elements with a missing weight sort first.
         rows = (
             (weight is not None, weight or b"", element)
             for weight, element in zip(weights, elements, strict=True)
@@ -167,7 +164,7 @@ def _sorted(keyspace: Keyspace, elements: list[bytes], by: bytes | None, flags: 
 
 
 def _score(weight: bytes) -> float:
-    """Read a number as strtod() does, up to a NUL; nothing at all counts as 0."""
+    """Parse a number as strtod() does, up to the first NUL; an empty string is 0."""
     text = weight.split(b"\0", 1)[0]
     if not text:
         return 0.0
@@ -178,12 +175,9 @@ def _score(weight: bytes) -> float:
 
 
 def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
-    """Return the string, or the field of a hash, that a pattern and an element name.
+    """Return the string or hash field that `pattern` selects for `element`.
 
-    Args:
-        keyspace: Where to look.
-        pattern: With `*` for the element, and perhaps `->field` behind it.
-        element: Any bytes.
+    The first `*` in the pattern stands for the element. A trailing `->field` selects a hash field.
     """
     if pattern == _ITSELF:
         return element
@@ -193,7 +187,7 @@ def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
     postfix, _, field = rest.partition(b"->")
     key = prefix + element + (postfix if field else rest)
     if prefix_in(key) != prefix_in(prefix) and keyspace.level >= cluster_version.VERSION_4:
-        return None  # In database 0, the element has spelled the prefix of another one.
+        return None  # In database 0, the element supplied another database's prefix.
     entry = keyspace.find(key)
     if entry is None:
         return None

@@ -1,9 +1,7 @@
-"""Unions, intersections and differences of sorted sets, as in Redis 7.
+"""Union, intersection and difference of sorted sets, as in Redis 7.
 
-Sets count as sorted sets whose scores are all 1. Scores are added in the order
-of the sizes of the sets, as in Redis, because sums of floats depend on it.
-
-Same rules as `strings`.
+A plain set counts as a sorted set whose scores are all 1. Scores are added from the smallest set to
+the largest, as in Redis, because floating-point sums depend on the order.
 """
 
 from __future__ import annotations
@@ -38,13 +36,13 @@ _AGGREGATES: Final = {one.name.encode(): int(one) for one in Aggregate}
 
 
 class Source(NamedTuple):
-    """One of the sets that are combined."""
+    """An input set and its weight."""
 
     value: SortedSet | Set
     weight: float
 
     def score(self, member: bytes) -> float | None:
-        """Return the score of a member in the result, None if it has no such member."""
+        """Return a member's weighted score, or None if it is not in this set."""
         value = self.value
         if type(value) is SortedSet:
             score = value.get(member)
@@ -52,7 +50,7 @@ class Source(NamedTuple):
         return self.weight if value.has(member) else None  # type: ignore[union-attr]
 
     def scores(self) -> Iterator[tuple[bytes, float]]:
-        """Yield the members and their scores in the result."""
+        """Yield each member with its weighted score."""
         if type(self.value) is SortedSet:
             for leaf in persistent_list.leaves(self.value.order):
                 for score, member in leaf:
@@ -67,7 +65,7 @@ class Source(NamedTuple):
 
 
 def _sources(keyspace: Keyspace, keys: tuple[bytes, ...], weights: list[float]) -> list[Source]:
-    """Look up the sets; all must be of the right type, before anything else is looked at."""
+    """Look up the input sets. Type errors take precedence over errors in the options."""
     sources = []
     for key, weight in zip(keys, weights, strict=True):
         entry = keyspace.find(key)
@@ -114,7 +112,7 @@ def _intersection(sources: list[Source], aggregate: int, limit: int = 0) -> dict
 def _difference(sources: list[Source], _aggregate: int) -> dict[bytes, float]:
     first, *others = sources
     others = list({other.value: other for other in others}.values())
-    # Whichever takes fewer steps: the union of the others, or looking in each of them.
+    # Build the union of the other sets or probe each of them, whichever takes fewer steps.
     if sum(other.value.size for other in others) < first.value.size * len(others):
         unwanted = {
             member for other in others for member, _ in persistent_map.items(other.value.root)
@@ -138,7 +136,7 @@ _OPERATIONS: Final = {
 
 
 def _combined(keyspace: Keyspace, command: Command) -> dict[bytes, float]:
-    """Carry out the part of a command that behind its target, or `with scores`, is the same."""
+    """Compute the result for `combine` and `combine_and_store`; ignores the first operand."""
     opcode, _, aggregate, error_text, count = command[:5]
     keys, weights = command[5 : 5 + count], command[5 + count :]
     read = [parse_double(text) for text in weights] or [1.0] * count
@@ -154,7 +152,7 @@ def _combined(keyspace: Keyspace, command: Command) -> dict[bytes, float]:
 
 
 def _parse_combination(opcode: Opcode, name: str) -> Parser:
-    """Return a parser for ZUNION, ZINTER, ZDIFF and the forms that store.
+    """Return a parser for ZUNION, ZINTER, ZDIFF or one of their STORE variants.
 
     Source: zunionInterDiffGenericCommand() of Redis 7.
     """
@@ -170,7 +168,7 @@ def _parse_combination(opcode: Opcode, name: str) -> Parser:
             )
             error_text = None
         except CommandError as error:
-            # Redis looks at the options only if the keys are of the right types.
+            # Redis validates the options only if the keys have the right types.
             weights, aggregate, with_scores = [], int(Aggregate.SUM), 0
             error_text = error.message.encode()
         if stores:
@@ -184,7 +182,7 @@ def _parse_combination(opcode: Opcode, name: str) -> Parser:
 def _input_keys(
     arguments: list[bytes], position: int, name: str, limits: Limits
 ) -> tuple[list[bytes], int]:
-    """Read the number of keys and the keys; return them and the position behind."""
+    """Parse `numkeys key ...`; return the keys and the position after them."""
     count = integer_argument(arguments[position])
     if count < 1:
         raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
@@ -198,21 +196,21 @@ def _input_keys(
 
 
 def _options(
-    words: list[bytes], count: int, *, stores: bool, only_scores: bool
+    args: list[bytes], count: int, *, stores: bool, only_scores: bool
 ) -> tuple[list[bytes], int, int]:
-    """Read WEIGHTS, AGGREGATE and WITHSCORES."""
+    """Parse WEIGHTS, AGGREGATE and WITHSCORES."""
     weights: list[bytes] = []
     aggregate, with_scores = int(Aggregate.SUM), 0
     position = 0
-    while position < len(words):
-        option, left = words[position].upper(), len(words) - position - 1
+    while position < len(args):
+        option, left = args[position].upper(), len(args) - position - 1
         if option == b"WEIGHTS" and not only_scores and left >= count:
-            weights = words[position + 1 : position + 1 + count]
+            weights = args[position + 1 : position + 1 + count]
             if any(parse_double(weight) is None for weight in weights):
                 raise CommandError(NOT_A_WEIGHT)
             position += 1 + count
         elif option == b"AGGREGATE" and not only_scores and left:
-            chosen = _AGGREGATES.get(words[position + 1].upper())
+            chosen = _AGGREGATES.get(args[position + 1].upper())
             if chosen is None:
                 raise CommandError(SYNTAX_ERROR)
             aggregate = chosen
@@ -226,10 +224,10 @@ def _options(
 
 
 def combine(keyspace: Keyspace, command: Command) -> object:
-    """(1 with scores else 0, Aggregate, error text or nil, number of keys, key, ..., weight, ...)
+    """Operands: WITHSCORES (0 or 1), Aggregate, error text or nil, numkeys, keys, weights.
 
-    The error is that of bad options, which count only if the types are right. Weights
-    are text; there are none, or as many as keys.
+    The error text reports invalid options, and is raised only if the types are right. Weights are
+    text; there is either one per key or none.
     """
     scores = _combined(keyspace, command)
     charge(keyspace, 2 * len(scores), sum(map(len, scores)))
@@ -238,7 +236,7 @@ def combine(keyspace: Keyspace, command: Command) -> object:
 
 
 def combine_and_store(keyspace: Keyspace, command: Command) -> object:
-    """(target, Aggregate, error text or nil, number of keys, key, ..., weight, ...)"""
+    """Operands: target, Aggregate, error text or nil, numkeys, keys, weights."""
     return store_result(keyspace, command[1], SortedSet.of(_combined(keyspace, command)))
 
 
@@ -258,7 +256,7 @@ def parse_zintercard(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def zintercard(keyspace: Keyspace, command: Command) -> object:
-    """(limit or 0, error text or nil, key, ...)"""
+    """Operands: limit or 0, error text or nil, key, ..."""
     _, limit, error_text, *keys = command
     sources = _sources(keyspace, tuple(keys), [1.0] * len(keys))
     if error_text is not None:

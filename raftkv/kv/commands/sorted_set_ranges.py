@@ -1,10 +1,8 @@
-"""Ranges of sorted sets: by rank, by score and by name, as in Redis 7.
+"""Range commands on sorted sets, by rank, by score and lexicographic, as in Redis 7.
 
-A bound is in the log as the client wrote it, and read with the functions here,
-which the parsers use to refuse bad ones. In every command the lower bound comes
-first. Names are only in order among members of one score, as in Redis.
-
-Same rules as `strings`.
+Score and lexicographic bounds are logged as the client wrote them. Parsers validate them with the
+same functions that handlers use to read them. The lower bound is always the first operand. As in
+Redis, lexicographic ranges are meaningful only among members with equal scores.
 """
 
 from __future__ import annotations
@@ -33,23 +31,22 @@ from raftkv.kv.state.collection import change, charge, positions_of, store_resul
 from raftkv.kv.state.keyspace import Keyspace
 
 NOT_A_SCORE_RANGE: Final = "ERR min or max is not a float"
-NOT_A_NAME_RANGE: Final = "ERR min or max not valid string range item"
-LIMIT_OF_RANKS: Final = (
+NOT_A_LEX_RANGE: Final = "ERR min or max not valid string range item"
+LIMIT_WITH_RANKS: Final = (
     "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
 )
-SCORES_OF_NAMES: Final = "ERR syntax error, WITHSCORES not supported in combination with BYLEX"
+WITHSCORES_WITH_BYLEX: Final = (
+    "ERR syntax error, WITHSCORES not supported in combination with BYLEX"
+)
 
 _NAME: Final = itemgetter(1)
 
 
 def score_bound(text: bytes) -> tuple[float, bool]:
-    """Read a bound of a range of scores.
-
-    Returns:
-        The score, and whether it is itself outside.
+    """Parse a score bound into (score, whether it is exclusive).
 
     Raises:
-        CommandError: It is not a score.
+        CommandError: The bound is not a float.
     """
     excluded = text.startswith(b"(")
     score = parse_c_double(text[1:] if excluded else text)
@@ -58,24 +55,24 @@ def score_bound(text: bytes) -> tuple[float, bool]:
     return score, excluded
 
 
-def name_bound(text: bytes) -> tuple[bytes | None, bool]:
-    """Read a bound of a range of names.
+def lex_bound(text: bytes) -> tuple[bytes | None, bool]:
+    """Parse a lexicographic bound.
 
     Returns:
-        The name, and whether it is itself outside; or None and whether it is the highest.
+        (member, whether it is exclusive); (None, False) for `-` and (None, True) for `+`.
 
     Raises:
-        CommandError: It is not `[name`, `(name`, `-` or `+`.
+        CommandError: The bound is not `[member`, `(member`, `-` or `+`.
     """
     if text in (b"-", b"+"):
         return None, text == b"+"
     if text[:1] not in (b"(", b"["):
-        raise CommandError(NOT_A_NAME_RANGE)
+        raise CommandError(NOT_A_LEX_RANGE)
     return text[1:], text.startswith(b"(")
 
 
 def _score_rank(value: SortedSet, text: bytes, *, upper: bool) -> int:
-    """Return the first rank inside, or with `upper` the first one behind."""
+    """Return the first rank inside the bound or, with `upper`, the first rank past it."""
     score, excluded = score_bound(text)
     if upper is not excluded:
         if score == inf:
@@ -84,37 +81,37 @@ def _score_rank(value: SortedSet, text: bytes, *, upper: bool) -> int:
     return persistent_list.rank_of(value.order, (score,))
 
 
-def _name_rank(value: SortedSet, text: bytes, level: int, *, upper: bool) -> int:
-    """Return the first rank inside, or with `upper` the first one behind."""
-    name, flag = name_bound(text)
+def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> int:
+    """Return the first rank inside the bound or, with `upper`, the first rank past it."""
+    name, flag = lex_bound(text)
     if name is None:
         return value.size if flag else 0
     if upper is not flag:
-        name += b"\0"  # the lowest name behind it
+        name += b"\0"  # the next possible member
     order = value.order
-    if level < cluster_version.VERSION_4:
+    if version < cluster_version.VERSION_4:
         return persistent_list.rank_of(order, name, key=_NAME)
-    # Where scores differ, names are in no order, and the result depends on which of them are
-    # looked at. So they are chosen by rank alone: the tree is cut differently on each node.
+    # If scores differ, members are not sorted, and the result depends on which ones the search
+    # probes. Probe by rank only, because the shape of the tree differs between nodes.
     return bisect_left(
         range(value.size), name, key=lambda at: persistent_list.element_at(order, at)[1]
     )
 
 
-def _ranks(value: SortedSet, kind: int, low: Any, high: Any, level: int) -> tuple[int, int]:
-    """Return the first rank of a range and the one behind the last; equal when it is empty."""
+def _ranks(value: SortedSet, kind: int, low: Any, high: Any, version: int) -> tuple[int, int]:
+    """Return a range as slice bounds of ranks, which are equal if it is empty."""
     if kind == RangeKind.RANK:
         return positions_of(low, high, value.size)
     if kind == RangeKind.SCORE:
         first, end = _score_rank(value, low, upper=False), _score_rank(value, high, upper=True)
     else:
-        first = _name_rank(value, low, level, upper=False)
-        end = _name_rank(value, high, level, upper=True)
+        first = _lex_rank(value, low, version, upper=False)
+        end = _lex_rank(value, high, version, upper=True)
     return (first, end) if first < end else (0, 0)
 
 
 class _Form(NamedTuple):
-    """What the name of a command says about its range; None where an option may say it."""
+    """The range options that a command's name implies; None leaves the choice to an option."""
 
     kind: RangeKind | None = None
     reverse: bool | None = None
@@ -129,8 +126,8 @@ class _Range(NamedTuple):
     limit: int
 
 
-def _options(words: list[bytes], form: _Form) -> _Range:
-    """Read what is behind the bounds.
+def _options(args: list[bytes], form: _Form) -> _Range:
+    """Parse the options that follow the bounds.
 
     Source: zrangeGenericCommand() of Redis 7.
     """
@@ -138,13 +135,13 @@ def _options(words: list[bytes], form: _Form) -> _Range:
     with_scores = False
     offset, limit = 0, -1
     position = 0
-    while position < len(words):
-        option = words[position].upper()
+    while position < len(args):
+        option = args[position].upper()
         if option == b"WITHSCORES" and not form.stores:
             with_scores = True
-        elif option == b"LIMIT" and len(words) - position > 2:
-            offset = integer_argument(words[position + 1])
-            limit = integer_argument(words[position + 2])
+        elif option == b"LIMIT" and len(args) - position > 2:
+            offset = integer_argument(args[position + 1])
+            limit = integer_argument(args[position + 2])
             position += 2
         elif option == b"REV" and reverse is None:
             reverse = True
@@ -157,17 +154,17 @@ def _options(words: list[bytes], form: _Form) -> _Range:
         position += 1
     kind = kind or RangeKind.RANK
     if limit != -1 and kind == RangeKind.RANK:
-        raise CommandError(LIMIT_OF_RANKS)
+        raise CommandError(LIMIT_WITH_RANKS)
     if with_scores and kind == RangeKind.NAME:
-        raise CommandError(SCORES_OF_NAMES)
+        raise CommandError(WITHSCORES_WITH_BYLEX)
     return _Range(kind, bool(reverse), with_scores, offset, limit)
 
 
 def _bounds(kind: RangeKind, low: bytes, high: bytes, limits: Limits) -> tuple[Any, Any]:
-    """Read ranks as numbers; check other bounds and leave them as they are."""
+    """Parse rank bounds into integers; validate other bounds and return them unchanged."""
     if kind == RangeKind.RANK:
         return integer_argument(low), integer_argument(high)
-    check = score_bound if kind == RangeKind.SCORE else name_bound
+    check = score_bound if kind == RangeKind.SCORE else lex_bound
     for bound in (low, high):
         check_value(bound, limits)
         check(bound)
@@ -192,11 +189,11 @@ def _parse_range(form: _Form) -> Parser:
     return parse
 
 
-def _selected(value: SortedSet, command: Command, level: int) -> tuple[int, int]:
-    """Return the ranks of `(kind, flags, low, high, offset, limit)`."""
+def _selected(value: SortedSet, command: Command, version: int) -> tuple[int, int]:
+    """Return the slice bounds of ranks that `(kind, flags, low, high, offset, limit)` selects."""
     kind, flags, low, high, offset, limit = command
     reverse = flags & RangeFlag.REVERSE
-    first, end = _ranks(value, kind, low, high, level)
+    first, end = _ranks(value, kind, low, high, version)
     if kind == RangeKind.RANK:
         return (value.size - end, value.size - first) if reverse and end else (first, end)
     if offset < 0 or offset >= end - first:
@@ -211,9 +208,9 @@ def _selected(value: SortedSet, command: Command, level: int) -> tuple[int, int]
 
 
 def zrange(keyspace: Keyspace, command: Command) -> object:
-    """(key, RangeKind, RangeFlag bits, low, high, offset, most members or -1)
+    """Operands: key, RangeKind, RangeFlag bits, low, high, offset, limit or -1.
 
-    Ranks are integers, other bounds text; with REVERSE ranks count from the highest.
+    Rank bounds are integers, other bounds are text. With REVERSE, ranks count from the highest.
     """
     value = sorted_set_of(keyspace.find(command[1]))
     first, end = _selected(value, command[2:], keyspace.level)
@@ -230,7 +227,7 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
 
 
 def zrangestore(keyspace: Keyspace, command: Command) -> object:
-    """(target, source, RangeKind, RangeFlag bits, low, high, offset, most members or -1)"""
+    """Operands: target, source, RangeKind, RangeFlag bits, low, high, offset, limit or -1."""
     value = sorted_set_of(keyspace.find(command[2]))
     ranked: list[Ranked] = value.part(*_selected(value, command[3:], keyspace.level))
     chosen = SortedSet.of({member: score for score, member in ranked})
@@ -247,14 +244,14 @@ def _parse_plain(opcode: Opcode, kind: RangeKind) -> Parser:
 
 
 def zcount(keyspace: Keyspace, command: Command) -> object:
-    """(key, RangeKind, low, high)"""
+    """Operands: key, RangeKind, low, high."""
     _, key, kind, low, high = command
     first, end = _ranks(sorted_set_of(keyspace.find(key)), kind, low, high, keyspace.level)
     return end - first
 
 
 def zremrange(keyspace: Keyspace, command: Command) -> object:
-    """(key, RangeKind, low, high)"""
+    """Operands: key, RangeKind, low, high."""
     _, key, kind, low, high = command
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)

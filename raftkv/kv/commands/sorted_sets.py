@@ -1,13 +1,10 @@
-"""Sorted sets: the value, and the commands on single members, as in Redis 7.
+"""The sorted set type and its commands on individual members, with the semantics of Redis 7.
 
-Same rules as `strings`: the docstring of a handler is the layout of its command
-behind the opcode, and part of the log format; validate wholly, then change under
-one new revision. Scores are in the log as text, because nothing in a batch is a
-float; doubles add up alike on every machine.
+Scores are logged as text, because batches contain no floats. Adding doubles gives the same result
+on every machine.
 
-Ranges are in `sorted_ranges`, unions and the like in `sorted_algebra`.
-
-`image_loader` makes the values of an image.
+Range commands are in `sorted_set_ranges`; union, intersection and difference are in
+`sorted_set_algebra`.
 """
 
 from __future__ import annotations
@@ -85,34 +82,29 @@ class SortedSet(Collection):
 
     @classmethod
     def empty(cls) -> SortedSet:
-        """See `Collection`."""
         return cls({}, [], 0)
 
     @classmethod
     def of(cls, scores: dict[bytes, float]) -> SortedSet:
-        """Return the sorted set of some members and their scores."""
         return cls.empty().updated(scores)
 
     @property
     def size(self) -> int:
-        """See `Collection`."""
         return persistent_map.size_of(self.root)
 
     @property
     def encoding(self) -> bytes:
-        """See `Collection`."""
         if self.size > LISTPACK_ENTRIES_MAX:
             return b"skiplist"
         longest = max(map(len, persistent_map.keys(self.root)))
         return b"listpack" if longest <= LISTPACK_BYTES_MAX else b"skiplist"
 
     def elements(self) -> Iterator[Part]:
-        """See `Collection`; in ascending order, the only one that shows."""
+        """Yield members and scores in ascending order, the only order that clients can observe."""
         for leaf in persistent_list.leaves(self.order):
             yield [item for score, member in leaf for item in (member, score)]
 
     def extended(self, part: Part) -> SortedSet:
-        """See `Collection`."""
         members, scores = part[::2], part[1::2]
         if not all(type(member) is bytes for member in members):
             raise TypeError("a member of a sorted set is not bytes")
@@ -131,11 +123,10 @@ class SortedSet(Collection):
         return SortedSet(root, order, self.content_bytes + sum(map(len, members)))
 
     def roots(self) -> tuple[object, ...]:
-        """See `Collection`."""
         return (self.root, self.order)
 
     def get(self, member: bytes) -> float | None:
-        """Return the score of a member, None where there is no such member."""
+        """Return the score of a member, or None if it does not exist."""
         score: float | None = persistent_map.leaf_of(self.root, member).get(member)
         return score
 
@@ -146,8 +137,8 @@ class SortedSet(Collection):
     def updated(
         self, scores: dict[bytes, float], update: persistent_list.Update = persistent_list.updated
     ) -> SortedSet:
-        """Return the sorted set with members added or given another score."""
-        # A negative zero becomes a plain one, as in the small sorted sets of Redis.
+        """Return the sorted set with members added or their scores changed."""
+        # Negative zero becomes zero, as in Redis' small sorted sets.
         scores = {member: score + 0.0 for member, score in scores.items()}
         gone, new_bytes = [], 0
         for member in scores:
@@ -165,7 +156,7 @@ class SortedSet(Collection):
     def without(
         self, members: Iterable[bytes], update: persistent_list.Update = persistent_list.updated
     ) -> SortedSet:
-        """Return the sorted set without some different members that it has."""
+        """Return the sorted set without `members`, which must be distinct and present."""
         members = list(members)
         gone = [(self.get(member), member) for member in members]
         return SortedSet(
@@ -188,7 +179,7 @@ _EMPTY: Final = SortedSet.empty()
 
 
 def sorted_set_of(entry: Entry | None) -> SortedSet:
-    """Return the value of a sorted set's entry; an empty one where there is no key.
+    """Return the sorted set in `entry`; an empty one for a missing key.
 
     Raises:
         CommandError: The key holds another type.
@@ -202,7 +193,7 @@ def sorted_set_of(entry: Entry | None) -> SortedSet:
 
 
 def couples(ranked: Iterable[Ranked]) -> Couples:
-    """Return members and scores in turn."""
+    """Return a result of alternating members and scores."""
     return Couples(item for score, member in ranked for item in (member, score))
 
 
@@ -238,7 +229,7 @@ def _parse_zadd(preset: int) -> Parser:
 
 
 def _check_zadd(flags: ZaddFlag, pairs: int) -> None:
-    """Refuse options that exclude each other."""
+    """Reject mutually exclusive options."""
     has_nx = bool(flags & ZaddFlag.NX)
     has_gt, has_lt = bool(flags & ZaddFlag.GT), bool(flags & ZaddFlag.LT)
     if has_nx and flags & ZaddFlag.XX:
@@ -253,14 +244,14 @@ def _check_zadd(flags: ZaddFlag, pairs: int) -> None:
 
 
 def _update(keyspace: Keyspace) -> persistent_list.Update:
-    """Return what changes the order of a sorted set in the present cluster version."""
+    """Return the function that updates `SortedSet.order` in the current cluster version."""
     if keyspace.level < cluster_version.VERSION_4:
         return legacy_persistent_list.updated_in_runs
     return persistent_list.updated
 
 
 def zadd(keyspace: Keyspace, command: Command) -> object:
-    """(key, ZaddFlag bits, score as text, member, score as text, member, ...)"""
+    """Operands: key, ZaddFlag bits, score as text, member, score as text, member, ..."""
     _, key, flags = command[:3]
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
@@ -295,7 +286,7 @@ def _score(text: bytes) -> float:
 
 
 def _new_score(flags: int, old: float | None, score: float) -> float | None:
-    """Return the score that a member gets, or None when it is left alone.
+    """Return a member's new score, or None if the flags leave it unchanged.
 
     Source: zsetAdd() of Redis 7.
     """
@@ -315,7 +306,7 @@ def _new_score(flags: int, old: float | None, score: float) -> float | None:
 
 
 def zrem(keyspace: Keyspace, command: Command) -> object:
-    """(key, member, ...)"""
+    """Operands: key, member, ..."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
@@ -328,13 +319,13 @@ def zrem(keyspace: Keyspace, command: Command) -> object:
 def _popped(
     keyspace: Keyspace, value: SortedSet, count: int, end: int
 ) -> tuple[list[Ranked], SortedSet]:
-    """Return some members from an end, the outermost first, and the value without them."""
+    """Pop up to `count` members from `end`; return them in pop order, and the remaining set."""
     size = value.size
     count = min(count, size)
     charge(keyspace, 2 * count)
-    first, behind = (0, count) if end == LOWEST else (size - count, size)
-    ranked = value.part(first, behind)
-    rest = value.without_ranks(first, behind)
+    first, stop = (0, count) if end == LOWEST else (size - count, size)
+    ranked = value.part(first, stop)
+    rest = value.without_ranks(first, stop)
     return (ranked if end == LOWEST else ranked[::-1]), rest
 
 
@@ -350,7 +341,7 @@ def _parse_zpop(end: int) -> Parser:
 
 
 def zpop(keyspace: Keyspace, command: Command) -> object:
-    """(key, end: 0 the lowest or 1 the highest, count or nil)"""
+    """Operands: key, 0 for MIN or 1 for MAX, count or nil."""
     _, key, end, count = command
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
@@ -371,7 +362,7 @@ def parse_zmpop(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def zmpop(keyspace: Keyspace, command: Command) -> list[Any]:
-    """(end: 0 the lowest or 1 the highest, count, key, ...)"""
+    """Operands: 0 for MIN or 1 for MAX, count, keys."""
     _, end, count, *keys = command
     for key in keys:
         entry = keyspace.find_for_write(key)
@@ -384,7 +375,7 @@ def zmpop(keyspace: Keyspace, command: Command) -> list[Any]:
 
 
 def zpop_first(keyspace: Keyspace, command: Command) -> object:
-    """(end: 0 the lowest or 1 the highest, key, ...)"""
+    """Operands: 0 for MIN or 1 for MAX, keys."""
     _, end, *keys = command
     popped = zmpop(keyspace, (command[0], end, 1, *keys))
     return [popped[0], *popped[1][0]] if popped else NoList()
@@ -394,18 +385,18 @@ def zpop_first(keyspace: Keyspace, command: Command) -> object:
 
 
 def zscore(keyspace: Keyspace, command: Command) -> object:
-    """(key, member)"""
+    """Operands: key, member."""
     return sorted_set_of(keyspace.find(command[1])).get(command[2])
 
 
 def zmscore(keyspace: Keyspace, command: Command) -> object:
-    """(key, member, ...)"""
+    """Operands: key, member, ..."""
     value = sorted_set_of(keyspace.find(command[1]))
     return [value.get(member) for member in command[2:]]
 
 
 def zcard(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     return sorted_set_of(keyspace.find(command[1])).size
 
 
@@ -420,7 +411,7 @@ def _parse_rank(end: int) -> Parser:
 
 
 def zrank(keyspace: Keyspace, command: Command) -> object:
-    """(key, end to count from: 0 the lowest or 1 the highest, member)"""
+    """Operands: key, 0 to count from the lowest score or 1 from the highest, member."""
     _, key, end, member = command
     value = sorted_set_of(keyspace.find(key))
     score = value.get(member)
@@ -431,9 +422,9 @@ def zrank(keyspace: Keyspace, command: Command) -> object:
 
 
 def zscan(keyspace: Keyspace, command: Command) -> object:
-    """(key, cursor, pattern or nil, count, error text or nil)
+    """Operands: key, cursor, pattern or nil, count, error text or nil.
 
-    The error is that of bad options, which count only if there is such a key.
+    The error text reports invalid options, and is raised only if the key exists.
     """
     value = sorted_set_of(keyspace.find(command[1]))
     cursor, members = scan_page(value.root, command)
@@ -444,7 +435,7 @@ def zscan(keyspace: Keyspace, command: Command) -> object:
 
 
 def zrandmember(keyspace: Keyspace, command: Command) -> object:
-    """(key, count or nil, 1 with scores else 0, seed of 64 bits)"""
+    """Operands: key, count or nil, WITHSCORES (0 or 1), 64-bit seed."""
     _, key, count, with_scores, seed = command
     value = sorted_set_of(keyspace.find(key))
     size = value.size

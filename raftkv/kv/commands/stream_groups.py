@@ -1,7 +1,7 @@
-"""Commands on the groups of consumers that share a stream, with the semantics of Redis 7.
+"""Consumer group commands (XREADGROUP, XACK, XCLAIM, ...), with the semantics of Redis 7.
 
-Same rules as `strings`. Times are log time: how long a consumer has been silent, and how long it
-has held an entry, is the same on every node.
+Idle times of consumers and pending entries are measured in log time, so they are the same on every
+node. In operands, an id takes two numbers: milliseconds and sequence number.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ NO_STREAM: Final = (
     "the MKSTREAM option to create an empty stream automatically."
 )
 BAD_READ_COUNT: Final = "ERR value for ENTRIESREAD must be positive or -1"
-LAST_OF_GROUP: Final = (
+LAST_ID_IN_GROUP: Final = (
     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of "
     "this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would "
     "just return an empty result set."
@@ -99,22 +99,22 @@ _INFO_HELP: Final = (
 
 
 def _no_group(text: str, keyspace: Keyspace, key: bytes, name: bytes) -> CommandError:
-    level = keyspace.level
-    return CommandError(text.format(key=quoted_key(key, level), group=quoted(name, level)))
+    version = keyspace.level
+    return CommandError(text.format(key=quoted_key(key, version), group=quoted(name, version)))
 
 
 def _update(keyspace: Keyspace) -> persistent_list.Update:
-    """Return what changes pending entries in the present cluster version."""
+    """Return the function that updates pending entry lists in the current cluster version."""
     if keyspace.level < cluster_version.VERSION_4:
         return legacy_persistent_list.updated_singly
     return persistent_list.updated
 
 
-# ---------------------------------------------------------------- how far a group is
+# ------------------------------------------------------------------------- group lag
 
 
 def _has_gaps(stream: Stream, start: Id) -> bool:
-    """Whether XDEL may have removed entries from an id on, between others."""
+    """Whether XDEL may have left a gap between entries at or after `start`."""
     removed = stream.removed
     if not stream.length or removed == LOWEST or start > removed:
         return False
@@ -122,7 +122,7 @@ def _has_gaps(stream: Stream, start: Id) -> bool:
 
 
 def _entries_until(stream: Stream, id_: Id) -> int | None:
-    """Return how many entries were ever added up to an id, None where that is unknown.
+    """Return the number of entries ever added up to `id_`, or None if unknown.
 
     Source: streamEstimateDistanceFromFirstEverEntry() of Redis 7.
     """
@@ -139,7 +139,7 @@ def _entries_until(stream: Stream, id_: Id) -> int | None:
 
 
 def _lag(stream: Stream, group: Group) -> int | None:
-    """Return how many entries a group has still to get, None where that is unknown."""
+    """Return the number of entries not yet delivered to the group, or None if unknown."""
     if not stream.added:
         return 0
     read = group.read
@@ -159,18 +159,18 @@ def parse_xreadgroup(arguments: list[bytes], limits: Limits) -> Command:
     ids: list[int | None] = []
     for text in reading.ids:
         if text == b"$":
-            raise CommandError(LAST_OF_GROUP)
+            raise CommandError(LAST_ID_IN_GROUP)
         ids += (None, None) if text == b">" else parse_id(text)
-    fixed = (reading.most, int(reading.acknowledges), *reading.group, len(reading.keys))
+    fixed = (reading.max_count, int(reading.acknowledges), *reading.group, len(reading.keys))
     return (int(Opcode.XREADGROUP), *fixed, *reading.keys, *ids)
 
 
 def xreadgroup(keyspace: Keyspace, command: Command) -> object:
-    """(most of each or 0, 1 to acknowledge, group, consumer, number of keys, key, ..., id, ...)
+    """Operands: count per stream or 0, NOACK (0 or 1), group, consumer, numkeys, keys, ids.
 
-    An id is two numbers; nil stands for what the group has not got yet.
+    A nil id is `>`: the entries not yet delivered to the group.
     """
-    _, most, acknowledges, name, consumer, count, *rest = command
+    _, max_count, acknowledges, name, consumer, count, *rest = command
     keys, ids = rest[:count], paired(rest[count:])
     streams: list[Stream] = []
     for key in keys:
@@ -189,20 +189,29 @@ def xreadgroup(keyspace: Keyspace, command: Command) -> object:
             continue
         group = group.with_seen(consumer, keyspace.log_time_ms)
         if ms is None:
-            group, result = _new_ones(keyspace, stream, group, consumer, most, bool(acknowledges))
+            group, result = _deliver_new(
+                keyspace, stream, group, consumer, max_count, bool(acknowledges)
+            )
         else:
-            group, result = _old_ones(keyspace, stream, group, consumer, (ms, number), most)
+            group, result = _redeliver_pending(
+                keyspace, stream, group, consumer, (ms, number), max_count
+            )
         if result or ms is not None:
             found += (key, result)
         change(keyspace, key, entry, stream.with_group(name, group), revision)
     return found if found else NoList()
 
 
-def _new_ones(
-    keyspace: Keyspace, stream: Stream, group: Group, consumer: bytes, most: int, acknowledges: bool
+def _deliver_new(
+    keyspace: Keyspace,
+    stream: Stream,
+    group: Group,
+    consumer: bytes,
+    max_count: int,
+    acknowledges: bool,
 ) -> tuple[Group, list[list[object]]]:
-    """Give a consumer the next entries."""
-    entries = charged(keyspace, entries_after(stream, group.last, most))
+    """Deliver new entries to a consumer."""
+    entries = charged(keyspace, entries_after(stream, group.last, max_count))
     read = group.read
     for entry in entries:
         if read is not None and not _has_gaps(stream, entry[:2]):
@@ -220,14 +229,14 @@ def _new_ones(
     return group, shown(entries)
 
 
-def _old_ones(
-    keyspace: Keyspace, stream: Stream, group: Group, consumer: bytes, after: Id, most: int
+def _redeliver_pending(
+    keyspace: Keyspace, stream: Stream, group: Group, consumer: bytes, after: Id, max_count: int
 ) -> tuple[Group, list[list[object]]]:
-    """Give a consumer again what it has not acknowledged."""
+    """Deliver a consumer's pending entries again."""
     pending = group.consumers[consumer].pending
     first = persistent_list.rank_of(pending, (after[0], after[1] + 1))
     size = persistent_list.size_of(pending)
-    ids = persistent_list.part(pending, first, min(first + most, size) if most else size)
+    ids = persistent_list.part(pending, first, min(first + max_count, size) if max_count else size)
     entries = stream.entries(ids)
     _charge_each(keyspace, entries.values())
     result: list[list[object]] = [
@@ -240,7 +249,7 @@ def _old_ones(
 
 
 def _charge_each(keyspace: Keyspace, entries: Iterable[StreamEntry]) -> None:
-    """Count entries that go into a result one by one, so that no result exceeds the limit."""
+    """Charge entries one at a time, so that even the first result cannot exceed the size limit."""
     for entry in entries:
         charge(keyspace, 1, sum(map(len, entry[2])))
 
@@ -252,7 +261,7 @@ def parse_xack(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xack(keyspace: Keyspace, command: Command) -> object:
-    """(key, group, ms, number, ...)"""
+    """Operands: key, group, ids."""
     _, key, name, *numbers = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -267,43 +276,43 @@ def xack(keyspace: Keyspace, command: Command) -> object:
 
 
 def _pending_among(group: Group, ids: list[Id]) -> list[Delivery]:
-    """Return the pending ones among some entries, each once, in the order of the request."""
+    """Return the deliveries of those `ids` that are pending, each once, in request order."""
     held = group.deliveries(ids)
     return [held.pop(id_) for id_ in ids if id_ in held]
 
 
 class _Pending(NamedTuple):
-    """What XPENDING has in the log, after the key and the group; all nil for a summary."""
+    """The operands of XPENDING after the key and the group; all nil for the summary form."""
 
     idle_ms: int | None = None
     low_ms: int | None = None
     low_number: int | None = None
     high_ms: int | None = None
     high_number: int | None = None
-    most: int | None = None
+    max_count: int | None = None
     consumer: bytes | None = None
 
 
 def parse_xpending(arguments: list[bytes], limits: Limits) -> Command:
     """XPENDING key group [[IDLE milliseconds] start end count [consumer]]"""
-    _, key, name, *words = arguments
+    _, key, name, *args = arguments
     check_key(key, limits)
-    if not words:
+    if not args:
         return (int(Opcode.XPENDING), key, name, *_Pending())
     idle_ms = 0
-    if words[0].upper() == b"IDLE" and len(words) > 1:
-        idle_ms = integer_argument(words[1])
-        words = words[2:]
-    if len(words) not in (3, 4):
+    if args[0].upper() == b"IDLE" and len(args) > 1:
+        idle_ms = integer_argument(args[1])
+        args = args[2:]
+    if len(args) not in (3, 4):
         raise CommandError(SYNTAX_ERROR)
-    most = max(integer_argument(words[2]), 0)
-    low, high = parse_bound(words[0], is_end=False), parse_bound(words[1], is_end=True)
-    asked = _Pending(idle_ms, *low, *high, most, words[3] if len(words) == 4 else None)
+    max_count = max(integer_argument(args[2]), 0)
+    low, high = parse_bound(args[0], is_end=False), parse_bound(args[1], is_end=True)
+    asked = _Pending(idle_ms, *low, *high, max_count, args[3] if len(args) == 4 else None)
     return (int(Opcode.XPENDING), key, name, *asked)
 
 
 def _group_of(keyspace: Keyspace, key: bytes, name: bytes) -> tuple[Stream, Group]:
-    """Return a group that has to exist."""
+    """Return a stream and one of its groups, or raise NOGROUP."""
     stream = stream_of(keyspace.find(key))
     if stream is None or name not in stream.groups:
         raise _no_group(NO_GROUP, keyspace, key, name)
@@ -311,15 +320,15 @@ def _group_of(keyspace: Keyspace, key: bytes, name: bytes) -> tuple[Stream, Grou
 
 
 def xpending(keyspace: Keyspace, command: Command) -> object:
-    """(key, group, then the fields of `_Pending`)"""
+    """Operands: key, group, then the fields of `_Pending`."""
     _, key, name, *fields = command
     asked = _Pending(*fields)
     _, group = _group_of(keyspace, key, name)
     size = persistent_list.size_of(group.pending)
-    if asked.most is None:
+    if asked.max_count is None:
         if not size:
             return [0, None, None, NoList()]
-        ends = [persistent_list.element_at(group.pending, place) for place in (0, size - 1)]
+        ends = [persistent_list.element_at(group.pending, index) for index in (0, size - 1)]
         holders = [
             [one, b"%d" % persistent_list.size_of(group.consumers[one].pending)]
             for one in in_order(group.consumers)
@@ -333,10 +342,10 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
         owner = group.consumers.get(asked.consumer)
         source = [] if owner is None else owner.pending
     result: list[object] = []
-    for page in _pages(source, persistent_list.rank_of(source, low), asked.most):
+    for page in _pages(source, persistent_list.rank_of(source, low), asked.max_count):
         for held in page if asked.consumer is None else group.deliveries(page).values():
             id_ = held[:2]
-            if id_ > high or len(result) == asked.most:
+            if id_ > high or len(result) == asked.max_count:
                 return result
             idle_ms = max(keyspace.log_time_ms - held.since_ms, 0)
             if idle_ms >= (asked.idle_ms or 0):
@@ -346,26 +355,26 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
 
 
 def _pages(source: persistent_list.Node, first: int, wanted: int) -> Iterator[list[Any]]:
-    """Yield the elements from a position on, in lists of about as many as are wanted."""
+    """Yield the elements from position `first`, in pages of about `wanted` elements."""
     size, step = persistent_list.size_of(source), min(wanted + 1, persistent_list.LEAF_MAX)
-    for place in range(first, size, step):
-        yield persistent_list.part(source, place, min(place + step, size))
+    for index in range(first, size, step):
+        yield persistent_list.part(source, index, min(index + step, size))
 
 
 # ---------------------------------------------------------------- claims
 
 
 class _Claim(NamedTuple):
-    """What XCLAIM has in the log, between the consumer and the ids.
+    """The operands of XCLAIM between the consumer and the ids.
 
     Attributes:
-        idle_ms: Only entries that have been held for so long.
-        since_ms: Log time from which the new owner holds them; or nil.
-        ago_ms: The same, before the present; or nil.
-        times: How often they were delivered; or nil.
-        is_forced: 1 to claim entries that nobody holds.
-        only_ids: 1 to return ids.
-        last_ms, last_number: An id up to which the group has got entries; 0 for none.
+        idle_ms: Claim only entries that have been idle for at least this long.
+        since_ms: TIME, the new delivery time in log time; or nil.
+        ago_ms: IDLE, the new delivery time as ms before now; or nil.
+        times: RETRYCOUNT, the new delivery count; or nil.
+        is_forced: 1 to claim entries that are not pending.
+        only_ids: 1 to return only ids.
+        last_ms, last_number: LASTID, which advances the group's last delivered id; 0 for none.
     """
 
     idle_ms: int = 0
@@ -387,20 +396,20 @@ def _idle(text: bytes, name: str) -> int:
 
 def parse_xclaim(arguments: list[bytes], limits: Limits) -> Command:
     """XCLAIM key group consumer milliseconds id [id ...] [option ...]"""
-    _, key, name, consumer, idle, *words = arguments
+    _, key, name, consumer, idle, *args = arguments
     check_key(key, limits)
     check_value(consumer, limits)
     claim = _Claim(_idle(idle, "XCLAIM"))
     ids: list[int] = []
     position = 0
-    while position < len(words):
+    while position < len(args):
         try:
-            ids += parse_id(words[position])
+            ids += parse_id(args[position])
         except CommandError:
             break
         position += 1
-    while position < len(words):
-        option, rest = words[position].upper(), words[position + 1 : position + 2]
+    while position < len(args):
+        option, rest = args[position].upper(), args[position + 1 : position + 2]
         if option == b"FORCE":
             claim = claim._replace(is_forced=1)
         elif option == b"JUSTID":
@@ -417,13 +426,13 @@ def parse_xclaim(arguments: list[bytes], limits: Limits) -> Command:
             claim = claim._replace(**{field: number_given})
             position += 1
         else:
-            raise CommandError(f"ERR Unrecognized XCLAIM option '{quoted(words[position])}'")
+            raise CommandError(f"ERR Unrecognized XCLAIM option '{quoted(args[position])}'")
         position += 1
     return (int(Opcode.XCLAIM), key, name, consumer, *claim, *ids)
 
 
 def xclaim(keyspace: Keyspace, command: Command) -> object:
-    """(key, group, consumer, then the fields of `_Claim`, ms, number, ...)"""
+    """Operands: key, group, consumer, the fields of `_Claim`, ids."""
     _, key, name, consumer, *fields = command
     claim = _Claim(*fields[:8])
     stream, group = _group_of(keyspace, key, name)
@@ -460,17 +469,17 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
     if gone != added or keyspace.level < cluster_version.VERSION_4:
         changed = changed.updated(gone, added, _update(keyspace))
     if changed != group:
-        _keep(keyspace, key, name, changed)
+        _store_group(keyspace, key, name, changed)
     return _claimed(given, only_ids=claim.only_ids)
 
 
 def _claimed(entries: list[StreamEntry], *, only_ids: int) -> object:
-    """Return claimed entries as clients get them."""
+    """Convert claimed entries to their reply format."""
     return [shown_id(entry) for entry in entries] if only_ids else shown(entries)
 
 
-def _keep(keyspace: Keyspace, key: bytes, name: bytes, group: Group) -> None:
-    """Put a changed group at its place."""
+def _store_group(keyspace: Keyspace, key: bytes, name: bytes, group: Group) -> None:
+    """Store a changed group in its stream."""
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
     assert stream is not None
@@ -479,44 +488,44 @@ def _keep(keyspace: Keyspace, key: bytes, name: bytes, group: Group) -> None:
 
 def parse_xautoclaim(arguments: list[bytes], limits: Limits) -> Command:
     """XAUTOCLAIM key group consumer milliseconds start [COUNT count] [JUSTID]"""
-    _, key, name, consumer, idle, start, *words = arguments
+    _, key, name, consumer, idle, start, *args = arguments
     check_key(key, limits)
     check_value(consumer, limits)
     idle_ms = _idle(idle, "XAUTOCLAIM")
     first = parse_bound(start, is_end=False)
-    most, only_ids = 100, 0
+    max_count, only_ids = 100, 0
     position = 0
-    while position < len(words):
-        option = words[position].upper()
-        if option == b"COUNT" and position + 1 < len(words):
+    while position < len(args):
+        option = args[position].upper()
+        if option == b"COUNT" and position + 1 < len(args):
             position += 1
-            most = integer_argument(words[position])
-            if most <= 0:
+            max_count = integer_argument(args[position])
+            if max_count <= 0:
                 raise CommandError(COUNT_TOO_SMALL)
         elif option == b"JUSTID":
             only_ids = 1
         else:
             raise CommandError(SYNTAX_ERROR)
         position += 1
-    return (int(Opcode.XAUTOCLAIM), key, name, consumer, idle_ms, *first, most, only_ids)
+    return (int(Opcode.XAUTOCLAIM), key, name, consumer, idle_ms, *first, max_count, only_ids)
 
 
-# Limit: entries that XAUTOCLAIM looks at for each that it may claim, as in Redis.
+# Limit: XAUTOCLAIM examines at most this many times COUNT entries, as in Redis.
 _TRIES: Final = 10
 
 
 def xautoclaim(keyspace: Keyspace, command: Command) -> object:
-    """(key, group, consumer, least idle ms, first id, most entries, 1 to return ids)"""
-    _, key, name, consumer, idle_ms, ms, number, most, only_ids = command
+    """Operands: key, group, consumer, minimum idle ms, start id, count, JUSTID (0 or 1)."""
+    _, key, name, consumer, idle_ms, ms, number, max_count, only_ids = command
     stream, group = _group_of(keyspace, key, name)
     now_ms = keyspace.log_time_ms
-    place = persistent_list.rank_of(group.pending, (ms, number))
+    index = persistent_list.rank_of(group.pending, (ms, number))
     gone: list[Delivery] = []
     taken: list[Delivery] = []
     given: list[StreamEntry] = []
     following = LOWEST
-    for tries, (held, entry) in enumerate(_pending_entries(stream, group, place, most)):
-        if tries == most * _TRIES or len(taken) + len(gone) == most:
+    for tries, (held, entry) in enumerate(_pending_entries(stream, group, index, max_count)):
+        if tries == max_count * _TRIES or len(taken) + len(gone) == max_count:
             following = held[:2]
             break
         if entry is None:
@@ -529,7 +538,7 @@ def xautoclaim(keyspace: Keyspace, command: Command) -> object:
         more = int(not only_ids)
         added = [Delivery(one.ms, one.number, consumer, now_ms, one.times + more) for one in taken]
         changed = group.with_seen(consumer, now_ms) if taken else group
-        _keep(keyspace, key, name, changed.updated(gone + taken, added, _update(keyspace)))
+        _store_group(keyspace, key, name, changed.updated(gone + taken, added, _update(keyspace)))
     deleted = [shown_id(one[:2]) for one in gone]
     return [shown_id(following), _claimed(given, only_ids=only_ids), deleted]
 
@@ -537,7 +546,7 @@ def xautoclaim(keyspace: Keyspace, command: Command) -> object:
 def _pending_entries(
     stream: Stream, group: Group, first: int, wanted: int
 ) -> Iterator[tuple[Delivery, StreamEntry | None]]:
-    """Yield what is pending from a position on, each with its entry unless that was deleted."""
+    """Yield deliveries from position `first`, each with its entry, or None if that was deleted."""
     for page in _pages(group.pending, first, wanted):
         entries = stream.entries(held[:2] for held in page)
         for held in page:
@@ -552,7 +561,7 @@ def _parse_id_or_last(text: bytes) -> tuple[int | None, int | None]:
 
 
 def _read_count(text: bytes) -> int | None:
-    """Read how many entries a group has got; None for unknown."""
+    """Parse the value of ENTRIESREAD; None means unknown."""
     count = integer_argument(text)
     if count < -1:
         raise CommandError(BAD_READ_COUNT)
@@ -560,7 +569,7 @@ def _read_count(text: bytes) -> int | None:
 
 
 def _unknown(arguments: list[bytes]) -> CommandError:
-    """Return the error for options that a subcommand does not have."""
+    """Return the error for an unknown option of a subcommand."""
     return CommandError(
         f"ERR unknown subcommand or wrong number of arguments for '{quoted(arguments[1])}'. "
         f"Try {quoted(arguments[0].upper())} HELP."
@@ -572,18 +581,18 @@ def parse_xgroup(arguments: list[bytes], limits: Limits) -> Command:
     subcommand = arguments[1].upper()
     if subcommand == b"HELP":
         return (int(Opcode.STREAM_HELP), int(InfoKind.GROUPS))
-    key, name, *words = arguments[2:]
+    key, name, *args = arguments[2:]
     check_key(key, limits)
     check_value(name, limits)
     opcode = int(Opcode[f"XGROUP_{subcommand.decode()}"])
     if subcommand == b"DESTROY":
         return (opcode, key, name)
     if subcommand in (b"CREATECONSUMER", b"DELCONSUMER"):
-        check_value(words[0], limits)
-        return (opcode, key, name, words[0])
+        check_value(args[0], limits)
+        return (opcode, key, name, args[0])
     read: int | None = None
     makes_stream = 0
-    options = words[1:]
+    options = args[1:]
     position = 0
     while position < len(options):
         option = options[position].upper()
@@ -596,11 +605,11 @@ def parse_xgroup(arguments: list[bytes], limits: Limits) -> Command:
             raise _unknown(arguments)
         position += 1
     made = (makes_stream,) if subcommand == b"CREATE" else ()
-    return (opcode, key, name, *_parse_id_or_last(words[0]), read, *made)
+    return (opcode, key, name, *_parse_id_or_last(args[0]), read, *made)
 
 
 def _stream_for(keyspace: Keyspace, key: bytes) -> Stream:
-    """Return a stream that has to exist."""
+    """Return the stream at `key`, which must exist."""
     stream = stream_of(keyspace.find_for_write(key))
     if stream is None:
         raise CommandError(NO_STREAM)
@@ -615,10 +624,7 @@ def _named_group(keyspace: Keyspace, stream: Stream, key: bytes, name: bytes) ->
 
 
 def xgroup_create(keyspace: Keyspace, command: Command) -> object:
-    """(key, group, ms or nil, number, entries it has got or nil, 1 to make a stream)
-
-    A nil id is the last one of the stream.
-    """
+    """Operands: key, group, id (nil for `$`), ENTRIESREAD or nil, MKSTREAM (0 or 1)."""
     _, key, name, ms, number, read, makes_stream = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -634,17 +640,17 @@ def xgroup_create(keyspace: Keyspace, command: Command) -> object:
 
 
 def xgroup_setid(keyspace: Keyspace, command: Command) -> object:
-    """(key, group, ms or nil, number, entries it has got or nil)"""
+    """Operands: key, group, id (nil for `$`), ENTRIESREAD or nil."""
     _, key, name, ms, number, read = command
     stream = _stream_for(keyspace, key)
     group = _named_group(keyspace, stream, key, name)
     last = stream.last if ms is None else (ms, number)
-    _keep(keyspace, key, name, group._replace(last=last, read=read))
+    _store_group(keyspace, key, name, group._replace(last=last, read=read))
     return OK
 
 
 def xgroup_destroy(keyspace: Keyspace, command: Command) -> object:
-    """(key, group)"""
+    """Operands: key, group."""
     _, key, name = command
     stream = _stream_for(keyspace, key)
     if name not in stream.groups:
@@ -654,23 +660,23 @@ def xgroup_destroy(keyspace: Keyspace, command: Command) -> object:
 
 
 def xgroup_createconsumer(keyspace: Keyspace, command: Command) -> object:
-    """(key, group, consumer)"""
+    """Operands: key, group, consumer."""
     _, key, name, consumer = command
     group = _named_group(keyspace, _stream_for(keyspace, key), key, name)
     if consumer in group.consumers:
         return 0
-    _keep(keyspace, key, name, group.with_seen(consumer, keyspace.log_time_ms))
+    _store_group(keyspace, key, name, group.with_seen(consumer, keyspace.log_time_ms))
     return 1
 
 
 def xgroup_delconsumer(keyspace: Keyspace, command: Command) -> object:
-    """(key, group, consumer)"""
+    """Operands: key, group, consumer."""
     _, key, name, consumer = command
     group = _named_group(keyspace, _stream_for(keyspace, key), key, name)
     if consumer not in group.consumers:
         return 0
     count = persistent_list.size_of(group.consumers[consumer].pending)
-    _keep(keyspace, key, name, group.without_consumer(consumer, _update(keyspace)))
+    _store_group(keyspace, key, name, group.without_consumer(consumer, _update(keyspace)))
     return count
 
 
@@ -682,29 +688,29 @@ def parse_xinfo(arguments: list[bytes], limits: Limits) -> Command:
     subcommand = arguments[1].upper()
     if subcommand == b"HELP":
         return (int(Opcode.STREAM_HELP), int(InfoKind.STREAM))
-    key, *words = arguments[2:]
+    key, *args = arguments[2:]
     check_key(key, limits)
     opcode = int(Opcode.XINFO)
     if subcommand == b"GROUPS":
         return (opcode, int(InfoKind.GROUPS), key, None, None)
     if subcommand == b"CONSUMERS":
-        return (opcode, int(InfoKind.CONSUMERS), key, words[0], None)
-    most: int | None = None
-    if words:
-        if words[0].upper() != b"FULL" or len(words) not in (1, 3):
+        return (opcode, int(InfoKind.CONSUMERS), key, args[0], None)
+    max_count: int | None = None
+    if args:
+        if args[0].upper() != b"FULL" or len(args) not in (1, 3):
             raise _unknown(arguments)
-        most = 10
-        if len(words) == 3:
-            if words[1].upper() != b"COUNT":
+        max_count = 10
+        if len(args) == 3:
+            if args[1].upper() != b"COUNT":
                 raise _unknown(arguments)
-            most = integer_argument(words[2])
-            most = 10 if most < 0 else most
-    return (opcode, int(InfoKind.STREAM), key, None, most)
+            max_count = integer_argument(args[2])
+            max_count = 10 if max_count < 0 else max_count
+    return (opcode, int(InfoKind.STREAM), key, None, max_count)
 
 
 def xinfo(keyspace: Keyspace, command: Command) -> object:
-    """(InfoKind, key, group or nil, entries of the full form, 0 for all, or nil)"""
-    _, kind, key, name, most = command
+    """Operands: InfoKind, key, group or nil, count for FULL (0 for all) or nil."""
+    _, kind, key, name, max_count = command
     stream = stream_of(keyspace.find(key))
     if stream is None:
         raise CommandError(NO_SUCH_KEY)
@@ -721,7 +727,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
     if kind == InfoKind.LAST:
         return shown_id(stream.last)
     if kind == InfoKind.NEWS:
-        return len(entries_after(stream, _named_group(keyspace, stream, key, name).last, most))
+        return len(entries_after(stream, _named_group(keyspace, stream, key, name).last, max_count))
     if kind == InfoKind.GROUPS:
         return [
             Pairs((
@@ -735,7 +741,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
     ends = stream.part(0, 1) + stream.part(stream.length - 1, stream.length)
     described = Pairs((
         b"length", stream.length,
-        # How Redis keeps a stream; here for those who look for it.
+        # There is no radix tree; these are estimates for clients that expect the fields.
         b"radix-tree-keys", -(-stream.length // 100),
         b"radix-tree-nodes", stream.length // 100 + 1 + bool(stream.length),
         b"last-generated-id", shown_id(stream.last),
@@ -743,22 +749,25 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
         b"entries-added", stream.added,
         b"recorded-first-entry-id", shown_id(ends[0] if ends else LOWEST),
     ))  # fmt: skip
-    if most is None:
+    if max_count is None:
         first, last = (shown([ends[0]])[0], shown([ends[-1]])[0]) if ends else (None, None)
         described += (b"groups", len(stream.groups), b"first-entry", first, b"last-entry", last)
         return described
-    entries = charged(keyspace, stream.part(0, min(most or stream.length, stream.length)))
-    groups = [_described(stream, one, group, most) for one, group in sorted(stream.groups.items())]
+    entries = charged(keyspace, stream.part(0, min(max_count or stream.length, stream.length)))
+    groups = [
+        _describe_group(stream, one, group, max_count)
+        for one, group in sorted(stream.groups.items())
+    ]
     described += (b"entries", shown(entries), b"groups", groups)
     return described
 
 
-def _described(stream: Stream, name: bytes, group: Group, most: int) -> Pairs:
-    """Return all that is known of a group."""
+def _describe_group(stream: Stream, name: bytes, group: Group, max_count: int) -> Pairs:
+    """Describe a group for XINFO STREAM FULL."""
 
     def first(source: persistent_list.Node) -> list[Delivery]:
         size = persistent_list.size_of(source)
-        found = persistent_list.part(source, 0, min(most or size, size))
+        found = persistent_list.part(source, 0, min(max_count or size, size))
         return found if source is group.pending else list(group.deliveries(found).values())
 
     consumers = [
@@ -781,7 +790,7 @@ def _described(stream: Stream, name: bytes, group: Group, most: int) -> Pairs:
 
 
 def stream_help(_keyspace: Keyspace, command: Command) -> object:
-    """(InfoKind)"""
+    """Operands: InfoKind."""
     return list(_GROUP_HELP if command[1] == InfoKind.GROUPS else _INFO_HELP)
 
 

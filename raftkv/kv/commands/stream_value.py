@@ -1,10 +1,9 @@
-"""Streams: the value, with its groups of consumers, as Redis 7 has them.
+"""The stream type, including consumer groups, as in Redis 7.
 
-Nothing in it changes: entries, what is pending in a group and what of that a consumer has are
-sequences that share their parts with what was there before. An id is a pair of numbers of 64 bits.
+Values are immutable. The entries and the pending entry lists of groups and consumers are persistent
+sequences that share structure with earlier versions. An id is a pair of 64-bit numbers.
 
-The commands are in `stream_commands` and `stream_groups`; `image_loader` makes the values of an
-image.
+The commands are in `streams` and `stream_groups`.
 """
 
 from __future__ import annotations
@@ -20,21 +19,21 @@ from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part
 from raftkv.kv.state.keyspace import Entry
 
 Id: TypeAlias = tuple[int, int]
-# Milliseconds, number, and field and value in turn.
+# Milliseconds, sequence number, and alternating fields and values.
 StreamEntry: TypeAlias = tuple[int, int, tuple[bytes, ...]]
 
 LOWEST: Final[Id] = (0, 0)
 HIGHEST: Final[Id] = ((1 << 64) - 1, (1 << 64) - 1)
 
-# What an entry counts for, and each word of it besides its bytes; what a pending one adds.
+# Accounted memory overhead per entry, per field or value, per pending entry and per name.
 _ENTRY_BYTES: Final = 160
-_WORD_BYTES: Final = 41
+_ITEM_BYTES: Final = 41
 _PENDING_BYTES: Final = 60
 _NAME_BYTES: Final = 300
 _PART_ITEMS: Final = 256
 
-# First field of the items in an image that are no entries; part of its format. An entry
-# begins with a number.
+# Tags of the items in a snapshot; part of its format. Entries have no tag: they start with a
+# number.
 _ENTRY: Final = ""
 _HEAD: Final = "stream"
 _GROUP: Final = "group"
@@ -43,18 +42,18 @@ _PENDING: Final = "pending"
 
 
 def _kind_of(item: Any) -> str:
-    """Return what an item of an image is."""
+    """Return the tag of a snapshot item."""
     kind, *_ = item
     return _ENTRY if type(kind) is int else kind
 
 
 def _bytes_of(fields: tuple[bytes, ...]) -> int:
-    """Return what fields and values count for."""
-    return sum(map(len, fields)) + _WORD_BYTES * len(fields)
+    """Return the accounted memory of an entry's fields and values."""
+    return sum(map(len, fields)) + _ITEM_BYTES * len(fields)
 
 
 class Delivery(NamedTuple):
-    """An entry that a consumer got and has not acknowledged."""
+    """A pending entry: delivered to a consumer but not acknowledged."""
 
     ms: int
     number: int
@@ -71,11 +70,11 @@ def _ids_by_consumer(deliveries: Iterable[Delivery]) -> defaultdict[bytes, list[
 
 
 class Consumer(NamedTuple):
-    """One reader of a group.
+    """A consumer in a group.
 
     Attributes:
         seen_ms: Log time of its last command.
-        pending: Ids of what it has not acknowledged, ascending.
+        pending: Ids of its unacknowledged entries, ascending.
     """
 
     seen_ms: int
@@ -83,14 +82,14 @@ class Consumer(NamedTuple):
 
 
 class Group(NamedTuple):
-    """Consumers that share the entries of a stream.
+    """A consumer group.
 
     Attributes:
-        last: Id of the last entry that any of them got.
-        read: How many entries they got, counted from the first ever; None if unknown.
-        pending: A `Delivery` for each entry that is not acknowledged, ascending.
-        consumers: By name; never changed once it can be seen.
-        name_bytes: Of the names of all consumers.
+        last: Id of the last entry delivered to any consumer.
+        read: Entries delivered, counted from the stream's first entry ever; None if unknown.
+        pending: A `Delivery` for each unacknowledged entry, ascending.
+        consumers: Consumers by name; never mutated once the group is visible.
+        name_bytes: Total length of the consumer names.
     """
 
     last: Id
@@ -101,21 +100,21 @@ class Group(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Number of items that it has in an image."""
+        """Number of snapshot items of this group."""
         return 1 + len(self.consumers) + persistent_list.size_of(self.pending)
 
     @property
     def weight(self) -> int:
-        """What it counts for."""
+        """Accounted memory in bytes."""
         names = _NAME_BYTES * (1 + len(self.consumers)) + self.name_bytes
         return names + _PENDING_BYTES * persistent_list.size_of(self.pending)
 
     def deliveries(self, ids: Iterable[Id]) -> dict[Id, Delivery]:
-        """Return those of some entries that are pending, by id."""
+        """Return the deliveries of those `ids` that are pending, by id."""
         return persistent_list.starting_with(self.pending, ids)
 
     def with_seen(self, name: bytes, now_ms: int) -> Group:
-        """Return the group with a consumer that has just been heard of."""
+        """Return the group with a consumer's seen time set, creating the consumer if needed."""
         before = self.consumers.get(name)
         seen = Consumer(now_ms, [] if before is None else before.pending)
         return self._replace(
@@ -124,7 +123,7 @@ class Group(NamedTuple):
         )
 
     def without_consumer(self, name: bytes, update: persistent_list.Update) -> Group:
-        """Return the group after a consumer has left, with what it had not acknowledged."""
+        """Return the group without a consumer and its pending entries."""
         others = self.consumers.copy()
         owned = others.pop(name).pending
         gone = self.deliveries(id_ for leaf in persistent_list.leaves(owned) for id_ in leaf)
@@ -137,12 +136,12 @@ class Group(NamedTuple):
     def updated(
         self, gone: Sequence[Delivery], added: Sequence[Delivery], update: persistent_list.Update
     ) -> Group:
-        """Return the group with other pending entries.
+        """Return the group with pending entries removed and added.
 
         Args:
-            gone: Different pending entries.
-            added: Entries that are not pending, or are gone, for consumers that the group has.
-            update: Changes a sequence; called once for the group and once for each consumer.
+            gone: Distinct pending entries to remove.
+            added: Entries to add, for existing consumers. Each is in `gone` or not pending.
+            update: Updates a sequence; called once for the group and once per consumer.
         """
         if not gone and not added:
             return self
@@ -154,10 +153,10 @@ class Group(NamedTuple):
         return self._replace(pending=update(self.pending, gone, added), consumers=consumers)
 
     def with_loaded_consumers(self, seen: list[tuple[bytes, int]]) -> Group:
-        """Return the group with consumers of an image; uses it up.
+        """Return the group with consumers from a snapshot added. Invalidates `self`.
 
         Raises:
-            ValueError: One of them is there already.
+            ValueError: A consumer is a duplicate.
         """
         before = len(self.consumers)
         self.consumers.update((name, Consumer(seen_ms, [])) for name, seen_ms in seen)
@@ -166,10 +165,10 @@ class Group(NamedTuple):
         return self._replace(name_bytes=self.name_bytes + sum(len(name) for name, _ in seen))
 
     def with_loaded_deliveries(self, deliveries: list[Delivery]) -> Group:
-        """Return the group with what is pending in an image; uses it up.
+        """Return the group with pending entries from a snapshot added. Invalidates `self`.
 
         Raises:
-            ValueError: It is out of order, or its consumer is not there.
+            ValueError: The entries are out of order, or name an unknown consumer.
         """
         consumers, pending = self.consumers, persistent_list.size_of(self.pending)
         last = persistent_list.part(self.pending, pending - 1, pending) if pending else []
@@ -190,14 +189,14 @@ class Group(NamedTuple):
 
 
 class Stream(Collection):
-    """Entries in the order of their ids; `root` is a sequence of them.
+    """A Redis stream; `root` is a sequence of entries in id order.
 
     Attributes:
-        last: Id of the last entry ever added, or what XSETID said.
-        added: How many entries were ever added.
-        removed: Highest id of an entry that XDEL removed.
-        groups: By name; never changed once it can be seen.
-        group_items: Number of items that all groups have in an image.
+        last: Id of the last entry ever added, or the id set by XSETID.
+        added: Number of entries ever added.
+        removed: Highest id that XDEL has removed.
+        groups: Consumer groups by name; never mutated once the stream is visible.
+        group_items: Total number of snapshot items of the groups.
     """
 
     __slots__ = ("added", "group_items", "groups", "last", "removed")
@@ -226,7 +225,6 @@ class Stream(Collection):
 
     @classmethod
     def empty(cls) -> Stream:
-        """See `Collection`."""
         return cls([], 0)
 
     @property
@@ -236,22 +234,21 @@ class Stream(Collection):
 
     @property
     def first(self) -> Id:
-        """Id of the first entry, which has to exist."""
+        """Id of the first entry. The stream must not be empty."""
         ms, number, _ = persistent_list.element_at(self.root, 0)
         return ms, number
 
     @property
     def size(self) -> int:
-        """See `Collection`; what `elements` yields, of which the first is always there."""
+        """Number of items that `elements` yields; at least 1, for the header."""
         return 1 + self.length + self.group_items
 
     @property
     def encoding(self) -> bytes:
-        """See `Collection`."""
         return b"stream"
 
     def changed(self, **fields: Any) -> Stream:
-        """Return the stream with some fields changed, by the names of its attributes."""
+        """Return a copy with the given attributes replaced."""
         return Stream(
             fields.get("root", self.root),
             fields.get("content_bytes", self.content_bytes),
@@ -263,7 +260,7 @@ class Stream(Collection):
         )
 
     def with_group(self, name: bytes, group: Group | None) -> Stream:
-        """Return the stream with a group, or without it."""
+        """Return the stream with group `name` set, or removed if `group` is None."""
         groups = self.groups.copy()
         before = groups.pop(name, None)
         content, items = self.content_bytes, self.group_items
@@ -277,7 +274,7 @@ class Stream(Collection):
         return self.changed(groups=groups, content_bytes=content, group_items=items)
 
     def with_entry(self, id_: Id, fields: tuple[bytes, ...]) -> Stream:
-        """Return the stream with an entry behind all others."""
+        """Return the stream with an entry appended."""
         length = self.length
         root = persistent_list.replaced(self.root, length, length, [(*id_, fields)])
         content = self.content_bytes + _bytes_of(fields)
@@ -290,7 +287,7 @@ class Stream(Collection):
         return self.changed(root=root, content_bytes=self.content_bytes - gone)
 
     def without(self, entries: list[StreamEntry]) -> Stream:
-        """Return the stream without some different entries that it has."""
+        """Return the stream without `entries`, which must be distinct and present."""
         return self.changed(
             root=persistent_list.updated(self.root, entries, ()),
             content_bytes=self.content_bytes - sum(_bytes_of(entry[2]) for entry in entries),
@@ -298,7 +295,7 @@ class Stream(Collection):
         )
 
     def rank_of(self, id_: Id) -> int:
-        """Return how many entries are before an id."""
+        """Return the number of entries before `id_`."""
         return persistent_list.rank_of(self.root, id_)
 
     def part(self, first: int, end: int) -> list[StreamEntry]:
@@ -306,18 +303,20 @@ class Stream(Collection):
         return persistent_list.part(self.root, first, end) if first < end else []
 
     def entries(self, ids: Iterable[Id]) -> dict[Id, StreamEntry]:
-        """Return those of some entries that it has, by id."""
+        """Return the entries of those `ids` that exist, by id."""
         return persistent_list.starting_with(self.root, ids)
 
     def roots(self) -> tuple[object, ...]:
-        """See `Collection`."""
         owned = (one.pending for group in self.groups.values() for one in group.consumers.values())
         return (self.root, *(group.pending for group in self.groups.values()), *owned)
 
-    # ------------------------------------------------------------ images
+    # --------------------------------------------------------- snapshots
 
     def elements(self) -> Iterator[Part]:
-        """See `Collection`; entries as they are, and other items, which begin with their kind."""
+        """Yield the header, the entries and the groups.
+
+        Items other than entries start with a tag.
+        """
         yield [(_HEAD, *self.last, self.added, *self.removed)]
         yield from persistent_list.leaves(self.root)
         for name, group in sorted(self.groups.items()):
@@ -333,16 +332,15 @@ class Stream(Collection):
 
     @staticmethod
     def bytes_in(element: Part) -> int:
-        """See `Collection`."""
         (item,) = element
         return sum(map(len, item[2])) if type(item[0]) is int else 0
 
     def extended(self, part: Part) -> Stream:
-        """See `Collection`; changes the stream itself, which may have any number of groups."""
+        """Add a part of a snapshot in place, to avoid copying a large number of groups."""
         for kind, run in groupby(part, _kind_of):
             items = list(run)
             if kind == _ENTRY:
-                self._add_entries([(ms, number, tuple(words)) for ms, number, words in items])
+                self._add_entries([(ms, number, tuple(fields)) for ms, number, fields in items])
             elif kind == _HEAD:
                 ((_, last_ms, last_number, self.added, removed_ms, removed_number),) = items
                 self.last, self.removed = (last_ms, last_number), (removed_ms, removed_number)
@@ -352,7 +350,7 @@ class Stream(Collection):
                         raise ValueError("a group is twice in a stream")
                     self._add_group(name, Group((last_ms, last_number), read, [], {}))
             elif kind in (_CONSUMER, _PENDING) and self.groups:
-                # They belong to the group that came last.
+                # These items belong to the most recently loaded group.
                 name, group = self.groups.popitem()
                 self.content_bytes -= len(name) + group.weight
                 self.group_items -= group.size
@@ -377,7 +375,7 @@ class Stream(Collection):
 
 
 def stream_of(entry: Entry | None) -> Stream | None:
-    """Return the value of a stream's entry; None where there is no key.
+    """Return the stream in `entry`, or None if the key does not exist.
 
     Raises:
         CommandError: The key holds another type.

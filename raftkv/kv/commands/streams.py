@@ -1,8 +1,10 @@
-"""Commands on the entries of streams, with the semantics of Redis 7.
+"""Commands on stream entries (XADD, XRANGE, XREAD, ...), with the semantics of Redis 7.
 
-Same rules as `strings`. An id that the client leaves open comes from log time, so that every node
-gives the same. `~` in front of a threshold allows Redis to keep more than was asked for; here it
-never does. What is about groups of consumers is in `stream_groups`.
+Generated ids are derived from log time, so every node assigns the same one. Trimming is always
+exact, even with `~`, which allows Redis to keep extra entries. Consumer groups are in
+`stream_groups`.
+
+In operands, an id takes two numbers: milliseconds and sequence number.
 """
 
 from __future__ import annotations
@@ -39,10 +41,10 @@ NO_MORE_IDS: Final = "ERR The stream has exhausted the last possible ID, unable 
 TWO_THRESHOLDS: Final = (
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
 )
-LIMIT_OF_NOTHING: Final = (
+LIMIT_WITHOUT_STRATEGY: Final = (
     "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
 )
-LIMIT_OF_EXACT: Final = "ERR syntax error, LIMIT cannot be used without the special ~ option"
+LIMIT_WITHOUT_TILDE: Final = "ERR syntax error, LIMIT cannot be used without the special ~ option"
 NEGATIVE_LENGTH: Final = "ERR The MAXLEN argument must be >= 0."
 NEGATIVE_LIMIT: Final = "ERR The LIMIT argument must be >= 0."
 BAD_START: Final = "ERR invalid start ID for the interval"
@@ -59,7 +61,7 @@ UNBALANCED: Final = (
     "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
 )
 GROUPS_ONLY: Final = "ERR The {} option is only supported by XREADGROUP. You called XREAD instead."
-NEW_OF_GROUP: Final = (
+NEW_ID_WITHOUT_GROUP: Final = (
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
     "<consumer> option."
 )
@@ -68,14 +70,10 @@ _ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
 
 
 def parse_id(text: bytes, number: int = 0) -> Id:
-    """Read an id.
-
-    Args:
-        text: `ms-number`, or only `ms`.
-        number: What counts as the second part where there is none.
+    """Parse `ms-sequence`, or `ms` alone with `number` as the default sequence number.
 
     Raises:
-        CommandError: It is something else.
+        CommandError: The id is malformed or out of range.
     """
     found = _ID.fullmatch(text)
     if found is None:
@@ -87,17 +85,17 @@ def parse_id(text: bytes, number: int = 0) -> Id:
 
 
 def shown_id(id_: Id | StreamEntry) -> bytes:
-    """Write an id."""
+    """Format an id as `ms-sequence`."""
     return b"%d-%d" % (id_[0], id_[1])
 
 
 def shown(entries: list[StreamEntry]) -> list[list[object]]:
-    """Return entries as clients get them."""
+    """Convert entries to their reply format."""
     return [[shown_id(entry), list(entry[2])] for entry in entries]
 
 
 def charged(keyspace: Keyspace, entries: list[StreamEntry]) -> list[StreamEntry]:
-    """Count entries that go into a result, and return them."""
+    """Charge `entries` against the result size limit, and return them."""
     charge(keyspace, len(entries), sum(len(item) for entry in entries for item in entry[2]))
     return entries
 
@@ -106,14 +104,14 @@ def charged(keyspace: Keyspace, entries: list[StreamEntry]) -> list[StreamEntry]
 
 
 class _Options(NamedTuple):
-    """What XADD and XTRIM have in front of their ids, and how many words that is.
+    """The options of XADD and XTRIM.
 
     Attributes:
-        makes_stream: Without NOMKSTREAM.
-        kind: What the threshold is.
+        makes_stream: 0 with NOMKSTREAM, otherwise 1.
+        kind: The `TrimKind` of the threshold.
         threshold: A length, or the milliseconds of an id.
-        number: The second part of that id.
-        limit: Entries that may be removed at most; 0 for all.
+        number: The sequence number of that id.
+        limit: Maximum number of entries to remove; 0 for no limit.
     """
 
     makes_stream: int = 1
@@ -123,16 +121,16 @@ class _Options(NamedTuple):
     limit: int = 0
 
 
-def _trim_options(words: list[bytes], *, adds: bool) -> tuple[_Options, int]:
-    """Read options up to the first word that is none.
+def _trim_options(args: list[bytes], *, adds: bool) -> tuple[_Options, int]:
+    """Parse leading options; return them and the number of arguments consumed.
 
     Source: streamParseAddOrTrimArgsOrReply() of Redis 7.
     """
     chosen = _Options()
     has_limit = is_exact = False
     position = 0
-    while position < len(words):
-        option, rest = words[position].upper(), words[position + 1 : position + 3]
+    while position < len(args):
+        option, rest = args[position].upper(), args[position + 1 : position + 3]
         if option in (b"MAXLEN", b"MINID") and rest:
             if chosen.kind != TrimKind.NONE:
                 raise CommandError(TWO_THRESHOLDS)
@@ -163,9 +161,9 @@ def _trim_options(words: list[bytes], *, adds: bool) -> tuple[_Options, int]:
             raise CommandError(SYNTAX_ERROR)
         position += 1
     if has_limit and chosen.kind == TrimKind.NONE:
-        raise CommandError(LIMIT_OF_NOTHING)
+        raise CommandError(LIMIT_WITHOUT_STRATEGY)
     if has_limit and is_exact:
-        raise CommandError(LIMIT_OF_EXACT)
+        raise CommandError(LIMIT_WITHOUT_TILDE)
     return chosen, position
 
 
@@ -173,23 +171,23 @@ def parse_xadd(arguments: list[bytes], limits: Limits) -> Command:
     """XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value ..."""
     check_key(arguments[1], limits)
     options, position = _trim_options(arguments[2:], adds=True)
-    words = arguments[2 + position :]
-    if not words:
+    args = arguments[2 + position :]
+    if not args:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     ms: int | None = None
     number: int | None = None
-    if words[0] != b"*":
-        has_open_number = words[0].endswith(b"-*")
-        ms, number = parse_id(words[0][:-2] if has_open_number else words[0])
+    if args[0] != b"*":
+        has_open_number = args[0].endswith(b"-*")
+        ms, number = parse_id(args[0][:-2] if has_open_number else args[0])
         if has_open_number:
             number = None
-    if len(words) < 3 or not len(words) % 2:
+    if len(args) < 3 or not len(args) % 2:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     if (ms, number) == LOWEST:
         raise CommandError(ID_IS_ZERO)
-    for item in words[1:]:
+    for item in args[1:]:
         check_value(item, limits)
-    return (int(Opcode.XADD), arguments[1], *options, ms, number, *words[1:])
+    return (int(Opcode.XADD), arguments[1], *options, ms, number, *args[1:])
 
 
 def _next_id(stream: Stream, ms: int | None, number: int | None, now_ms: int) -> Id:
@@ -211,9 +209,9 @@ def _next_id(stream: Stream, ms: int | None, number: int | None, now_ms: int) ->
 
 
 def xadd(keyspace: Keyspace, command: Command) -> object:
-    """(key, may be new, TrimKind, threshold, its number, most gone or 0, id, field, value, ...)
+    """Operands: key, the five fields of `_Options`, id, field/value pairs.
 
-    The id is two numbers, of which both or the second may be nil.
+    The id's sequence number, or both of its numbers, may be nil to have them generated.
     """
     _, key, makes_stream, *trimming, ms, number = command[:9]
     entry = keyspace.find_for_write(key)
@@ -231,7 +229,7 @@ def xadd(keyspace: Keyspace, command: Command) -> object:
 def _trimmed(
     stream: Stream, kind: int, threshold: int, number: int, limit: int
 ) -> tuple[Stream, int]:
-    """Return a stream without its oldest entries, and how many these were."""
+    """Trim the oldest entries; return the new stream and the number removed."""
     if kind == TrimKind.NONE:
         return stream, 0
     end = max(stream.length - threshold, 0)
@@ -250,7 +248,7 @@ def parse_xtrim(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xtrim(keyspace: Keyspace, command: Command) -> object:
-    """(key, TrimKind, threshold, its number, most gone or 0)"""
+    """Operands: key, TrimKind, threshold, its sequence number, limit or 0."""
     _, key, *trimming = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -262,13 +260,13 @@ def xtrim(keyspace: Keyspace, command: Command) -> object:
     return count
 
 
-def ids_of(words: list[bytes]) -> list[int]:
-    """Read ids, which are two numbers each in the log."""
-    return [part for word in words for part in parse_id(word)]
+def ids_of(args: list[bytes]) -> list[int]:
+    """Parse ids into a flat list of operands, two numbers per id."""
+    return [part for arg in args for part in parse_id(arg)]
 
 
 def paired(numbers: tuple[Any, ...] | list[Any]) -> list[Any]:
-    """Undo `ids_of`."""
+    """Group a flat list of numbers into ids; the inverse of `ids_of`."""
     return list(zip(numbers[::2], numbers[1::2], strict=True))
 
 
@@ -279,7 +277,7 @@ def parse_xdel(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xdel(keyspace: Keyspace, command: Command) -> object:
-    """(key, ms, number, ...)"""
+    """Operands: key, ids."""
     _, key, *numbers = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -297,8 +295,8 @@ def parse_xsetid(arguments: list[bytes], limits: Limits) -> Command:
     last = parse_id(arguments[2])
     added: int | None = None
     removed: tuple[int | None, int | None] = (None, None)
-    words = arguments[3:]
-    for option, value in zip(words[::2], words[1::2], strict=False):
+    args = arguments[3:]
+    for option, value in zip(args[::2], args[1::2], strict=False):
         if option.upper() == b"ENTRIESADDED":
             added = integer_argument(value)
             if added < 0:
@@ -309,13 +307,13 @@ def parse_xsetid(arguments: list[bytes], limits: Limits) -> Command:
                 raise CommandError(REMOVED_IS_HIGH)
         else:
             raise CommandError(SYNTAX_ERROR)
-    if len(words) % 2:
+    if len(args) % 2:
         raise CommandError(SYNTAX_ERROR)
     return (int(Opcode.XSETID), arguments[1], *last, added, *removed)
 
 
 def xsetid(keyspace: Keyspace, command: Command) -> object:
-    """(key, ms, number, entries ever added or nil, ms and number of the highest removed or nil)"""
+    """Operands: key, last id, ENTRIESADDED or nil, MAXDELETEDID or two nils."""
     _, key, ms, number, added, removed_ms, removed_number = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -338,13 +336,13 @@ def xsetid(keyspace: Keyspace, command: Command) -> object:
 
 
 def xlen(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     stream = stream_of(keyspace.find(command[1]))
     return 0 if stream is None else stream.length
 
 
 def parse_bound(text: bytes, *, is_end: bool) -> Id:
-    """Read the lowest or highest id of a range."""
+    """Parse the start or end of a range into an inclusive id."""
     if text in (b"-", b"+"):
         return LOWEST if text == b"-" else HIGHEST
     if not text.startswith(b"("):
@@ -372,68 +370,68 @@ def _parse_range(*, reverse: bool) -> Parser:
         else:
             start = parse_bound(low, is_end=False)
             end = parse_bound(high, is_end=True)
-        most = -1
+        max_count = -1
         if options:
             if len(options) % 2 or any(one.upper() != b"COUNT" for one in options[::2]):
                 raise CommandError(SYNTAX_ERROR)
-            most = max(integer_argument(options[-1]), 0)
-        return (int(Opcode.XRANGE), key, *start, *end, most, int(reverse))
+            max_count = max(integer_argument(options[-1]), 0)
+        return (int(Opcode.XRANGE), key, *start, *end, max_count, int(reverse))
 
     return parse
 
 
 def xrange(keyspace: Keyspace, command: Command) -> object:
-    """(key, lowest ms, its number, highest ms, its number, most entries or -1, 1 from the end)"""
-    _, key, low_ms, low_number, high_ms, high_number, most, reverse = command
+    """Operands: key, lowest id, highest id, count or -1, reverse (0 or 1)."""
+    _, key, low_ms, low_number, high_ms, high_number, max_count, reverse = command
     stream = stream_of(keyspace.find(key))
     if stream is None:
         return []
-    if not most:
+    if not max_count:
         return NoList()
     first = stream.rank_of((low_ms, low_number))
-    end = _behind(stream, (high_ms, high_number))
-    if most > 0 and reverse:
-        first = max(first, end - most)
-    elif most > 0:
-        end = min(end, first + most)
+    end = _rank_after(stream, (high_ms, high_number))
+    if max_count > 0 and reverse:
+        first = max(first, end - max_count)
+    elif max_count > 0:
+        end = min(end, first + max_count)
     entries = charged(keyspace, stream.part(first, end))
     return shown(entries[::-1] if reverse else entries)
 
 
-def _behind(stream: Stream, id_: Id) -> int:
-    """Return how many entries are not behind an id."""
+def _rank_after(stream: Stream, id_: Id) -> int:
+    """Return the number of entries up to and including `id_`."""
     if id_ == HIGHEST:
         return stream.length
     ms, number = id_
     return stream.rank_of((ms, number + 1) if number < HIGHEST[1] else (ms + 1, 0))
 
 
-def entries_after(stream: Stream, id_: Id, most: int) -> list[StreamEntry]:
-    """Return the entries behind an id, the first `most` of them, or with 0 all."""
-    first = _behind(stream, id_)
-    return stream.part(first, min(first + most, stream.length) if most else stream.length)
+def entries_after(stream: Stream, id_: Id, max_count: int) -> list[StreamEntry]:
+    """Return up to `max_count` entries after `id_`; 0 means all."""
+    first = _rank_after(stream, id_)
+    return stream.part(first, min(first + max_count, stream.length) if max_count else stream.length)
 
 
 def xread(keyspace: Keyspace, command: Command) -> object:
-    """(most entries of each or 0, number of keys, key, ..., ms or nil, number, ...)
+    """Operands: count per stream or 0, number of keys, keys, ids.
 
-    Nil stands for the last id of the stream.
+    A nil id is `$`, the stream's last id.
     """
-    _, most, count, *rest = command
+    _, max_count, count, *rest = command
     found = Table()
     for key, (ms, number) in zip(rest[:count], paired(rest[count:]), strict=True):
         stream = stream_of(keyspace.find(key))
         if stream is not None and ms is not None:
-            entries = entries_after(stream, (ms, number), most)
+            entries = entries_after(stream, (ms, number), max_count)
             if entries:
                 found += (key, shown(charged(keyspace, entries)))
     return found if found else NoList()
 
 
 class Reading(NamedTuple):
-    """What XREAD and XREADGROUP have in common."""
+    """The parsed arguments of XREAD or XREADGROUP. `acknowledges` is set by NOACK."""
 
-    most: int
+    max_count: int
     group: tuple[bytes, ...]
     acknowledges: bool
     keys: list[bytes]
@@ -441,12 +439,12 @@ class Reading(NamedTuple):
 
 
 def parse_reading(arguments: list[bytes], limits: Limits) -> Reading:
-    """Read `[GROUP group consumer] [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ...`.
+    """Parse `[GROUP group consumer] [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ...`.
 
     Source: xreadCommand() of Redis 7.
     """
     is_group = arguments[0].upper() == b"XREADGROUP"
-    most, acknowledges = 0, False
+    max_count, acknowledges = 0, False
     group: tuple[bytes, ...] = ()
     position = 1
     while position < len(arguments):
@@ -455,7 +453,7 @@ def parse_reading(arguments: list[bytes], limits: Limits) -> Reading:
             parse_timeout_ms(rest[0])
             position += 1
         elif option == b"COUNT" and rest:
-            most = max(integer_argument(rest[0]), 0)
+            max_count = max(integer_argument(rest[0]), 0)
             position += 1
         elif option == b"STREAMS" and rest:
             rest = arguments[position + 1 :]
@@ -465,7 +463,7 @@ def parse_reading(arguments: list[bytes], limits: Limits) -> Reading:
             check_keys(rest[:half], limits)
             if is_group and not group:
                 raise CommandError("ERR Missing GROUP option for XREADGROUP")
-            return Reading(most, group, acknowledges, rest[:half], rest[half:])
+            return Reading(max_count, group, acknowledges, rest[:half], rest[half:])
         elif option == b"GROUP" and len(rest) > 1:
             if not is_group:
                 raise CommandError(GROUPS_ONLY.format("GROUP"))
@@ -487,9 +485,9 @@ def parse_xread(arguments: list[bytes], limits: Limits) -> Command:
     ids: list[int | None] = []
     for text in reading.ids:
         if text == b">":
-            raise CommandError(NEW_OF_GROUP)
+            raise CommandError(NEW_ID_WITHOUT_GROUP)
         ids += (None, None) if text == b"$" else parse_id(text)
-    return (int(Opcode.XREAD), reading.most, len(reading.keys), *reading.keys, *ids)
+    return (int(Opcode.XREAD), reading.max_count, len(reading.keys), *reading.keys, *ids)
 
 
 PARSERS: Final[dict[bytes, Parser]] = {

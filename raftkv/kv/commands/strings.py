@@ -1,14 +1,6 @@
-"""Commands on strings, with the semantics of Redis 7.
+"""String commands (GET, SET, APPEND, ...), with the semantics of Redis 7.
 
-Two functions for each: the parser makes a command of a request, on the node that was asked
-(its rules are in `arguments`), and the handler carries the command out, on every node. A
-handler gets the keyspace and one command, validates it wholly, then changes the keyspace under
-one new revision, and returns the result. A declared error is raised as `CommandError`; nothing
-has changed then. Relative times become deadlines here, from the log time of the batch.
-
-The docstring of a handler is the layout of its command after the opcode, and part of the log
-format. The server's table knows the parsers, `store` the handlers. Numbers in strings are in
-`counters`, plain SETs and GETs in a row in `runs`.
+INCR and its variants are in `counters`. Consecutive plain SETs and GETs take `apply.fast_path`.
 """
 
 from __future__ import annotations
@@ -49,8 +41,8 @@ LENGTH_OR_RANGES: Final = "ERR If you want both the length and indexes, please j
 NOT_TWO_STRINGS: Final = "ERR The specified keys must contain string values"
 TOO_MUCH_COPIED: Final = "ERR pieces of values asked for in one pipeline exceed 64 MiB"
 
-# Limit: bytes copied into the results of one batch or run of reads, besides one
-# piece of any size. Whole values are in the results without a copy.
+# Limit: bytes copied into the results of one batch or run of reads. The first substring may have
+# any size. Whole values are not copied and do not count.
 COPIED_BYTES_MAX: Final = 64 * 1024 * 1024
 
 # Plain ints: an enum member costs more to encode.
@@ -68,7 +60,7 @@ _CONDITIONS: Final = {b"IFEQ": ValueCondition.EQUAL, b"IFNE": ValueCondition.NOT
 
 
 def string_of(entry: Entry | None) -> bytes | None:
-    """Return the value of a string's entry, None where there is no key.
+    """Return the string stored in `entry`, or None if the key does not exist.
 
     Raises:
         CommandError: The key holds another type.
@@ -82,10 +74,10 @@ def string_of(entry: Entry | None) -> bytes | None:
 
 
 def deadline_after(log_time_ms: int, ttl_ms: int, command_name: bytes) -> int:
-    """Turn a relative time into a deadline.
+    """Convert a TTL into a deadline.
 
     Raises:
-        CommandError: It does not fit 64 bits.
+        CommandError: The deadline does not fit in 64 bits.
     """
     if ttl_ms > INT64_MAX - log_time_ms:
         raise CommandError(f"ERR invalid expire time in '{command_name.decode()}' command")
@@ -131,7 +123,7 @@ def parse_set(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _condition(option: bytes, operand: list[bytes], limits: Limits) -> tuple[int, bytes]:
-    """Read the value behind IFEQ or IFNE."""
+    """Parse the value that follows IFEQ or IFNE."""
     if not operand:
         raise CommandError(SYNTAX_ERROR)
     check_value(operand[0], limits)
@@ -139,7 +131,7 @@ def _condition(option: bytes, operand: list[bytes], limits: Limits) -> tuple[int
 
 
 def set_plain(keyspace: Keyspace, command: Command) -> object:
-    """(key, value)"""
+    """Operands: key, value."""
     _, key, value = command
     if value.__class__ is not bytes:
         raise TypeError("the value of a SET is not bytes")
@@ -169,7 +161,7 @@ def _parse_set_with_ttl(option: bytes, name: bytes) -> Parser:
 
 
 def set_with(keyspace: Keyspace, command: Command) -> object:
-    """(key, value, SetFlag bits, ttl in ms or nil, deadline in ms or nil, command name)"""
+    """Operands: key, value, SetFlag bits, TTL in ms or nil, deadline in ms or nil, command name."""
     _, key, value, flags, ttl_ms, deadline_ms, name = command
     entry = keyspace.find_for_write(key)
     if ttl_ms is not None:
@@ -182,7 +174,7 @@ def set_with(keyspace: Keyspace, command: Command) -> object:
             return 0
         return before
     if 0 < deadline_ms <= keyspace.log_time_ms:
-        # Written and dead at once.
+        # The new value would expire immediately.
         if entry is not None:
             _remove(keyspace, key)
     else:
@@ -195,7 +187,7 @@ def set_with(keyspace: Keyspace, command: Command) -> object:
 
 
 def get(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     key = command[1]
     entry = keyspace.buckets[crc_hqx(key, 0) >> 4 & 1023].get(key)
     if entry is None or 0 < entry[1] <= keyspace.log_time_ms:
@@ -212,13 +204,17 @@ def get(keyspace: Keyspace, command: Command) -> object:
 
 
 def mget(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)"""
+    """Operands: key, ..."""
     buckets, log_time_ms = keyspace.buckets, keyspace.log_time_ms
-    has_lost = keyspace.leases.has_dead(keyspace.lease_time_ms)
+    lease_expired = keyspace.leases.has_dead(keyspace.lease_time_ms)
     values: list[bytes | None] = []
     for key in command[1:]:
         entry = buckets[crc_hqx(key, 0) >> 4 & 1023].get(key)
-        if entry is None or 0 < entry[1] <= log_time_ms or (has_lost and not keyspace.find(key)):
+        if (
+            entry is None
+            or 0 < entry[1] <= log_time_ms
+            or (lease_expired and not keyspace.find(key))
+        ):
             values.append(None)
         else:
             # A key of another type counts as missing here, as in Redis.
@@ -241,7 +237,7 @@ def _parse_pairs(opcode: Opcode, name: str) -> Parser:
 
 
 def mset(keyspace: Keyspace, command: Command) -> object:
-    """(key, value, key, value, ...)"""
+    """Operands: key, value, key, value, ..."""
     keys = command[1::2]
     if keyspace.has_due():
         for key in keys:
@@ -256,7 +252,7 @@ def mset(keyspace: Keyspace, command: Command) -> object:
 
 
 def msetnx(keyspace: Keyspace, command: Command) -> object:
-    """(key, value, key, value, ...)"""
+    """Operands: key, value, key, value, ..."""
     for key in command[1::2]:
         if keyspace.find_for_write(key) is not None:
             return 0
@@ -273,7 +269,7 @@ def parse_getset(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def getset(keyspace: Keyspace, command: Command) -> object:
-    """(key, value)"""
+    """Operands: key, value."""
     _, key, value = command
     before = string_of(keyspace.find_for_write(key))
     keyspace.release(key)
@@ -282,7 +278,7 @@ def getset(keyspace: Keyspace, command: Command) -> object:
 
 
 def getdel(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     key = command[1]
     before = string_of(keyspace.find_for_write(key))
     if before is not None:
@@ -314,15 +310,15 @@ def parse_getex(arguments: list[bytes], limits: Limits) -> Command:
     try:
         expiry = positive_expiry(expiry_option, expiry_text, b"getex")
     except CommandError as error:
-        # Redis looks at the time only if there is such a key.
+        # Redis validates the time only if the key exists.
         return (_GETEX, key, 0, *NO_EXPIRY, error.message.encode())
     return (_GETEX, key, 0, *expiry, None)
 
 
 def getex(keyspace: Keyspace, command: Command) -> object:
-    """(key, GetexFlag bits, ttl in ms or nil, deadline in ms or nil, error text or nil)
+    """Operands: key, GetexFlag bits, TTL in ms or nil, deadline in ms or nil, error text or nil.
 
-    The error is that of a bad time, which counts only if there is such a key.
+    The error text reports an invalid time, and is raised only if the key exists.
     """
     _, key, flags, ttl_ms, deadline_ms, error_text = command
     entry = keyspace.find_for_write(key)
@@ -345,7 +341,7 @@ def getex(keyspace: Keyspace, command: Command) -> object:
 
 
 def set_if(keyspace: Keyspace, command: Command) -> object:
-    """(ValueCondition, value to compare with, then as SET_WITH)"""
+    """Operands: ValueCondition, value to compare with, then the operands of SET_WITH."""
     _, condition, compared, *rest = command
     before = string_of(keyspace.find_for_write(rest[0]))
     if not meets(before, condition, compared):
@@ -354,7 +350,7 @@ def set_if(keyspace: Keyspace, command: Command) -> object:
 
 
 def meets(value: bytes | None, condition: int, compared: bytes | None) -> bool:
-    """Whether a string, or None where there is no key, meets the condition on its value."""
+    """Whether `value` (None for a missing key) satisfies an IFEQ or IFNE condition."""
     if condition == ValueCondition.ALWAYS:
         return True
     return (value == compared) == (condition == ValueCondition.EQUAL)
@@ -373,7 +369,7 @@ def parse_delex(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def delex(keyspace: Keyspace, command: Command) -> object:
-    """(key, ValueCondition, value to compare with or nil)"""
+    """Operands: key, ValueCondition, value to compare with or nil."""
     _, key, condition, compared = command
     entry = keyspace.find_for_write(key)
     if entry is None:
@@ -385,7 +381,7 @@ def delex(keyspace: Keyspace, command: Command) -> object:
 
 
 def strlen(keyspace: Keyspace, command: Command) -> object:
-    """(key)"""
+    """Operands: key."""
     return len(string_of(keyspace.find(command[1])) or b"")
 
 
@@ -402,28 +398,30 @@ def parse_lcs(arguments: list[bytes], limits: Limits) -> Command:
     keys = arguments[1:3]
     check_keys(keys, limits)
     given: set[bytes] = set()
-    least = 0
+    min_length = 0
     try:
-        words = iter(arguments[3:])
-        for option in map(bytes.upper, words):
-            size = next(words, None) if option == b"MINMATCHLEN" else None
+        remaining = iter(arguments[3:])
+        for option in map(bytes.upper, remaining):
+            size = next(remaining, None) if option == b"MINMATCHLEN" else None
             if size is not None:
-                least = integer_argument(size)
+                min_length = integer_argument(size)
             elif option not in (b"LEN", b"IDX", b"WITHMATCHLEN"):
                 raise CommandError(SYNTAX_ERROR)
             given.add(option)
         if {b"LEN", b"IDX"} <= given:
             raise CommandError(LENGTH_OR_RANGES)
     except CommandError as error:
-        # Redis looks at the options only if the keys hold strings.
+        # Redis validates the options only if the keys hold strings.
         return (int(Opcode.LCS), *keys, 0, 0, 0, 0, error.message.encode())
     flags = (int(option in given) for option in (b"LEN", b"IDX", b"WITHMATCHLEN"))
-    return (int(Opcode.LCS), *keys, *flags, max(least, 0), None)
+    return (int(Opcode.LCS), *keys, *flags, max(min_length, 0), None)
 
 
 def lcs(keyspace: Keyspace, command: Command) -> object:
-    """(key, key, 1 for the length, 1 for ranges, 1 for their sizes, least size, error or nil)"""
-    _, first_key, second_key, wants_length, wants_ranges, with_lengths, least, error_text = command
+    """Operands: key, key, LEN, IDX, WITHMATCHLEN (each 0 or 1), MINMATCHLEN, error text or nil."""
+    _, first_key, second_key, wants_length, wants_ranges, with_lengths, min_length, error_text = (
+        command
+    )
     try:
         first, second = (string_of(keyspace.find(key)) or b"" for key in (first_key, second_key))
     except CommandError:
@@ -438,13 +436,13 @@ def lcs(keyspace: Keyspace, command: Command) -> object:
     matches = [
         [[start, start + size - 1], [other, other + size - 1], *([size] if with_lengths else [])]
         for start, other, size in pieces
-        if size >= least
+        if size >= min_length
     ]
     return Pairs((b"matches", matches, b"len", sum(size for _, _, size in pieces)))
 
 
 def append(keyspace: Keyspace, command: Command) -> object:
-    """(key, tail, most bytes allowed)"""
+    """Operands: key, suffix, maximum length of the value."""
     _, key, tail, bytes_max = command
     entry = keyspace.find_for_write(key)
     before = string_of(entry)
@@ -468,7 +466,7 @@ def parse_getrange(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def getrange(keyspace: Keyspace, command: Command) -> object:
-    """(key, first, last), both counted from the end when negative"""
+    """Operands: key, first offset, last offset. Negative offsets count from the end."""
     _, key, first, last = command
     value = string_of(keyspace.find(key)) or b""
     size = len(value)
@@ -496,7 +494,7 @@ def parse_setrange(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def setrange(keyspace: Keyspace, command: Command) -> object:
-    """(key, position, piece, most bytes allowed)"""
+    """Operands: key, offset, bytes to write, maximum length of the value."""
     _, key, position, piece, bytes_max = command
     entry = keyspace.find_for_write(key)
     before = string_of(entry) or b""
@@ -511,14 +509,14 @@ def setrange(keyspace: Keyspace, command: Command) -> object:
 
 
 def put_string(keyspace: Keyspace, key: bytes, value: bytes, deadline_ms: int) -> None:
-    """Make the only change of a command."""
+    """Store a string under a new revision. Must be the command's only change."""
     revision = keyspace.revision + 1
     keyspace.put(key, value, deadline_ms, revision)
     keyspace.revision = revision
 
 
 def _remove(keyspace: Keyspace, key: bytes) -> None:
-    """Make the command's only change, a removal."""
+    """Remove a key under a new revision. Must be the command's only change."""
     keyspace.remove(key)
     keyspace.revision += 1
 
