@@ -21,17 +21,13 @@ Who calls: the one owning thread. Tests: tests/unit/replica, tests/sim.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from traceback import clear_frames
-from typing import cast
 
 from raftkv.config.schema import Config
 from raftkv.engine import messages
 from raftkv.engine.core import ContradictionError, RaftCore
 from raftkv.engine.ready import (
-    KIND_COMMANDS,
-    KIND_CONFIGURATION,
-    CommittedEntry,
     DiskSpace,
     EntriesRead,
     Inbound,
@@ -41,15 +37,13 @@ from raftkv.engine.ready import (
     PeerUp,
     Proposal,
     Ready,
-    SnapshotReceived,
-    SnapshotTaken,
     Synced,
 )
 from raftkv.errors import DamagedDataError, IdentityRefusedError, ProtocolError, StorageError
-from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.lua.effects import TRANSACTION_TIME_FACTOR
 from raftkv.kv.store import KvStore
+from raftkv.replica.applier import Applier
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.cluster.address_check import Placement
@@ -72,17 +66,16 @@ from raftkv.replica.ports import (
     Stopwatches,
     stopped_by,
 )
+from raftkv.replica.proposer import Proposer
 from raftkv.replica.read_levels import ReadLevels
 from raftkv.replica.reads.follower_reads import FollowerReads
 from raftkv.replica.reads.linearizable import Reads
 from raftkv.replica.recovery import Recovered
-from raftkv.replica.requests import Command
 from raftkv.replica.runtime.guarded_worker import GuardedWorker
 from raftkv.replica.runtime.stalls import Stalls, decode_busy
+from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots import transfer
-from raftkv.replica.snapshots.checkpoints import Checkpoints
 from raftkv.replica.snapshots.corruption_check import Agreement
-from raftkv.replica.snapshots.snapshotter import Compactor
 from raftkv.replica.tracing import Journeys
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
 from raftkv.replica.writes.history_compaction import HistoryBounds
@@ -104,6 +97,7 @@ from raftkv.seams import (
     Worker,
 )
 from raftkv.storage.damage import contradiction_advice
+from raftkv.storage.identity import Identity
 from raftkv.storage.wal_format import DIRECTORY as WAL_DIRECTORY
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import (
@@ -116,8 +110,6 @@ from raftkv.types import (
 
 # How often a node looks at what is seldom due. A heartbeat brings a turn for it.
 UPKEEP_INTERVAL_MS = 20
-# Bytes of entries from which on the collector hears of a turn: of a hundred small commands.
-BULK_BYTES_MIN = 1 << 14
 # A stall of this part of the shortest election timeout is long; timers tolerate shorter ones.
 _LONG_STALL_DIVISOR = 3
 # Why a proposal certainly was and will not be committed, if another node leads now.
@@ -169,11 +161,11 @@ class Replica(ReadLevels):
         """
         syncer = GuardedWorker(syncer, self.fail)
         background = GuardedWorker(background, self.fail)
+        stopwatches = stopwatches or Stopwatches()
         self._config = config
         self._clock = clock
         self._network = network
         self._observer = observer
-        self._random = random
         self._wake = wake
         self._on_stop = on_stop
         self._on_configuration = on_configuration
@@ -181,135 +173,148 @@ class Replica(ReadLevels):
         self._core: RaftCore = recovered.core
         self._disk = recovered.disk
         self._wal = recovered.wal
-        self._standing = Standing(recovered.disk, recovered.identity, recovered.wal, observer)
         self.store: KvStore = recovered.store
-        self._outbox = Outbox(network, recovered.core.log.synced)
-        self._arrivals = Arrivals(arrivals_bytes_max)
-        limits = config.limits
-        timeout = config.timing.request_timeout_ms
-        self._stopwatches = stopwatches or Stopwatches()
-        self._batches = Batches(
-            limits,
-            timeout,
-            self._stopwatches.write,
-            make_number=lambda: random.getrandbits(63),
-            wake=wake,
-        )
-        self._reads = Reads(timeout, self._stopwatches.read)
-        self._batch_gathering = Gathering(gather_clients_min)
-        self._read_gathering = Gathering(gather_clients_min)
-        self._follower_reads = FollowerReads(timeout)
-        self._journeys = Journeys(
-            recovered.core, waits_for_syncs=config.durability.sync == "always"
-        )
-        self._slices = Slices()
-        self._handover = Handover(recovered.core, timeout)
-        self._membership = Membership(recovered.core, observer, timeout)
-        self._agreement = Agreement(
-            node_id=config.node.id,
-            disk=recovered.disk,
-            network=network,
-            observer=observer,
-            now_ms=clock.now_ms(),
-        )
-        self._batch_clock = BatchClock(clock, recovered.core)
-        self._time_keeper = TimeKeeper(
-            disk=recovered.disk,
-            background=background,
-            clock=clock,
-            observer=observer,
-            store=recovered.store,
-            fail=self.fail,
-        )
-        self._time_keeper.note_old(recovered.core.log.last_index)
-        self._durability = Durability(
-            settings=config.durability,
-            core=recovered.core,
-            wal=recovered.wal,
-            syncer=syncer,
-            clock=clock,
-            report=self._report_synced,
-            fail=self.fail,
-        )
-        self._space = DiskSpaceGuard(
-            wal=recovered.wal, background=background, observer=observer, clock=clock, fail=self.fail
-        )
-        self._sender = transfer.SnapshotSender(
-            network=network,
-            snapshots=recovered.snapshots,
-            background=background,
-            observer=observer,
-            chunk_bytes=limits.snapshot_chunk_bytes,
-            match_index=recovered.core.match_index,
-            fail=self.fail,
-        )
-        self._compactor = Compactor(
-            core=recovered.core,
-            wal=recovered.wal,
-            snapshots=recovered.snapshots,
-            background=background,
-            observer=observer,
-            limits=limits,
-            pinned=self._sender.pinned_index,
-            deliver=self._snapshot_taken,
-            fail=self.fail,
-            agreement=self._agreement,
-            space=self._space,
-            wake=wake,
-            log_bytes=recovered.applied_bytes,
-            snapshot_index=recovered.snapshot_index,
-            snapshot_revision=recovered.snapshot_revision,
-            wall_ms=clock.wall_ms,
-        )
-        self._checkpoints = Checkpoints(
-            self._agreement,
-            self._compactor,
-            interval_ms=config.timing.checkpoint_interval_ms,
-            now_ms=clock.now_ms(),
-        )
-        own = next((member for member in config.members if member.id == config.node.id), None)
-        self._placement = Placement(own, observer)
-        self._placement.compare(recovered.core.committed_configuration)
-        # Nobody is linked yet, and each hello will say it.
-        self._placement.take_untold()
-        self._levels = LevelSwitch(
-            config.node.id, observer, newest_level, limits, recovered.core.log.last_index
-        )
-        self._leader_proposals = (
-            self._checkpoints,
-            self._levels,
-            HistoryBounds(limits),
-            DatasetLimit(limits.maxmemory),
-        )
-        self._snapshot_inbox = transfer.SnapshotInbox(
-            network=network,
-            snapshots=recovered.snapshots,
-            background=background,
-            observer=observer,
-            ready=self._snapshot_loaded,
-            fail=self.fail,
-        )
-        self._reader = LogReader(
-            disk=recovered.disk,
-            wal=recovered.wal,
-            background=background,
-            deliver=self._entries_read,
-            fail=self.fail,
-        )
-        self._scripts = ScriptStops(config, recovered.core, self._batches, clock, random)
-        self._scripts.serve(recovered.store)
-        self._loaded: tuple[SnapshotMeta, KvStore] | None = None
-        self._election_ms = config.timing.election_timeout_ms[0]
-        self._long_stall_ms = self._election_ms // _LONG_STALL_DIVISOR
-        scripts_ms = TRANSACTION_TIME_FACTOR * config.timing.script_timeout_ms
-        self.stalls = Stalls(
-            recovered.core, clock, network, observer, self._election_ms, scripts_ms
-        )
         self._upkeep_ms = 0
         self._was_accepting = True
         self._draining = False
         self.stopped: Stopped | None = None
         self.listener: Listener | None = None
+        self._init_log(syncer, background, arrivals_bytes_max)
+        self._init_cluster(recovered.identity, newest_level)
+        self._init_time(background)
+        self._init_reads(gather_clients_min, stopwatches)
+        self._init_snapshots(recovered, background)
+        self._init_writes(random, gather_clients_min, stopwatches)
+
+    def _init_log(self, syncer: Worker, background: Worker, arrivals_bytes_max: int) -> None:
+        core, wal, clock, fail = self._core, self._wal, self._clock, self.fail
+        settings = self._config.durability
+        self._arrivals = Arrivals(arrivals_bytes_max)
+        self._outbox = Outbox(self._network, core.log.synced)
+        self._durability = Durability(
+            settings=settings,
+            core=core,
+            wal=wal,
+            syncer=syncer,
+            clock=clock,
+            report=self._report_synced,
+            fail=fail,
+        )
+        self._space = DiskSpaceGuard(
+            wal=wal, background=background, observer=self._observer, clock=clock, fail=fail
+        )
+        self._reader = LogReader(
+            disk=self._disk, wal=wal, background=background, deliver=self._entries_read, fail=fail
+        )
+        self._journeys = Journeys(core, waits_for_syncs=settings.sync == "always")
+
+    def _init_cluster(self, identity: Identity, newest_level: int) -> None:
+        config, core, observer = self._config, self._core, self._observer
+        self._standing = Standing(self._disk, identity, self._wal, observer)
+        self._handover = Handover(core, config.timing.request_timeout_ms)
+        self._membership = Membership(core, observer, config.timing.request_timeout_ms)
+        own = next((member for member in config.members if member.id == config.node.id), None)
+        self._placement = Placement(own, observer)
+        self._placement.compare(core.committed_configuration)
+        # No peer is linked yet, and every hello will carry the result.
+        self._placement.take_untold()
+        self._levels = LevelSwitch(
+            config.node.id, observer, newest_level, config.limits, core.log.last_index
+        )
+        self._agreement = Agreement(
+            node_id=config.node.id,
+            disk=self._disk,
+            network=self._network,
+            observer=observer,
+            now_ms=self._clock.now_ms(),
+        )
+
+    def _init_time(self, background: Worker) -> None:
+        core, clock, timing = self._core, self._clock, self._config.timing
+        self._batch_clock = BatchClock(clock, core)
+        self._time_keeper = TimeKeeper(
+            disk=self._disk,
+            background=background,
+            clock=clock,
+            observer=self._observer,
+            store=self.store,
+            fail=self.fail,
+        )
+        self._time_keeper.note_old(core.log.last_index)
+        self._election_ms = timing.election_timeout_ms[0]
+        self._long_stall_ms = self._election_ms // _LONG_STALL_DIVISOR
+        scripts_ms = TRANSACTION_TIME_FACTOR * timing.script_timeout_ms
+        self.stalls = Stalls(
+            core, clock, self._network, self._observer, self._election_ms, scripts_ms
+        )
+
+    def _init_reads(self, gather_clients_min: int, stopwatches: Stopwatches) -> None:
+        timeout_ms = self._config.timing.request_timeout_ms
+        self._reads = Reads(timeout_ms, stopwatches.read)
+        self._read_gathering = Gathering(gather_clients_min)
+        self._follower_reads = FollowerReads(timeout_ms)
+        self._slices = Slices()
+
+    def _init_snapshots(self, recovered: Recovered, background: Worker) -> None:
+        self._snapshots = SnapshotManager(
+            config=self._config,
+            recovered=recovered,
+            clock=self._clock,
+            network=self._network,
+            background=background,
+            observer=self._observer,
+            agreement=self._agreement,
+            space=self._space,
+            step_now=self._step_now,
+            discard=self._slices.retire,
+            wake=self._wake,
+            fail=self.fail,
+        )
+
+    def _init_writes(
+        self, random: RandomSource, gather_clients_min: int, stopwatches: Stopwatches
+    ) -> None:
+        config, core, limits = self._config, self._core, self._config.limits
+        self._batches = Batches(
+            limits,
+            config.timing.request_timeout_ms,
+            stopwatches.write,
+            make_number=lambda: random.getrandbits(63),
+            wake=self._wake,
+        )
+        self._batch_gathering = Gathering(gather_clients_min)
+        self._scripts = ScriptStops(config, core, self._batches, self._clock, random)
+        self._scripts.serve(self.store)
+        self._leader_proposals = (
+            self._snapshots.checkpoints,
+            self._levels,
+            HistoryBounds(limits),
+            DatasetLimit(limits.maxmemory),
+        )
+        self._proposer = Proposer(
+            core=core,
+            batches=self._batches,
+            batch_clock=self._batch_clock,
+            gathering=self._batch_gathering,
+            scripts=self._scripts,
+            handover=self._handover,
+            levels=self._levels,
+            random=random,
+        )
+        self._applier = Applier(
+            core=core,
+            clock=self._clock,
+            observer=self._observer,
+            batches=self._batches,
+            snapshots=self._snapshots,
+            agreement=self._agreement,
+            standing=self._standing,
+            placement=self._placement,
+            levels=self._levels,
+            time_keeper=self._time_keeper,
+            collector=self._collector,
+            stopwatches=stopwatches,
+        )
 
     # --------------------------------------------------------- input from peers
 
@@ -371,24 +376,15 @@ class Replica(ReadLevels):
             self._arrivals.add(busy)
             self._wake()
         elif kind == PEER_SNAPSHOT:
-            self._receive_snapshot(node, transfer.decode(body))
+            message = transfer.decode(body)
+            if self.stopped is None:
+                self._snapshots.receive(node, message)
         elif kind == PEER_STATE:
             self._agreement.received(node, body)
             self._upkeep_ms = 0
             self._wake()
         else:
             raise ProtocolError(f"frame of unknown kind {kind}")
-
-    def _receive_snapshot(
-        self, node: NodeId, message: transfer.SnapshotChunk | transfer.SnapshotAnswer
-    ) -> None:
-        if self.stopped is not None or message.term != self._core.term:
-            return
-        if type(message) is transfer.SnapshotChunk:
-            if self._core.leader_id == node and not self._core.is_leader:
-                self._snapshot_inbox.received(node, message)
-        elif type(message) is transfer.SnapshotAnswer and self._core.is_leader:
-            self._sender.answered(node, message, self._clock.now_ms())
 
     # -------------------------------------------------------------------- turn
 
@@ -418,7 +414,7 @@ class Replica(ReadLevels):
     def _turn(self) -> None:
         stalled_ms = self._end_stall()
         now_ms = self._clock.now_ms()
-        proposals = self._take_proposals(now_ms)
+        proposals = self._proposer.take(now_ms, self.store)
         if self.stalls.is_stalled:
             # Scripts may have run for seconds.
             stalled_ms += self._end_stall()
@@ -438,7 +434,9 @@ class Replica(ReadLevels):
         self._note_changes(ready)
         if ready.committed:
             self.stalls.is_applying = True
-            self._apply_timed(ready)
+            self._applier.apply(ready, self.store, self.listener)
+            if self._journeys.followed:
+                self._journeys.applied(ready)
             self.stalls.is_applying = False
         self._answer(ready, now_ms)
         self._end_gathering(now_ms)
@@ -499,37 +497,6 @@ class Replica(ReadLevels):
             self._reads.begin(ready.read_ticket, now_ms)
         return ready
 
-    def _take_proposals(self, now_ms: int) -> list[Proposal]:
-        core = self._core
-        can_stamp = not core.is_leader or self._batch_clock.begin(now_ms, self.store)
-        if self._handover.pending or not can_stamp:
-            self._batches.hold_up(now_ms)
-            return []
-        if not self._batches.has_new:
-            due = self._core.has_own_noop and not self._batches.pending
-            if not due or not self._batch_clock.tick_due(now_ms, self.store):
-                return []
-            return [Proposal(self._stamped([]), None)]
-        if not self._core.is_leader:
-            self._batches.fail_new(NOT_LEADER)
-            return []
-        proposals: list[Proposal] = []
-        self._batches.cuts_up = self.store.level >= cluster_version.SAID
-        if self._batches.has_scripts:
-            if not self._scripts.may_run(self.store):
-                self._batches.hold_up(now_ms)
-                return []
-            times = self._batch_clock.stamp(self.store)
-            level = self._levels.written(self.store.level)
-            proposals.append(self._scripts.propose(now_ms, self.store, times, level))
-        elif self._batch_gathering.goes_on(now_ms, under_way=self._batches.pending):
-            return []
-        if not self._batches.has_scripts:
-            proposals += self._batches.take(now_ms, self._stamped)
-        clients = sum(len(cast(Batch, proposal.token).runs) for proposal in proposals)
-        self._batch_gathering.begin(now_ms, clients)
-        return proposals
-
     def _takes_reads(self, now_ms: int, proposals: list[Proposal]) -> bool:
         """Whether this step begins a round; one that proposes begins it at no cost."""
         if not self._reads.has_new:
@@ -548,12 +515,6 @@ class Replica(ReadLevels):
             self._wake()
         if self._read_gathering.ends(now_ms, under_way=reads.waits_for_round) and reads.has_new:
             self._wake()
-
-    def _stamped(self, commands: Sequence[Command]) -> bytes:
-        log_time_ms, lease_time_ms = self._batch_clock.stamp(self.store)
-        version = cluster_version.batch_version(self._levels.written(self.store.level))
-        seed = self._random.getrandbits(63)
-        return encode_batch(log_time_ms, lease_time_ms, seed, commands, version)
 
     def _take_inbox(self, proposals: list[Proposal]) -> list[Inbound]:
         inbox = self._arrivals.take()
@@ -618,104 +579,18 @@ class Replica(ReadLevels):
 
     def _install(self, meta: SnapshotMeta) -> None:
         """Replace the store by the one that was loaded from this snapshot."""
-        if self._loaded is None or self._loaded[0] != meta:
-            raise AssertionError("a snapshot was adopted that was not loaded")
-        if self._loaded[1].level != self.store.level:
-            self._levels.raised(self._loaded[1].level, meta.index)
+        store = self._snapshots.take_loaded(meta)
+        if store.level != self.store.level:
+            self._levels.raised(store.level, meta.index)
         self._slices.retire(self.store)
-        self._loaded[1].count_on(self.store.counts)
-        self.store = self._loaded[1]
-        self.store.await_keys(self._awaited)
-        self._scripts.serve(self.store)
-        self._loaded = None
-        self._agreement.forget()
-        self._checkpoints.forget()
-        self._compactor.note_installed(meta)
+        store.count_on(self.store.counts)
+        self.store = store
+        store.await_keys(self._awaited)
+        self._scripts.serve(store)
+        self._snapshots.note_installed(meta)
         self._standing.note_committed(meta.configuration)
         self._placement.compare(meta.configuration)
         self._observer.event("snapshot_installed", index=meta.index, keys=meta.keys)
-
-    def _apply_timed(self, ready: Ready) -> None:
-        commit, apply = self._stopwatches.commit, self._stopwatches.apply
-        if commit is not None:
-            for entry in ready.committed:
-                if type(entry.token) is Batch:
-                    commit.end(entry.token.begun_s, 1)
-        begun_s = 0.0 if apply is None else apply.begin()
-        self._apply_collected(ready)
-        if apply is not None:
-            apply.end(begun_s, 1)
-        if self._journeys.followed:
-            self._journeys.applied(ready)
-
-    def _apply_collected(self, ready: Ready) -> None:
-        collector = self._collector
-        size = sum(len(entry.payload) for entry in ready.committed)
-        if collector is None or size < BULK_BYTES_MIN:
-            self._apply(ready)
-            return
-        collector.before_bulk()
-        self._apply(ready)
-        collector.after_bulk()
-
-    def _apply(self, ready: Ready) -> None:
-        store, batches, agreement = self.store, self._batches, self._agreement
-        stamped, level, skipped = 0, store.level, self._standing.identity.skipped
-        for entry in ready.committed:
-            self._compactor.note_applied(len(entry.payload))
-            if entry.kind != KIND_COMMANDS:
-                self._apply_own(entry)
-            elif skipped and (entry.index, entry.term) in skipped:
-                store.skip(entry.index)
-                self._observer.event("entry_skipped", log_index=entry.index)
-            else:
-                stamped = entry.index
-                self._apply_commands(entry)
-            if store.level != level:
-                level = store.level
-                self._levels.raised(level, entry.index)
-            self.applied_term = entry.term
-            agreement.note_applied(entry.index, store.state_hash)
-            if store.at_checkpoint:
-                self._reach_checkpoint(entry)
-        self._core.pace_applying(slowly=store.is_expiring)
-        if stamped:
-            self._time_keeper.note(stamped, store.log_time_ms, self._clock.now_ms())
-        for detail in batches.take_errors():
-            self._observer.event("answer_failed", detail=detail)
-
-    def _apply_commands(self, entry: CommittedEntry) -> None:
-        """Apply a batch, and hand its results to those who wait for them."""
-        store, batch = self.store, entry.token
-        try:
-            # Its own entry, since index and term are: no need to decode it.
-            commands = batch.commands if type(batch) is Batch else None
-            results = store.apply(entry.index, entry.payload, commands)
-        except Exception as error:
-            raise EntryFailedError((entry.index, entry.term), error) from error
-        if type(batch) is Batch:
-            self._batches.resolve(batch, results)
-            if batch.messages and self.listener is not None:
-                self.listener.publish(batch.messages)
-        elif store.marks and self.listener is not None:
-            self.listener.carried_out(store.marks, results)
-
-    def _apply_own(self, entry: CommittedEntry) -> None:
-        """Apply an entry of the consensus itself: a configuration or a no-op."""
-        self.store.skip(entry.index)
-        if entry.kind == KIND_CONFIGURATION:
-            self._standing.note_committed(self._core.committed_configuration)
-            self._placement.compare(self._core.committed_configuration)
-        if type(entry.token) is PendingChange:
-            entry.token.resolve()
-
-    def _reach_checkpoint(self, entry: CommittedEntry) -> None:
-        try:
-            self._checkpoints.reached(self.store, self._clock.now_ms(), self._core.commit_index)
-        except StorageError:
-            raise
-        except Exception as error:
-            raise EntryFailedError((entry.index, entry.term), error) from error
 
     def _report_alarms(self) -> None:
         """Log the defects that commands and reads have run into."""
@@ -757,8 +632,8 @@ class Replica(ReadLevels):
         if (
             now_ms >= self._upkeep_ms
             or ready.leader_changed
-            or self._compactor.is_busy
-            or self._checkpoints.is_walking
+            or self._snapshots.compactor.is_busy
+            or self._snapshots.checkpoints.is_walking
         ):
             self._upkeep_ms = now_ms + UPKEEP_INTERVAL_MS
             self._upkeep(ready, now_ms)
@@ -771,13 +646,13 @@ class Replica(ReadLevels):
         """Look at everything that may be due."""
         core, store = self._core, self.store
         leads = core.has_own_noop
-        self._sender.turn(ready.snapshot_peers, core.term, now_ms)
-        self._compactor.turn(store, now_ms)
+        self._snapshots.sender.turn(ready.snapshot_peers, core.term, now_ms)
+        self._snapshots.compactor.turn(store, now_ms)
         self._durability.mark_if_quiet(now_ms)
         self._time_keeper.turn(now_ms)
         self._handover.turn(now_ms)
         self._placement.turn(core, self._network, self._handover, now_ms)
-        self._checkpoints.turn(now_ms, leads=core.is_leader)
+        self._snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
         if leads:
             self._batch_clock.steer(now_ms)
             for kind in self._leader_proposals:
@@ -798,21 +673,11 @@ class Replica(ReadLevels):
         self._arrivals.add(read)
         self._wake()
 
-    def _snapshot_taken(self, taken: SnapshotTaken) -> None:
-        self._arrivals.add_first(taken)
+    def _step_now(self, item: Inbound) -> bool:
+        """Run a turn with `item` as its first input; return False if the node has stopped."""
+        self._arrivals.add_first(item)
         self.turn()
-        if self.stopped is None:
-            self._compactor.cut_wal()
-
-    def _snapshot_loaded(self, node: NodeId, meta: SnapshotMeta, store: KvStore) -> None:
-        """A received snapshot is durable and loaded; let the engine decide."""
-        self._loaded = (meta, store)
-        self._arrivals.add_first(SnapshotReceived(node, meta))
-        self.turn()
-        if self._loaded is not None:
-            self._slices.retire(self._loaded[1])
-            self._loaded = None
-        self._snapshot_inbox.forget_loaded()
+        return self.stopped is None
 
     def _tell_listener(self, ready: Ready) -> None:
         listener = self.listener
@@ -835,8 +700,8 @@ class Replica(ReadLevels):
             self._follower_reads.next_deadline_ms(),
             self._membership.next_deadline_ms(),
             self._space.retry_ms(),
-            self._checkpoints.next_ms(),
-            self._compactor.next_ms(),
+            self._snapshots.checkpoints.next_ms(),
+            self._snapshots.compactor.next_ms(),
             self._batch_gathering.until_ms,
             self._read_gathering.until_ms,
             self._batch_clock.next_tick_ms(self.store) if leads else None,
@@ -866,12 +731,12 @@ class Replica(ReadLevels):
         if self.stopped is None:
             self.stopped = Stopped(0, "closed")
         self.stalls.close()
-        self._compactor.close(SHUTTING_DOWN)
+        self._snapshots.compactor.close(SHUTTING_DOWN)
         self._slices.close(SHUTTING_DOWN)
         self._handover.close(SHUTTING_DOWN)
         self._membership.close(SHUTTING_DOWN)
         self._follower_reads.close(SHUTTING_DOWN)
-        self._sender.stop()
+        self._snapshots.sender.stop()
         self._wal.close()
 
     def fail(self, error: BaseException) -> None:

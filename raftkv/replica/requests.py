@@ -126,7 +126,7 @@ class ReplicaRequests(ReplicaViews):
         if self.stopped is not None:
             slot.fail(SHUTTING_DOWN)
             return
-        self._compactor.request(slot)
+        self._snapshots.compactor.request(slot)
         self._wake()
 
     def transfer_leadership(self, target: NodeId | None, slot: Slot) -> None:

@@ -13,6 +13,7 @@ from raftkv.engine.ready import PeerHello
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
+from raftkv.replica.applier import Applier
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.cluster.address_check import Placement
 from raftkv.replica.cluster.admission import Standing
@@ -22,8 +23,8 @@ from raftkv.replica.cluster.version_upgrade import LevelSwitch
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.log.durability import Durability
 from raftkv.replica.log.tail import LogTail, log_tail
+from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots.corruption_check import Agreement
-from raftkv.replica.snapshots.snapshotter import Compactor
 from raftkv.replica.status import build_status
 from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import Clock
@@ -38,7 +39,8 @@ class ReplicaViews:
     _standing: Standing
     _agreement: Agreement
     _batches: Batches
-    _compactor: Compactor
+    _applier: Applier
+    _snapshots: SnapshotManager
     _durability: Durability
     _handover: Handover
     _levels: LevelSwitch
@@ -53,8 +55,6 @@ class ReplicaViews:
     certificate_warning: str = ""
     # And the front-end this: it knows who may connect.
     password_warning: str = ""
-    # Of the last entry that was applied since the start.
-    applied_term: Term = Term(0)
 
     @property
     def node_id(self) -> NodeId:
@@ -65,6 +65,11 @@ class ReplicaViews:
     def term(self) -> Term:
         """The latest term that this node knows."""
         return Term(self._core.term)
+
+    @property
+    def applied_term(self) -> Term:
+        """Term of the last entry applied since the node started."""
+        return self._applier.applied_term
 
     @property
     def is_leader(self) -> bool:
@@ -162,9 +167,9 @@ class ReplicaViews:
             node_id=self.node_id,
             core=self._core,
             store=self.store,
-            snapshot_index=self._compactor.snapshot_index,
+            snapshot_index=self._snapshots.compactor.snapshot_index,
             space=self._space,
-            saving=self._compactor.saving(self.store.revision),
+            saving=self._snapshots.compactor.saving(self.store.revision),
             leader_commit_index=self._agreement.commit_index_of(self._core.leader_id),
             clock_error_ms=self._time_keeper.error_ms(self._clock.now_ms()),
             waits_to_be_added=self._membership.waits_to_be_added,

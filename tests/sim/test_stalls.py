@@ -143,16 +143,16 @@ def test_a_turn_announces_a_long_apply_and_spares_the_collector(cluster: Cluster
     replica._collector = collector
     write(cluster)
     assert collector.freezes == 0
-    apply, applying = replica._apply, []
+    apply, applying = replica._applier._apply, []
 
-    def slow_apply(ready: Any) -> None:
+    def slow_apply(*arguments: Any) -> None:
         for _ in range(20):
             replica.stalls.tick()
             cluster.world.now_ms += 10
         applying.append(replica.stalls.is_applying)
-        apply(ready)
+        apply(*arguments)
 
-    replica._apply = slow_apply
+    replica._applier._apply = slow_apply
     write(cluster)
     assert applying == [True]
     assert not replica.stalls.is_applying

@@ -30,10 +30,10 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.store import KvStore
 from raftkv.replica import recovery as recovery_module
 from raftkv.replica import replica as replica_module
+from raftkv.replica.applier import Applier
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.clock.log_time import LogTime
 from raftkv.replica.log.outbox import Outbox
-from raftkv.replica.replica import Replica
 from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.seams import PEER_RAFT
 from raftkv.types import (
@@ -538,9 +538,9 @@ class _ReadsWithoutRound(SnapshotMends):
 # ------------------------------------------------------------------------ apply
 
 
-def _apply_again(replica: Any) -> None:
+def _apply_again(applier: Any, store: Any) -> None:
     """The entry that was being applied counts as not applied."""
-    replica._core._engine._SyncObj__raftLastApplied = Index(replica.store.applied_index)
+    applier._core._engine._SyncObj__raftLastApplied = Index(store.applied_index)
 
 
 def _resolve_uncontained(batches: Batches, batch: Batch, results: Any) -> None:
@@ -552,22 +552,22 @@ def _resolve_uncontained(batches: Batches, batch: Batch, results: Any) -> None:
             position += count
 
 
-_APPLY = Replica._apply
+_APPLY = Applier._apply
 
 
-def _apply_and_answer_at_once(replica: Any, ready: Ready) -> None:
+def _apply_and_answer_at_once(applier: Any, ready: Ready, store: Any, listener: Any) -> None:
     try:
-        _APPLY(replica, ready)
+        _APPLY(applier, ready, store, listener)
     except ConnectionResetError:
-        replica.store.applied_index -= 1
-        _apply_again(replica)
+        store.applied_index -= 1
+        _apply_again(applier, store)
 
 
 @_mutant("AP answers", "an entry is applied once, also when its answer raises")
 @contextlib.contextmanager
 def _answers_uncontained() -> Iterator[type[RaftCore]]:
     with patched(Batches, resolve=_resolve_uncontained):
-        with patched(Replica, _apply=_apply_and_answer_at_once) as core_class:
+        with patched(Applier, _apply=_apply_and_answer_at_once) as core_class:
             yield core_class
 
 
@@ -581,19 +581,19 @@ def _run_uncontained(store: Any, _index: int, commands: Any) -> list[object]:
     return results
 
 
-def _apply_or_try_again(replica: Any, ready: Ready) -> None:
+def _apply_or_try_again(applier: Any, ready: Ready, store: Any, listener: Any) -> None:
     try:
-        _APPLY(replica, ready)
+        _APPLY(applier, ready, store, listener)
     except TypeError:
-        replica.store._failed = False
-        _apply_again(replica)
+        store._failed = False
+        _apply_again(applier, store)
 
 
 @_mutant("AP commands", "a command that raises is undone and passed over")
 @contextlib.contextmanager
 def _commands_uncontained() -> Iterator[type[RaftCore]]:
     with patched(KvStore, _run=_run_uncontained):
-        with patched(Replica, _apply=_apply_or_try_again) as core_class:
+        with patched(Applier, _apply=_apply_or_try_again) as core_class:
             yield core_class
 
 

@@ -191,7 +191,7 @@ def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> Non
         log_memory_bytes_max=0,
     )
     cluster, leader, follower = led(limits)
-    compactor = leader.replica._compactor
+    compactor = leader.replica._snapshots.compactor
     engine = leader.replica._core._engine
     state = engine.peers[follower.name]
     write(cluster, leader, 20)

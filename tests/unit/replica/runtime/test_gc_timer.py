@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.replica import BULK_BYTES_MIN
+from raftkv.replica.applier import BULK_BYTES_MIN
 from raftkv.replica.runtime.gc_timer import SECOND_LOOK_PASSES, CollectorTimer
 from tests.support.sim.cluster import Cluster, SimSlot
 
@@ -151,7 +151,7 @@ def test_a_replica_tells_of_large_batches() -> None:
     assert leader is not None
     collectors = [NotingCollector() for _ in cluster.nodes]
     for node, collector in zip(cluster.nodes.values(), collectors, strict=True):
-        node.replica._collector = collector
+        node.replica._applier._collector = collector
 
     def write(count: int) -> None:
         done: list[Any] = []

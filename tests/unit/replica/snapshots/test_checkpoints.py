@@ -111,8 +111,8 @@ def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_image() -> None:
     write(cluster, leader, 5)
     for node in followers(cluster, leader):
         # They apply, and never get to hash.
-        node.replica._checkpoints._slice_ms = 1 << 60
-        node.replica._checkpoints.turn = lambda now_ms, leads: False  # type: ignore[method-assign]
+        node.replica._snapshots.checkpoints._slice_ms = 1 << 60
+        node.replica._snapshots.checkpoints.turn = lambda now_ms, leads: False  # type: ignore[method-assign]
     answers = request(leader)
     cluster.run(20_000)
     assert not answers
@@ -126,7 +126,7 @@ def test_one_that_missed_the_checkpoint_is_asked_for_another() -> None:
     write(cluster, leader, 5)
     away = followers(cluster, leader)
     answers = request(leader)
-    cluster.run_until(lambda: leader.replica._compactor._attempt is not None)
+    cluster.run_until(lambda: leader.replica._snapshots.compactor._attempt is not None)
     for node in away:
         node.crash(power_cut=False)
         node.start()
@@ -162,7 +162,7 @@ def test_a_node_that_waits_for_a_snapshot_knows_how_far_it_is_behind() -> None:
     write(cluster, leader, 400, size=200)
     away.start()
     # It gets no entry and no snapshot, but hears the leader.
-    away.replica._snapshot_inbox.received = lambda *_: None  # type: ignore[method-assign]
+    away.replica._snapshots._inbox.received = lambda *_: None  # type: ignore[method-assign]
     cluster.run(5000)
     status = away.replica.status()
     assert status.applied_index == 0

@@ -1,0 +1,149 @@
+"""Applies committed entries to the store, in order, and hands their results to waiting clients.
+
+After each entry it records the state hash for the corruption check, and acts on a checkpoint, a
+new configuration or a new cluster version.
+"""
+
+from __future__ import annotations
+
+from raftkv.engine.core import RaftCore
+from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, CommittedEntry, Ready
+from raftkv.errors import StorageError
+from raftkv.kv.store import KvStore
+from raftkv.replica.clock.time_keeper import TimeKeeper
+from raftkv.replica.cluster.address_check import Placement
+from raftkv.replica.cluster.admission import Standing
+from raftkv.replica.cluster.membership import PendingChange
+from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.ports import Collector, Listener, Stopwatches
+from raftkv.replica.snapshot_manager import SnapshotManager
+from raftkv.replica.snapshots.corruption_check import Agreement
+from raftkv.replica.writes.apply import EntryFailedError
+from raftkv.replica.writes.proposals import Batch, Batches
+from raftkv.seams import Clock, Observer
+from raftkv.types import Term
+
+# The garbage collector is notified of a turn that applies at least this many bytes of entries.
+BULK_BYTES_MIN = 1 << 14
+
+
+class Applier:
+    """Applies the entries that a step has committed.
+
+    Attributes:
+        applied_term: Term of the last entry applied since the node started.
+    """
+
+    def __init__(
+        self,
+        *,
+        core: RaftCore,
+        clock: Clock,
+        observer: Observer,
+        batches: Batches,
+        snapshots: SnapshotManager,
+        agreement: Agreement,
+        standing: Standing,
+        placement: Placement,
+        levels: LevelSwitch,
+        time_keeper: TimeKeeper,
+        collector: Collector | None,
+        stopwatches: Stopwatches,
+    ) -> None:
+        self._core = core
+        self._clock = clock
+        self._observer = observer
+        self._batches = batches
+        self._compactor = snapshots.compactor
+        self._checkpoints = snapshots.checkpoints
+        self._agreement = agreement
+        self._standing = standing
+        self._placement = placement
+        self._levels = levels
+        self._time_keeper = time_keeper
+        self._collector = collector
+        self._stopwatches = stopwatches
+        self.applied_term = Term(0)
+
+    def apply(self, ready: Ready, store: KvStore, listener: Listener | None) -> None:
+        """Apply `ready.committed`, and record the commit and apply latencies.
+
+        Raises:
+            EntryFailedError: An entry failed in a way that the store cannot undo.
+        """
+        commit, apply = self._stopwatches.commit, self._stopwatches.apply
+        if commit is not None:
+            for entry in ready.committed:
+                if type(entry.token) is Batch:
+                    commit.end(entry.token.begun_s, 1)
+        begun_s = 0.0 if apply is None else apply.begin()
+        collector = self._collector
+        size = sum(len(entry.payload) for entry in ready.committed)
+        if collector is None or size < BULK_BYTES_MIN:
+            self._apply(ready, store, listener)
+        else:
+            collector.before_bulk()
+            self._apply(ready, store, listener)
+            collector.after_bulk()
+        if apply is not None:
+            apply.end(begun_s, 1)
+
+    def _apply(self, ready: Ready, store: KvStore, listener: Listener | None) -> None:
+        agreement = self._agreement
+        stamped, level, skipped = 0, store.level, self._standing.identity.skipped
+        for entry in ready.committed:
+            self._compactor.note_applied(len(entry.payload))
+            if entry.kind != KIND_COMMANDS:
+                self._apply_raft_entry(entry, store)
+            elif skipped and (entry.index, entry.term) in skipped:
+                store.skip(entry.index)
+                self._observer.event("entry_skipped", log_index=entry.index)
+            else:
+                stamped = entry.index
+                self._apply_commands(entry, store, listener)
+            if store.level != level:
+                level = store.level
+                self._levels.raised(level, entry.index)
+            self.applied_term = entry.term
+            agreement.note_applied(entry.index, store.state_hash)
+            if store.at_checkpoint:
+                self._reach_checkpoint(entry, store)
+        self._core.pace_applying(slowly=store.is_expiring)
+        if stamped:
+            self._time_keeper.note(stamped, store.log_time_ms, self._clock.now_ms())
+        for detail in self._batches.take_errors():
+            self._observer.event("answer_failed", detail=detail)
+
+    def _apply_commands(
+        self, entry: CommittedEntry, store: KvStore, listener: Listener | None
+    ) -> None:
+        batch = entry.token
+        try:
+            # A token means that this node proposed the entry, so it need not be decoded.
+            commands = batch.commands if type(batch) is Batch else None
+            results = store.apply(entry.index, entry.payload, commands)
+        except Exception as error:
+            raise EntryFailedError((entry.index, entry.term), error) from error
+        if type(batch) is Batch:
+            self._batches.resolve(batch, results)
+            if batch.messages and listener is not None:
+                listener.publish(batch.messages)
+        elif store.marks and listener is not None:
+            listener.carried_out(store.marks, results)
+
+    def _apply_raft_entry(self, entry: CommittedEntry, store: KvStore) -> None:
+        """Apply a configuration or a no-op."""
+        store.skip(entry.index)
+        if entry.kind == KIND_CONFIGURATION:
+            self._standing.note_committed(self._core.committed_configuration)
+            self._placement.compare(self._core.committed_configuration)
+        if type(entry.token) is PendingChange:
+            entry.token.resolve()
+
+    def _reach_checkpoint(self, entry: CommittedEntry, store: KvStore) -> None:
+        try:
+            self._checkpoints.reached(store, self._clock.now_ms(), self._core.commit_index)
+        except StorageError:
+            raise
+        except Exception as error:
+            raise EntryFailedError((entry.index, entry.term), error) from error

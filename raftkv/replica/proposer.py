@@ -1,0 +1,89 @@
+"""Decides what the leader proposes in a turn, and stamps each batch with its times and seed.
+
+Queued writes are held back during a leadership transfer, until the leader knows the log time, and
+while a script waits for its barrier. If nothing is queued, an empty batch advances log time when
+that is due.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import cast
+
+from raftkv.engine.core import RaftCore
+from raftkv.engine.ready import Proposal
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.store import KvStore
+from raftkv.replica.clock.batch_clock import BatchClock
+from raftkv.replica.cluster.leader_transfer import Handover
+from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.log.group_commit import Gathering
+from raftkv.replica.ports import RandomSource
+from raftkv.replica.writes.proposals import Batch, Batches, Command
+from raftkv.replica.writes.script_barrier import ScriptStops
+from raftkv.seams import NOT_LEADER
+
+
+class Proposer:
+    """Turns the queued writes into the proposals of one step."""
+
+    def __init__(
+        self,
+        *,
+        core: RaftCore,
+        batches: Batches,
+        batch_clock: BatchClock,
+        gathering: Gathering,
+        scripts: ScriptStops,
+        handover: Handover,
+        levels: LevelSwitch,
+        random: RandomSource,
+    ) -> None:
+        self._core = core
+        self._batches = batches
+        self._batch_clock = batch_clock
+        self._gathering = gathering
+        self._scripts = scripts
+        self._handover = handover
+        self._levels = levels
+        self._random = random
+
+    def take(self, now_ms: int, store: KvStore) -> list[Proposal]:
+        """Return the proposals for this step. On a follower, fail the queued writes instead."""
+        core, batches = self._core, self._batches
+        can_stamp = not core.is_leader or self._batch_clock.begin(now_ms, store)
+        if self._handover.pending or not can_stamp:
+            batches.hold_up(now_ms)
+            return []
+        if not batches.has_new:
+            due = core.has_own_noop and not batches.pending
+            if not due or not self._batch_clock.tick_due(now_ms, store):
+                return []
+            return [Proposal(self._encode(store, []), None)]
+        if not core.is_leader:
+            batches.fail_new(NOT_LEADER)
+            return []
+        proposals: list[Proposal] = []
+        batches.cuts_up = store.level >= cluster_version.SAID
+        if batches.has_scripts:
+            if not self._scripts.may_run(store):
+                batches.hold_up(now_ms)
+                return []
+            times = self._batch_clock.stamp(store)
+            level = self._levels.written(store.level)
+            proposals.append(self._scripts.propose(now_ms, store, times, level))
+        elif self._gathering.goes_on(now_ms, under_way=batches.pending):
+            return []
+        if not batches.has_scripts:
+            proposals += batches.take(now_ms, partial(self._encode, store))
+        clients = sum(len(cast(Batch, proposal.token).runs) for proposal in proposals)
+        self._gathering.begin(now_ms, clients)
+        return proposals
+
+    def _encode(self, store: KvStore, commands: Sequence[Command]) -> bytes:
+        log_time_ms, lease_time_ms = self._batch_clock.stamp(store)
+        version = cluster_version.batch_version(self._levels.written(store.level))
+        seed = self._random.getrandbits(63)
+        return encode_batch(log_time_ms, lease_time_ms, seed, commands, version)

@@ -1,0 +1,146 @@
+"""Wires together the parts that take, confirm, send and receive snapshots.
+
+The engine learns of a new snapshot in a turn of its own, run as soon as the worker reports.
+That turn makes the engine's decision, so the WAL is cut or the loaded store is discarded only
+after it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftkv.config.schema import Config
+from raftkv.engine.core import RaftCore
+from raftkv.engine.ready import Inbound, SnapshotReceived, SnapshotTaken
+from raftkv.kv.store import KvStore
+from raftkv.replica.log.disk_space import DiskSpaceGuard
+from raftkv.replica.recovery import Recovered
+from raftkv.replica.snapshots import transfer
+from raftkv.replica.snapshots.checkpoints import Checkpoints
+from raftkv.replica.snapshots.corruption_check import Agreement
+from raftkv.replica.snapshots.snapshotter import Compactor
+from raftkv.seams import Clock, Network, Observer, Worker
+from raftkv.types import NodeId, SnapshotMeta
+
+
+class SnapshotManager:
+    """Owns a node's snapshot parts, and a received store until the engine accepts or rejects it."""
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        recovered: Recovered,
+        clock: Clock,
+        network: Network,
+        background: Worker,
+        observer: Observer,
+        agreement: Agreement,
+        space: DiskSpaceGuard,
+        step_now: Callable[[Inbound], bool],
+        discard: Callable[[KvStore], None],
+        wake: Callable[[], None],
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        """Build the parts.
+
+        Args:
+            config: Validated settings of this node.
+            recovered: State read from the data directory.
+            clock: This node's clock.
+            network: Carries snapshot chunks.
+            background: Runs the file I/O.
+            observer: Receives log events.
+            agreement: Confirms that a quorum has the same data as a new snapshot.
+            space: Reports a full disk, which makes a snapshot due.
+            step_now: Runs a turn with this input first; returns False if the node has stopped.
+            discard: Frees a loaded store that the engine rejected.
+            wake: Requests a turn.
+            fail: Stops the node.
+        """
+        self._core: RaftCore = recovered.core
+        self._clock = clock
+        self._agreement = agreement
+        self._step_now = step_now
+        self._discard = discard
+        self._loaded: tuple[SnapshotMeta, KvStore] | None = None
+        self.sender = transfer.SnapshotSender(
+            network=network,
+            snapshots=recovered.snapshots,
+            background=background,
+            observer=observer,
+            chunk_bytes=config.limits.snapshot_chunk_bytes,
+            match_index=recovered.core.match_index,
+            fail=fail,
+        )
+        self.compactor = Compactor(
+            core=recovered.core,
+            wal=recovered.wal,
+            snapshots=recovered.snapshots,
+            background=background,
+            observer=observer,
+            limits=config.limits,
+            pinned=self.sender.pinned_index,
+            deliver=self._on_taken,
+            fail=fail,
+            agreement=agreement,
+            space=space,
+            wake=wake,
+            log_bytes=recovered.applied_bytes,
+            snapshot_index=recovered.snapshot_index,
+            snapshot_revision=recovered.snapshot_revision,
+            wall_ms=clock.wall_ms,
+        )
+        self.checkpoints = Checkpoints(
+            agreement,
+            self.compactor,
+            interval_ms=config.timing.checkpoint_interval_ms,
+            now_ms=clock.now_ms(),
+        )
+        self._inbox = transfer.SnapshotInbox(
+            network=network,
+            snapshots=recovered.snapshots,
+            background=background,
+            observer=observer,
+            ready=self._on_loaded,
+            fail=fail,
+        )
+
+    def receive(
+        self, node: NodeId, message: transfer.SnapshotChunk | transfer.SnapshotAnswer
+    ) -> None:
+        """Handle a transfer message, unless its term or this node's role does not match."""
+        core = self._core
+        if message.term != core.term:
+            return
+        if type(message) is transfer.SnapshotChunk:
+            if core.leader_id == node and not core.is_leader:
+                self._inbox.received(node, message)
+        elif type(message) is transfer.SnapshotAnswer and core.is_leader:
+            self.sender.answered(node, message, self._clock.now_ms())
+
+    def take_loaded(self, meta: SnapshotMeta) -> KvStore:
+        """Return the store loaded from the snapshot that the engine has accepted."""
+        if self._loaded is None or self._loaded[0] != meta:
+            raise AssertionError("the engine accepted a snapshot that was not loaded")
+        store, self._loaded = self._loaded[1], None
+        return store
+
+    def note_installed(self, meta: SnapshotMeta) -> None:
+        """Drop the hashes and counters that belonged to the replaced store."""
+        self._agreement.forget()
+        self.checkpoints.forget()
+        self.compactor.note_installed(meta)
+
+    def _on_taken(self, taken: SnapshotTaken) -> None:
+        if self._step_now(taken):
+            self.compactor.cut_wal()
+
+    def _on_loaded(self, node: NodeId, meta: SnapshotMeta, store: KvStore) -> None:
+        """Offer a received snapshot, now durable and loaded, to the engine."""
+        self._loaded = (meta, store)
+        self._step_now(SnapshotReceived(node, meta))
+        if self._loaded is not None:
+            self._discard(self._loaded[1])
+            self._loaded = None
+        self._inbox.forget_loaded()
