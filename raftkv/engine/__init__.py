@@ -1,1 +1,1 @@
-"""Consensus without I/O: PySyncObj made safe behind one pure step."""
+"""Raft consensus as a pure step function, built on PySyncObj. See docs/internals/engine.md."""

@@ -1,12 +1,9 @@
-"""Configuration entries: who belongs to the cluster, as bytes and in force.
+"""Configuration entries: their encoding, and which one is current.
 
-An entry holds the whole resulting member list (voters, learners, addresses,
-disk ids), not a delta, so that a single entry says everything. The
-configuration in force is that of the last such entry in the log, committed or
-not, else the snapshot's, else the one of the config file; a truncation of the
-log rolls it back (finding K).
-
-Pure. Users: engine.syncobj_membership, snapshots (through SnapshotMeta).
+An entry holds the complete member list (voters, learners, addresses, disk ids) rather than a delta,
+so each entry stands alone. The current configuration is the last one in the log, committed or not;
+failing that the snapshot's, and failing that the config file's. Truncating the log rolls it back
+(finding K in docs/internals/engine.md).
 """
 
 from __future__ import annotations
@@ -32,10 +29,10 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(payload: bytes | memoryview) -> Configuration:
-    """Return the configuration in the payload of an entry.
+    """Decode the payload of a configuration entry.
 
     Raises:
-        ProtocolError: Not a configuration, or of an unknown version.
+        ProtocolError: The payload is malformed or has an unknown version.
     """
     try:
         version, cluster_id, members = _DECODER.decode(payload)
@@ -53,44 +50,44 @@ def decode_configuration(payload: bytes | memoryview) -> Configuration:
 
 
 class ConfigurationHistory:
-    """The configurations that the log holds, with the one in force on top."""
+    """A stack of the configurations in the log, with the current one on top."""
 
     def __init__(self, base: Configuration) -> None:
         self._stack: list[tuple[Index, Configuration]] = [(Index(0), base)]
 
     @property
     def in_force(self) -> Configuration:
-        """That of the last configuration entry, committed or not."""
+        """The current configuration: the last one in the log, committed or not."""
         return self._stack[-1][1]
 
     @property
     def last_index(self) -> Index:
-        """Where the one in force was written; 0 for the base."""
+        """Log index of the current configuration; 0 if it comes from the config file."""
         return self._stack[-1][0]
 
     def at(self, index: Index) -> Configuration:
-        """Return the newest one at or below `index`."""
+        """Return the newest configuration at or below `index`."""
         for position, configuration in reversed(self._stack):
             if position <= index:
                 return configuration
         return self._stack[0][1]
 
     def append(self, index: Index, configuration: Configuration) -> None:
-        """Note a configuration entry that was added to the log."""
+        """Record a configuration entry that was appended to the log."""
         self._stack.append((index, configuration))
 
     def truncate(self, first: Index) -> bool:
-        """Forget those at `first` and above; say whether the one in force changed."""
+        """Drop the configurations from `first` on; return whether the current one changed."""
         count = len(self._stack)
         while len(self._stack) > 1 and self._stack[-1][0] >= first:
             self._stack.pop()
         return len(self._stack) != count
 
     def compact(self, index: Index) -> None:
-        """Make the newest one at or below `index` the base."""
+        """Make the newest configuration at or below `index` the base."""
         while len(self._stack) > 1 and self._stack[1][0] <= index:
             self._stack.pop(0)
 
     def reset(self, index: Index, base: Configuration) -> None:
-        """Start again behind a snapshot."""
+        """Restart from a snapshot's configuration."""
         self._stack = [(index, base)]

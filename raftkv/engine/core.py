@@ -1,14 +1,11 @@
-"""One deterministic step of consensus: inbox and proposals in, a Ready out.
+"""One deterministic step of consensus: takes messages and proposals, and returns a `Ready`.
 
-`RaftCore` is all that the rest of raftkv sees of the engine. It owns term,
-vote, log, commit index and configuration (through PySyncObj's object and our
-`RaftLog`), and neither reads a clock nor rolls dice of its own: both arrive as
-arguments. The same input gives the same output in any process.
+`RaftCore` is the engine's only interface to the rest of raftkv. It owns the term, vote, log, commit
+index and configuration (through PySyncObj's object and `RaftLog`). The time and the random
+generator are passed in, so the same input gives the same output in any process.
 
-Order inside a step: messages, proposals, timers, commit, hand out committed
-entries, send. Nothing is sent or written here; see `engine.ready`.
-
-Owner: replica.replica. Tests: tests/unit/engine, tests/sim.
+A step handles messages, then proposals, then timers. It then advances the commit index, hands out
+committed entries and queues messages. It performs no I/O; see `engine.ready`.
 """
 
 from __future__ import annotations
@@ -50,10 +47,10 @@ __all__ = ["ContradictionError", "EngineSettings", "RaftCore", "SafetyViolationE
 
 
 class RaftCore:
-    """Consensus of one node as a pure step function.
+    """The Raft state of one node, advanced by `step`.
 
     Attributes:
-        is_leader: Whether this node leads its term, as of the last step.
+        is_leader: Whether this node was the leader at the end of the last step.
     """
 
     engine_class: type[SnapshotMends] = SnapshotMends
@@ -72,21 +69,21 @@ class RaftCore:
         new_cluster_id: str,
         now_ms: int,
     ) -> None:
-        """Start from what the disk held.
+        """Start from the state recovered from disk.
 
         Args:
-            node_id: This node.
-            disk_id: Names its data directory.
-            configuration: That of the config file; used until the log or a
-                snapshot holds one.
-            recovered: The log; everything in it must be durable, and it must
-                start at or before the snapshot's end (see `join_log`).
-            snapshot: Whose image the store started from, or None; the evicted
-                entries of the log are applied to it.
-            admitted: Whether this disk was counted before the restart.
-            settings: Timers and sizes.
-            random: Jitter of election timeouts.
-            new_cluster_id: Name to give the cluster, should this node found it.
+            node_id: This node's id.
+            disk_id: Id of this node's data directory.
+            configuration: Members from the config file, used until the log or a snapshot contains a
+                configuration.
+            recovered: The log. It must be entirely durable, and must start at or before the
+                snapshot's index (see `join_log`).
+            snapshot: The snapshot that the store was loaded from, or None. The log's evicted
+                entries have been applied on top of it.
+            admitted: Whether this disk counted towards quorums before the restart.
+            settings: Timeouts and size limits.
+            random: Source of election timeout jitter.
+            new_cluster_id: Id to give the cluster if this node becomes its first leader.
             now_ms: Monotonic time of the start.
         """
         self.is_leader = False
@@ -104,8 +101,8 @@ class RaftCore:
         applied = snapshot.index if snapshot is not None else Index(0)
         if recovered.evicted is not None:
             applied = Index(max(applied, recovered.evicted.last_index))
-        # Why the clamp: a hint ahead of the log would apply whatever is
-        # appended next at those indexes, committed or not.
+        # Clamp the hint: a commit index beyond the log would apply the next entries appended at
+        # those indexes, committed or not.
         commit = Index(max(applied, min(recovered.commit_hint, log.last_index)))
         history = ConfigurationHistory(configuration)
         if snapshot is not None:
@@ -122,7 +119,7 @@ class RaftCore:
             admitted=admitted,
             now_ms=now_ms,
         )
-        # Finding K: configurations count from the moment they are in the log.
+        # Finding K: a configuration takes effect as soon as it is in the log.
         for command, index, _ in (*recovered.configurations, *recovered.entries):
             if command[0] == KIND_CONFIGURATION and index > history.last_index:
                 history.append(Index(index), decode_configuration(memoryview(command)[1:]))
@@ -137,17 +134,15 @@ class RaftCore:
 
     @property
     def node_id(self) -> NodeId:
-        """Name of this node."""
         return self._engine.node_id
 
     @property
     def leader_id(self) -> NodeId | None:
-        """Who leads this term, as far as this node knows."""
+        """Leader of the current term, if this node knows it."""
         return self._engine.leader_id
 
     @property
     def term(self) -> Term:
-        """Current term."""
         return self._engine.term
 
     @property
@@ -157,12 +152,12 @@ class RaftCore:
 
     @property
     def log(self) -> RaftLog:
-        """The log, to be read only."""
+        """The Raft log. Callers must not modify it."""
         return self._engine.log
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force."""
+        """The latest configuration in the log, committed or not."""
         return self._engine.configurations.in_force
 
     def configuration_at(self, index: Index) -> Configuration:
@@ -171,16 +166,15 @@ class RaftCore:
 
     @property
     def committed_configuration(self) -> Configuration:
-        """The newest configuration that is committed."""
         return self._engine.configurations.at(self._engine.commit_index)
 
     @property
     def contacts(self) -> tuple[Member, ...]:
-        """Every node to have a link with, this one included, ordered by id.
+        """Every node to keep a link with, including this one, ordered by id.
 
-        These are the members in force and those committed before them, whom a
-        leader is still telling that they were removed, and, while this node does
-        not count, those of its config file: history may name others first.
+        These are the members of the current and the committed configuration, and removed members
+        that the leader is still notifying. Until this node is admitted they also include the
+        members in its config file, because the early log may name other nodes.
         """
         in_force, committed, admitted, farewells = self._contacts_source()
         members = {} if admitted else {member.id: member for member in self._first_members}
@@ -198,11 +192,11 @@ class RaftCore:
 
     @property
     def is_removed(self) -> bool:
-        """Whether a committed configuration says that this node is no member any more."""
+        """Whether a committed configuration has removed this node."""
         return self._engine.is_removed
 
     def is_news(self, hello: PeerHello) -> bool:
-        """Whether a node that is not known here may be a member that this node missed."""
+        """Whether an unknown peer may be a member that was added by entries this node lacks."""
         engine = self._engine
         return hello.admitted and (
             hello.term > engine.term or hello.last_index > engine.log.last_index
@@ -215,58 +209,57 @@ class RaftCore:
 
     @property
     def waiting_for(self) -> tuple[NodeId, ...]:
-        """Members whose answer is missing before the cluster can be founded."""
+        """Initial members that must still connect before the cluster can bootstrap."""
         return self._engine.waiting_for()
 
     @property
     def has_own_noop(self) -> bool:
-        """Whether an entry of this leader's own term is committed."""
+        """Whether this node is the leader and has committed an entry of its own term."""
         return self.is_leader and self._engine.commit_index >= self._engine.noop_index
 
     @property
     def quorum_log_time_ms(self) -> int:
-        """Median of what the quorum that elected this leader took for log time; 0 if unknown."""
+        """Median log time estimate of the quorum that elected this leader; 0 if unknown."""
         return self._engine.quorum_log_time_ms()
 
     @property
     def voters_wall_ms(self) -> int | None:
-        """Median wall clock of the voters; None while too few have said what theirs shows."""
+        """Median wall clock of the voters; None until a quorum has reported its clocks."""
         return self._engine.voters_wall_ms()
 
     @property
     def all_walls_known(self) -> bool:
-        """Whether every voter has said what its wall clock shows."""
+        """Whether every voter has reported its wall clock."""
         return self._engine.all_walls_known()
 
     @property
     def role(self) -> Role:
-        """What this node is in its term."""
         member = self._engine.member
         resting = Role.FOLLOWER if member is not None and member.voter else Role.LEARNER
         return {LEADER: Role.LEADER, CANDIDATE: Role.CANDIDATE}.get(self._engine.role, resting)
 
     @property
     def transfer_target(self) -> NodeId | None:
-        """To whom leadership is being handed over; propose nothing meanwhile."""
+        """Target of the leadership transfer in progress. Propose nothing while this is set."""
         return self._engine.transfer_target
 
     def transfer_refusal(self, target: NodeId | None) -> str:
-        """Say why leadership cannot be handed over now; empty if it can."""
+        """Return the reason why leadership cannot be transferred now, or "" if it can."""
         return self._engine.transfer_refusal(target)
 
     def begin_transfer(self, target: NodeId | None) -> NodeId:
-        """Start to hand leadership over; the next steps carry it out.
+        """Start a leadership transfer, which the following steps perform.
 
         Args:
-            target: A voter, or None for the most advanced one.
+            target: A voter, or None for the voter with the longest log.
 
         Returns:
-            Whom it goes to.
+            The chosen target.
         """
         return self._engine.begin_transfer(target)
 
     def hello(self) -> PeerHello:
-        """What to tell a peer when a link comes up."""
+        """Return this node's state for the handshake of a new link."""
         engine = self._engine
         return PeerHello(
             disk_id=engine.disk_id,
@@ -278,34 +271,34 @@ class RaftCore:
         )
 
     def lease_holds(self, now_ms: int) -> bool:
-        """Whether nobody else can have been elected before `now_ms`, a time not yet past.
+        """Whether the leader lease guarantees that no other node is elected before `now_ms`.
 
-        Then this node's store, with everything applied that it knows to be committed,
-        holds whatever was acknowledged to anybody.
+        If so, this node's store contains every acknowledged write once it has applied up to the
+        commit index.
 
         Args:
-            now_ms: Of the clock of the steps, read after the request has arrived.
+            now_ms: Time on the same clock as `step`, read after the request arrived.
         """
         return self.has_own_noop and now_ms < self._engine.lease_end_ms()
 
     @property
     def can_ask(self) -> bool:
-        """Whether a leader is linked that answers with its read index."""
+        """Whether this node is linked to a leader that supports read index requests."""
         return self._engine.leader_to_ask() is not None
 
     def staleness_ms(self, now_ms: int, applied_index: Index) -> int | None:
-        """Return how old a store with so much applied is at most; None if unknown."""
+        """Return an upper bound on the staleness of a store at `applied_index`, or None."""
         if applied_index >= self.commit_index and self.lease_holds(now_ms):
             return 0
         return self._engine.staleness_ms(now_ms, applied_index)
 
     @property
     def leader_silent_ms(self) -> int:
-        """How long ago, at the last step, another node was last heard as the leader."""
+        """Time since the last message from a leader, as of the last step."""
         return self._engine.now_ms - self._engine.leader_contact_ms
 
     def peer_statuses(self) -> tuple[PeerStatus, ...]:
-        """What this node knows of the others."""
+        """Return the connection and replication state of the other members."""
         engine = self._engine
         statuses = []
         for member in engine.configurations.in_force.members:
@@ -329,11 +322,11 @@ class RaftCore:
         return Index(0 if state is None else self._engine.match_indexes[state.node])
 
     def index_of(self, token: object) -> Index | None:
-        """Return the index of a proposal that waits to be committed."""
+        """Return the index of an uncommitted proposal, or None."""
         return self._engine.index_of(token)
 
     def fed_from(self) -> Index | None:
-        """Return up to where every follower holds the log that is sent the log now."""
+        """Return the lowest match index of the connected followers that replicate from the log."""
         engine = self._engine
         if not engine.is_leader:
             return None
@@ -347,10 +340,10 @@ class RaftCore:
         return Index(min(matches)) if matches else None
 
     def expects_replies(self) -> bool:
-        """Whether an answer to what was sent may lead to something at once.
+        """Whether a follower's reply could make progress immediately.
 
-        Without it a leader has sent its whole log to every peer that is linked, all
-        of it is committed, and nobody waits for a read or a change.
+        False if the leader has sent its whole log to every linked peer, all of it is committed, and
+        no read, transfer or membership change is waiting.
         """
         engine = self._engine
         last = engine.log.last_index
@@ -366,7 +359,7 @@ class RaftCore:
         )
 
     def sync_may_commit(self) -> bool:
-        """Whether a report of this node's own sync could commit something at once."""
+        """Whether the completion of this node's own sync could commit an entry immediately."""
         engine = self._engine
         if not engine.is_leader:
             return False
@@ -390,29 +383,28 @@ class RaftCore:
         log_time_ms: int = 0,
         stalled_ms: int = 0,
     ) -> Ready:
-        """Advance once.
+        """Process the input and the timers once.
 
         Args:
-            now_ms: Monotonic time; the same or later than in the last step.
-            inbox: In order of arrival. A protocol error in a message is
-                reported in `Ready.violators` and skips that message only.
-            proposals: In order; each becomes one entry if this node leads.
-            changes: Of the membership; more than one at a time are refused.
-            reads: Whether linearizable reads have arrived since the last step;
-                they share `Ready.read_ticket`.
-            asks: Whether reads wait for the read index of the leader, another node;
-                they share `Ready.asked`.
-            wall_ms: Wall clock, which the leader hears.
-            log_time_ms: What this node takes for the present log time, 0 if it does not
-                know it; passed on to candidates with a vote.
-            stalled_ms: How long since the last step this node was busy and told its peers so.
+            now_ms: Monotonic time; never earlier than in the previous step.
+            inbox: Input in order of arrival. A message that violates the protocol is skipped and
+                reported in `Ready.violators`.
+            proposals: On the leader each becomes one entry, in order.
+            changes: Membership changes. Only one may be in progress; others are rejected.
+            reads: Whether linearizable reads have arrived since the last step. They share
+                `Ready.read_ticket`.
+            asks: Whether follower reads need the leader's read index. They share `Ready.asked`.
+            wall_ms: This node's wall clock, reported to the leader.
+            log_time_ms: This node's estimate of the current log time, or 0 if it has none. Sent to
+                candidates with a vote.
+            stalled_ms: Time since the last step that this node announced to its peers as busy.
 
         Returns:
-            What to do, in the order of its fields.
+            The effects to perform, in the order of its fields.
 
         Raises:
-            SafetyViolationError: Continuing could break a promise. The node
-                must stop without carrying out anything of this step.
+            SafetyViolationError: Continuing could violate Raft's safety. The node must stop without
+                performing any effect of this step.
         """
         engine = self._engine
         self._world(now_ms)
@@ -441,24 +433,24 @@ class RaftCore:
         return ready
 
     def commit_notices(self) -> list[tuple[NodeId, bytes]]:
-        """Return messages that tell the followers the commit index, between two steps.
+        """Return messages that carry the commit index to the followers between two steps.
 
-        They wait for no write: a leader that has committed an entry has a durable term.
+        They depend on no write: the term of a leader that has committed an entry is durable.
         """
         notices = self._engine.commit_notices() if self.has_own_noop else []
         return [(node_id, encode(message)) for node_id, message in notices]
 
     def allocate_sequence(self) -> WriteSequence:
-        """Return the number of a WAL write that carries no records."""
+        """Return a sequence number for a WAL write that carries no records."""
         return self._engine.log.allocate_sequence()
 
     def has_backlog(self) -> bool:
-        """Whether another step would at once find something to do."""
+        """Whether another step would have work to do immediately."""
         engine = self._engine
         return engine.apply_backlog or (engine.is_leader and engine.has_backlog())
 
     def pace_applying(self, *, slowly: bool) -> None:
-        """Say whether each entry takes long to apply: then a step hands out one."""
+        """Limit each step to one committed entry while entries are slow to apply."""
         self._engine.applies_slowly = slowly
 
     def next_deadline_ms(self) -> int:
@@ -557,7 +549,7 @@ class RaftCore:
 
 
 def _hard_state(recovered: RecoveredLog) -> HardState:
-    """Return the recovered hard state; the term is never below the log's."""
+    """Return the recovered hard state, with its term raised to the log's last term if lower."""
     last_term = recovered.base_term
     if recovered.entries:
         last_term = Term(recovered.entries[-1][2])
@@ -571,12 +563,12 @@ def _hard_state(recovered: RecoveredLog) -> HardState:
 def join_log(recovered: RecoveredLog, snapshot: SnapshotMeta | None) -> tuple[RecoveredLog, bool]:
     """Decide where the log starts, given a verified snapshot (finding N2).
 
-    A log that covers the snapshot's end keeps its tail. A snapshot newer than
-    the log's end, or contradicting it, means that the node stopped between
-    making it durable and restarting the log: the log restarts behind it.
+    A log that contains the snapshot's last entry keeps its tail. If the snapshot is ahead of the
+    log or conflicts with it, the node stopped after making the snapshot durable and before
+    resetting the log, so the log restarts after the snapshot.
 
     Returns:
-        The log to start with, and whether the WAL has to be told.
+        The log to start with, and whether the restart must be recorded in the WAL.
     """
     if snapshot is None or snapshot.index <= recovered.base_index:
         return recovered, False

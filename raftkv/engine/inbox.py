@@ -1,9 +1,6 @@
-"""What arrives between two steps, and what the engine does with each of it.
+"""Dispatches each input of a step to the part of the engine that handles it.
 
-A message of a peer, a link that came up or went down, a sync that ended, a snapshot
-that was taken or received: each is handed to the piece of the engine that owns it.
-
-Owner: engine.core. Tests: tests/unit/engine, tests/sim.
+Inputs are peer messages, link changes, completed syncs and disk reads, and new snapshots.
 """
 
 from __future__ import annotations
@@ -28,14 +25,7 @@ from raftkv.types import Index, NodeId
 
 
 def take(engine: SnapshotMends, item: Inbound) -> None:
-    """Take one thing that has happened since the last step.
-
-    Of a message that is malformed or breaks the protocol, nothing counts but that.
-
-    Args:
-        engine: Of this node.
-        item: A peer's message, or something that the effects report.
-    """
+    """Handle one input. A message that violates the protocol is only reported."""
     if type(item) is PeerMessage:
         if item.node not in engine.peers:
             return
@@ -78,10 +68,9 @@ def _peer_up(engine: SnapshotMends, item: PeerUp) -> None:
     state.full = False
     match = engine.match_indexes[state.node]
     if item.hello.last_index < match:
-        # Its directory went back in time: a power cut took what was written and
-        # not synced. Nothing that it acknowledged is taken for granted any more,
-        # or it would reject everything from `match` on for ever. What is committed
-        # stays committed; all that can fall is what a quorum holds from now on.
+        # The peer's log has shrunk: a power failure lost writes that were not synced. Forget what
+        # it acknowledged, or it would reject every append from `match` on forever. Committed
+        # entries stay committed; only future quorums are affected.
         if engine.is_leader:
             regress = Regress(item.node, Index(match), Index(item.hello.last_index))
             engine.ready.regresses += (regress,)
@@ -98,7 +87,7 @@ def _peer_down(engine: SnapshotMends, node_id: NodeId) -> None:
     if state.busy_until_ms > engine.now_ms:
         engine.hold(node_id, 0)
     if node_id == engine.leader_id:
-        # What was asked, or answered, may be lost with the link.
+        # A read index request or its reply may have been lost with the link.
         engine.ready.asks_failed = True
     state.wants_snapshot = False
     state.forget_inflight()
@@ -109,7 +98,7 @@ def _peer_down(engine: SnapshotMends, node_id: NodeId) -> None:
 def _receive(engine: SnapshotMends, node_id: NodeId, message: messages.Message) -> None:
     kind = type(message)
     if message.term > engine.term and kind is not messages.VoteRequest:
-        # A granted pre-vote names the term that would follow.
+        # A granted pre-vote carries the next term, which has not begun yet.
         if not (type(message) is messages.VoteReply and message.pre and message.granted):
             engine.adopt_term(message.term)
     if type(message) is messages.Append:

@@ -1,21 +1,17 @@
-"""The Raft log: its newest entries in memory, and the records that make it durable.
+"""The Raft log: its newest entries in memory, and the WAL records that make it durable.
 
-`RaftLog` stands in for PySyncObj's journal: the library's handlers call its
-camelCase methods, each change becomes a WAL record of the current step, and
-each entry remembers the write sequence under which it goes to the disk.
+`RaftLog` replaces PySyncObj's journal, and the library calls its camelCase methods. Each change
+becomes a WAL record of the current step, and each entry remembers the sequence number of its write.
+Durability is tracked by that number, never by index, because a truncation reuses indexes while an
+older fsync may still be in flight.
 
-Durability is tracked by that number, never by index: a truncation reuses
-indexes while an older fsync may still be in flight.
+When the log exceeds its memory budget, the oldest entries that are applied and durable are evicted.
+Their terms stay known (`engine.log_on_disk`), and they are read back from the WAL on demand
+(`Ready.wanted`).
 
-The oldest entries leave the memory when it exceeds its budget, once they are
-applied and durable; their terms stay known (`engine.log_on_disk`), and whoever needs
-them has them read back from the disk (`Ready.wanted`).
-
-Invariants: position 0 stands for the entry before the first one in memory, or
-for the base (index and term before the first entry of the log); indexes have no
-gap; `_sequences` never falls from one entry to the next.
-
-Pure. Owner: engine.core. Tests: tests/unit/engine/test_log.py.
+Invariants: position 0 represents the entry before the first one in memory, which may be the base
+(the index and term before the log's first entry). Indexes are consecutive. `_sequences` never
+decreases from one entry to the next.
 """
 
 from __future__ import annotations
@@ -40,13 +36,12 @@ _BASE_COMMAND = bytes((KIND_NOOP,))
 
 
 class RaftLog:
-    """Entries after a base, with the records that the current step has made.
+    """The entries after a base index, and the records produced by the current step.
 
     Attributes:
         base_index: Index before the first entry.
-        evicted_index: Index before the first entry in memory: the base, or that
-            of an entry which is on the disk only.
-        memory_bytes: What the entries in memory cost.
+        evicted_index: Index before the first entry in memory: the base, or the last evicted entry.
+        memory_bytes: Estimated memory use of the entries in memory.
     """
 
     def __init__(
@@ -59,15 +54,15 @@ class RaftLog:
         sequence: WriteSequence,
         evicted: EvictedEntries | None = None,
     ) -> None:
-        """Take over a recovered log; everything in it is already durable.
+        """Start from a recovered log, all of which is durable.
 
         Args:
             base_index: Index before the first entry.
             base_term: Term at `base_index`.
-            entries: Those in memory, continuous, up to the last.
-            hard_state: Newest term and vote.
+            entries: The consecutive entries in memory, up to the last one.
+            hard_state: Latest term and vote.
             sequence: Highest write sequence used.
-            evicted: Those between base and `entries`, applied already.
+            evicted: The entries between the base and `entries`, already applied.
         """
         self._evicted = evicted or EvictedEntries(base_index, base_term)
         self.base_index = base_index
@@ -84,36 +79,35 @@ class RaftLog:
         self._records: list[WalRecord] = []
         self.memory_bytes = memory_bytes(entries)
 
-    # ------------------------------------------------------------ our side
+    # -------------------------------------------------- used by the engine
 
     @property
     def base_term(self) -> Term:
-        """Term at the base."""
         return Term(self._evicted.base_term)
 
     @property
     def memory_count(self) -> int:
-        """How many entries are in memory."""
+        """Number of entries in memory."""
         return len(self._entries) - 1
 
     @property
     def last_index(self) -> Index:
-        """Index of the last entry, or the base."""
+        """Index of the last entry, or the base index if the log is empty."""
         return Index(self._entries[-1][1])
 
     @property
     def last_term(self) -> Term:
-        """Term of the last entry, or the base's."""
+        """Term of the last entry, or the base term if the log is empty."""
         return Term(self._entries[-1][2])
 
     @property
     def hard_state(self) -> HardState:
-        """Newest term and vote."""
+        """Latest term and vote."""
         return self._hard_state
 
     @property
     def hard_state_sequence(self) -> WriteSequence:
-        """Write that carries the newest hard state."""
+        """Sequence number of the write that contains the latest hard state."""
         return WriteSequence(self._hard_state_sequence)
 
     @property
@@ -123,7 +117,7 @@ class RaftLog:
 
     @property
     def last_sequence(self) -> WriteSequence:
-        """Newest write that a step has asked for."""
+        """Sequence number of the latest write that a step has requested."""
         return WriteSequence(self._last_sequence)
 
     def term_at(self, index: int) -> int | None:
@@ -134,18 +128,18 @@ class RaftLog:
         return self._evicted.term_at(index) if position < 0 else None
 
     def entry_at(self, index: int) -> LogEntry | None:
-        """Return the entry at `index`; None where it is not in memory or there is none."""
+        """Return the entry at `index`, or None if it is not in memory."""
         position = index - self._entries[0][1]
         if 0 < position < len(self._entries):
             return self._entries[position]
         return None
 
     def entries_from(self, first: int, bytes_max: int) -> list[LogEntry]:
-        """Return entries for a message: those from `first` on, at least one if there is one.
+        """Return the entries from `first` on that fit into one message.
 
         Args:
-            first: Above `evicted_index`.
-            bytes_max: Of the entries behind the first one.
+            first: An index above `evicted_index`.
+            bytes_max: Limit on the total size; the first entry is returned regardless.
         """
         entries = self._entries
         position = first - entries[0][1]
@@ -166,18 +160,18 @@ class RaftLog:
 
     def acknowledgement_depends(self, index: int) -> WriteSequence:
         """Return the write that must be synced before `index` may be acknowledged."""
-        # An evicted entry is durable, so the write of the last of them does for it.
+        # Evicted entries are durable, so the write of the last one covers them all.
         position = max(0, index - self._entries[0][1])
         return WriteSequence(
             max(self._sequences[position], self._hard_state_sequence, self._truncate_sequence)
         )
 
     def note_synced(self, sequence: WriteSequence) -> None:
-        """Take the report that every write up to `sequence` is durable."""
+        """Record that every write up to `sequence` is durable."""
         self._synced = max(self._synced, sequence)
 
     def take_records(self) -> list[WalRecord]:
-        """Return what this step wrote; the next change belongs to a new write."""
+        """Return this step's records. Later changes belong to the next write."""
         records = self._records
         if records:
             self._records = []
@@ -185,16 +179,14 @@ class RaftLog:
         return records
 
     def allocate_sequence(self) -> WriteSequence:
-        """Return a number for a write that carries no records: a sync mark."""
+        """Return a sequence number for a write without records, that is, a sync mark."""
         self._last_sequence += 1
         return WriteSequence(self._last_sequence)
 
     def evict(self, index: int, bytes_max: int) -> None:
-        """Drop the oldest entries from memory until it costs at most `bytes_max`.
+        """Drop the oldest entries from memory until `memory_bytes` is at most `bytes_max`.
 
-        Args:
-            index: None above it; one above what is not durable goes either.
-            bytes_max: As `memory_bytes` counts.
+        Entries above `index`, and entries that are not durable, are always kept.
         """
         entries = self._entries
         end = min(index, self.durable_index()) - entries[0][1] + 1
@@ -206,7 +198,7 @@ class RaftLog:
             self.memory_bytes -= memory_bytes(dropped)
 
     def _drop_first(self, count: int) -> None:
-        """Let the entry at position `count` be the one before the first in memory."""
+        """Make the entry at position `count` the one before the first in memory."""
         _, index, term = self._entries[count]
         self.evicted_index = Index(index)
         self._entries[: count + 1] = [(_BASE_COMMAND, index, term)]
@@ -226,9 +218,9 @@ class RaftLog:
         self._evicted = EvictedEntries(index, self._entries[0][2])
 
     def first_within(self, last: Index, bytes_max: int) -> Index:
-        """Return the first of the entries up to `last` whose commands fit into `bytes_max`.
+        """Return the first index of the longest range ending at `last` that fits in `bytes_max`.
 
-        Never more than these; fewer by a few where they are not in memory.
+        For evicted entries the range may be slightly shorter, but never longer.
         """
         entries = self._entries
         position = last - entries[0][1]
@@ -241,7 +233,7 @@ class RaftLog:
         return Index(self._evicted.first_within(min(last, entries[0][1]), bytes_max - size))
 
     def restart(self, index: Index, term: Term) -> None:
-        """Drop everything: the log goes on behind an installed snapshot."""
+        """Drop all entries and continue after an installed snapshot."""
         self._records.append(SnapshotRecord(index, term))
         self.base_index = self.evicted_index = index
         self._evicted = EvictedEntries(index, term)
@@ -249,7 +241,7 @@ class RaftLog:
         self._sequences = [self._last_sequence + 1]
         self.memory_bytes = 0
 
-    # ------------------------------------------------- what PySyncObj calls
+    # -------------------------------------------------- called by PySyncObj
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append one entry (PySyncObj's name and order of arguments)."""

@@ -1,18 +1,13 @@
-"""What is still known of log entries that are on the disk only.
+"""Terms and approximate sizes of the log entries that were evicted from memory.
 
-The engine keeps the newest entries in memory, within a budget of bytes. Of the
-older ones it has to know the term (log matching asks for the term at the
-previous index) and roughly the size (what a snapshot leaves behind for late
-followers is counted in bytes). Terms never fall along a log, so a run of one
-term needs one pair of numbers, however long it is; sizes are summed up at
-intervals.
+Log matching needs the term at the previous index, and the log kept after a snapshot for lagging
+followers is measured in bytes. Terms never decrease along a log, so each term needs only one pair
+of numbers. Cumulative sizes are sampled at intervals.
 
-Invariant: covers the indexes from a base, whose term is known too, to
-`last_index` without a gap. Only entries that are applied and durable come here,
-so nothing in it is ever truncated.
+Invariant: the indexes from the base, whose term is also known, to `last_index` are covered without
+gaps. Only applied and durable entries are evicted, so they are never truncated.
 
-Pure. Users: engine.log; storage.wal_recovery, which drops what exceeds the
-budget while it reads. Tests: tests/unit/engine/test_log_on_disk.py.
+`storage.wal_recovery` also uses this module, to stay within the memory budget while it reads.
 """
 
 from __future__ import annotations
@@ -21,29 +16,29 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 
-# As `engine.ready.LogEntry`, which needs this module.
+# Same as `engine.ready.LogEntry`; that module imports this one.
 _LogEntry = tuple[bytes, int, int]
 
-# Bytes of memory that an entry costs besides its command: the headers of a bytes
-# object, a tuple and two numbers, and its places in two lists (CPython, 64 bit).
+# Memory per entry besides its command: the headers of a bytes object, a tuple and two integers, and
+# one element in each of two lists (64-bit CPython).
 ENTRY_OVERHEAD_BYTES = 192
-# Bytes of commands between two sums: 64 MiB of log cost 64 KiB of memory.
+# Command bytes between two size samples: 64 MiB of log need 64 KiB of memory.
 SAMPLE_BYTES = 16 * 1024
 
 
 def memory_bytes(entries: Sequence[_LogEntry]) -> int:
-    """Return what these entries cost in memory."""
+    """Return the estimated memory use of `entries`."""
     return sum(len(entry[0]) for entry in entries) + ENTRY_OVERHEAD_BYTES * len(entries)
 
 
 def excess(entries: Sequence[_LogEntry], first: int, end: int, *, bytes_excess: int) -> int:
-    """Return how many entries of a range have to go, the oldest first.
+    """Return how many entries to evict, oldest first, to free `bytes_excess`.
 
     Args:
         entries: Entries by position.
-        first: Position of the oldest that may go.
-        end: Position behind the newest that may go.
-        bytes_excess: What they should free, as `memory_bytes` counts.
+        first: Position of the oldest entry that may be evicted.
+        end: Position after the newest entry that may be evicted.
+        bytes_excess: Bytes to free, as `memory_bytes` counts them.
     """
     position = first
     while position < end and bytes_excess > 0:
@@ -53,11 +48,11 @@ def excess(entries: Sequence[_LogEntry], first: int, end: int, *, bytes_excess: 
 
 
 class EvictedEntries:
-    """Terms and sizes of the entries behind a base.
+    """Terms and sizes of the evicted entries after a base index.
 
     Attributes:
         base_index: Index before the first entry.
-        last_index: Index of the last one, or the base.
+        last_index: Index of the last entry, or the base index if there is none.
     """
 
     __slots__ = (
@@ -75,23 +70,21 @@ class EvictedEntries:
         self.last_index = base_index
         self._run_firsts = [base_index]
         self._run_terms = [base_term]
-        # Sums of bytes from the first base to an index, that one included.
+        # Cumulative bytes from the original base up to and including each sampled index.
         self._sample_indexes = array("Q", (base_index,))
         self._sample_bytes = array("Q", (0,))
         self._bytes = 0
 
     @property
     def base_term(self) -> int:
-        """Term at the base."""
         return self._run_terms[0]
 
     @property
     def last_term(self) -> int:
-        """Term at `last_index`."""
         return self._run_terms[-1]
 
     def add(self, entries: Sequence[_LogEntry]) -> None:
-        """Take entries that leave the memory; they continue what is here."""
+        """Record newly evicted entries, which must directly follow `last_index`."""
         size, sampled = self._bytes, self._sample_bytes[-1]
         terms = self._run_terms
         for command, index, term in entries:
@@ -113,7 +106,7 @@ class EvictedEntries:
         return self._run_terms[bisect_right(self._run_firsts, index) - 1]
 
     def forget(self, index: int) -> None:
-        """Drop the entries at and below `index`, one of them, which becomes the base."""
+        """Drop the entries up to `index`, which must be in range and becomes the base."""
         run = bisect_right(self._run_firsts, index) - 1
         del self._run_firsts[:run], self._run_terms[:run]
         self._run_firsts[0] = index
@@ -122,9 +115,9 @@ class EvictedEntries:
         self.base_index = index
 
     def first_within(self, last: int, bytes_max: int) -> int:
-        """Return the first of the newest entries up to `last` that fit into `bytes_max`.
+        """Return the first index of the longest range ending at `last` that fits in `bytes_max`.
 
-        Never more than these; fewer by those of up to two times `SAMPLE_BYTES`.
+        The range may be shorter by up to twice `SAMPLE_BYTES`, but never longer.
         """
         place = bisect_left(self._sample_indexes, last)
         known = place < len(self._sample_bytes)

@@ -1,16 +1,13 @@
-"""Messages between the Raft cores of two nodes, and their bytes.
+"""Raft messages between two nodes, and their wire format.
 
-Owns the wire form of consensus: msgpack arrays with a numeric tag, decoded
-into typed structs, so that nothing outside this list can be expressed. The
-forms by which PySyncObj would unpickle (`transmission`, `serialized`,
-`apply_command`, MEMBERSHIP and VERSION entries) do not exist here, and an
-entry of an unknown kind is refused before it can reach the log.
+A message is a msgpack array with a numeric tag, decoded into a typed struct, so only the messages
+listed here can be expressed. The forms that PySyncObj would unpickle (`transmission`, `serialized`,
+`apply_command`, and MEMBERSHIP and VERSION entries) do not exist, and an entry of an unknown kind
+is rejected before it reaches the log.
 
-Every message carries the sender's term, and every answer the round of the
-message it answers: an acknowledgement from another term is worthless
-(findings A and N4 of docs/internals/engine.md).
-
-Pure. Users: engine.core and the `syncobj_*` mends.
+Every message carries the sender's term, and every reply to an append carries its round (the number
+of the leader's broadcast). An acknowledgement from another term must not count: see findings A and
+N4 in docs/internals/engine.md.
 """
 
 from __future__ import annotations
@@ -21,22 +18,21 @@ from msgspec.structs import replace
 from raftkv.engine.ready import KINDS
 from raftkv.errors import ProtocolError
 
-# Limit: entries in one message to a peer, which takes 6 us for each besides their bytes.
-# Only for what is sent: leaders of before this limit send as many as their bytes allow.
+# Limit: entries per message; the receiver spends 6 us on each, in addition to its bytes. Enforced
+# only when sending, because older leaders limit a message by bytes alone.
 APPEND_ENTRIES_MAX = 512
 
-# An entry on the wire: term and command. Its index follows from its place in the message.
+# An entry on the wire: term and command. Its position in the message gives its index.
 WireEntry = tuple[int, bytes]
 
 
 class Append(msgspec.Struct, tag=1, array_like=True, frozen=True, gc=False):
-    """AppendEntries (Raft, figure 2). `entries` follow `prev_index` without a gap.
+    """AppendEntries (Raft, figure 2). `entries` directly follow `prev_index`.
 
     Attributes:
-        round: Number of the leader's broadcast; the answer repeats it.
-        answer: Whether the round is to be confirmed at once, before the
-            entries are durable, because reads wait for it.
-        entries: At most `APPEND_ENTRIES_MAX`, except from leaders of old versions.
+        round: Number of the leader's broadcast; the reply echoes it.
+        answer: Reads are waiting, so confirm the round immediately, before the entries are durable.
+        entries: At most `APPEND_ENTRIES_MAX`, except from leaders of old releases.
     """
 
     term: int
@@ -49,20 +45,20 @@ class Append(msgspec.Struct, tag=1, array_like=True, frozen=True, gc=False):
 
 
 class Heartbeat(msgspec.Struct, tag=2, array_like=True, frozen=True, gc=False):
-    """Says who leads, and proves nothing about the receiver's log."""
+    """Asserts leadership without verifying anything about the receiver's log."""
 
     term: int
     round: int
 
 
 class AppendReply(msgspec.Struct, tag=3, array_like=True, frozen=True, gc=False):
-    """Answer to an Append.
+    """Reply to an Append.
 
     Attributes:
-        success: The log holds, durably, every entry up to `index`.
-        index: Highest durable matching index, or the next index worth trying.
-        full: The disk takes no entries at present.
-        wall_ms: The sender's wall clock; 0 where it does not say it (0.1.0).
+        success: The log durably holds every entry up to `index`.
+        index: Highest durable matching index, or on failure the next index to try.
+        full: The disk currently has no room for entries.
+        wall_ms: The sender's wall clock; 0 from release 0.1.0, which does not send it.
     """
 
     term: int
@@ -74,7 +70,7 @@ class AppendReply(msgspec.Struct, tag=3, array_like=True, frozen=True, gc=False)
 
 
 class RoundReply(msgspec.Struct, tag=4, array_like=True, frozen=True, gc=False):
-    """The sender followed the leader of `term` when round `round` arrived."""
+    """Confirms that the sender followed the leader of `term` when `round` arrived."""
 
     term: int
     round: int
@@ -84,9 +80,9 @@ class VoteRequest(msgspec.Struct, tag=5, array_like=True, frozen=True, gc=False)
     """RequestVote (Raft, figure 2).
 
     Attributes:
-        term: Term of the election; for `pre` the one that would follow.
-        pre: Only asks whether a vote would be given (Raft thesis, 9.6).
-        transfer: The leader asked for this election; stickiness does not apply.
+        term: Term of the election; in a pre-vote, the term that the candidate would use.
+        pre: Pre-vote: only asks whether the vote would be granted (Raft thesis, 9.6).
+        transfer: The leader requested this election, so leader stickiness does not apply.
     """
 
     term: int
@@ -97,12 +93,12 @@ class VoteRequest(msgspec.Struct, tag=5, array_like=True, frozen=True, gc=False)
 
 
 class VoteReply(msgspec.Struct, tag=6, array_like=True, frozen=True, gc=False):
-    """Answer to a VoteRequest; `term` repeats the request's where granted.
+    """Reply to a VoteRequest. If the vote is granted, `term` echoes the request's term.
 
     Attributes:
         wall_ms: The voter's wall clock.
-        log_time_ms: What the voter takes for the present log time: a new leader starts
-            at the median of its quorum. 0 where it does not know, or say, it.
+        log_time_ms: The voter's estimate of the current log time; 0 if unknown or not sent. A new
+            leader starts from the median of its quorum.
     """
 
     term: int
@@ -113,23 +109,23 @@ class VoteReply(msgspec.Struct, tag=6, array_like=True, frozen=True, gc=False):
 
 
 class TimeoutNow(msgspec.Struct, tag=7, array_like=True, frozen=True, gc=False):
-    """The leader asks the receiver to campaign at once (Raft thesis, 3.10)."""
+    """The leader asks the receiver to start an election immediately (Raft thesis, 3.10)."""
 
     term: int
 
 
 class ReadIndexRequest(msgspec.Struct, tag=8, array_like=True, frozen=True, gc=False):
-    """A follower asks what must be applied for reads that it has taken (Raft thesis, 6.4)."""
+    """A follower asks for the index that it must apply before serving reads (Raft thesis, 6.4)."""
 
     term: int
     ticket: int
 
 
 class ReadIndexReply(msgspec.Struct, tag=9, array_like=True, frozen=True, gc=False):
-    """Answer to a ReadIndexRequest, once a round begun after it is confirmed.
+    """Reply to a ReadIndexRequest, sent once a round that began after the request is confirmed.
 
     Attributes:
-        index: What must be applied; 0 where the sender does not lead `term`.
+        index: The read index; 0 if the sender is not the leader of `term`.
     """
 
     term: int
@@ -138,12 +134,12 @@ class ReadIndexReply(msgspec.Struct, tag=9, array_like=True, frozen=True, gc=Fal
 
 
 class Freshness(msgspec.Struct, tag=10, array_like=True, frozen=True, gc=False):
-    """What a confirmed round shows about the receiver's store.
+    """Lets a follower bound the staleness of its store, based on a confirmed round.
 
     Attributes:
-        round: The newest round whose answer by the receiver had been heard when
-            the confirmed one began.
-        index: What was committed when it began.
+        round: Latest round that the leader had the receiver's reply to when the confirmed round
+            began.
+        index: Commit index when the confirmed round began.
     """
 
     term: int
@@ -167,16 +163,17 @@ Message = (
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 
-# Of an Append: tag, six numbers, a flag, entries. Nothing of an entry is decoded.
+# Decodes the shape of an Append (six integers including the tag, a flag, the entries) without
+# decoding any entry.
 _COUNTER = msgspec.msgpack.Decoder(
     tuple[int, int, int, int, int, int, bool, list[msgspec.Raw]],
 )
-# Bytes of an entry on the wire at least: an array, a term, and a command with its length.
+# Minimum size of an entry on the wire: an array, a term, and a command with its length.
 _ENTRY_BYTES_MIN = 5
-# Below this size counting costs more than assuming the worst.
+# Below this size, assuming the maximum number of entries is cheaper than counting them.
 _COUNTED_BYTES_MIN = 1024
 
-# What may differ between two messages of which the later one does for both.
+# Fields that may differ between two messages when the later one supersedes the earlier.
 _PASSING: dict[type, dict[str, int]] = {
     AppendReply: {"round": 0, "wall_ms": 0},
     RoundReply: {"round": 0},
@@ -185,34 +182,33 @@ _PASSING: dict[type, dict[str, int]] = {
     ReadIndexReply: {"ticket": 0},
 }
 
-# From here on an encoder needs fresh memory.
+# Above this size the encoder allocates new memory.
 _LARGE_BYTES = 32 * 1024
 
 
 def encode(message: Message) -> bytes:
-    """Return a message as bytes.
+    """Encode a message.
 
     Raises:
-        MemoryError: There is no room. The encoder itself would end the process: it writes to
-            memory that it did not get.
+        MemoryError: There is not enough memory. This is checked first, because the encoder ignores
+            a failed allocation and would crash the process.
     """
     if type(message) is Append:
         size = sum(len(entry[-1]) for entry in message.entries)
         if size > _LARGE_BYTES:
-            # Given back at once, untouched: its buffer grows to so much while it copies.
+            # Allocate and free, without touching it, as much as the encoder's buffer grows to.
             bytes(4 * size)
     return _ENCODER.encode(message)
 
 
 def subject(body: bytes) -> Message | bytes:
-    """Return what stands for a message among those to the same peer.
+    """Return a key that is equal for two messages to one peer if the later supersedes the earlier.
 
-    Of two with the same subject, the later one does for both: it answers a later round,
-    which shows what an earlier one would, or has a later ticket, which serves whatever
-    waits for an earlier one.
+    A reply to a later round proves everything that a reply to an earlier one would, and a later
+    ticket also serves the reads that wait for an earlier one.
 
     Args:
-        body: Encoded by this module.
+        body: A message encoded by this module.
     """
     message = _DECODER.decode(body)
     passing = _PASSING.get(type(message))
@@ -220,31 +216,31 @@ def subject(body: bytes) -> Message | bytes:
 
 
 def is_reply(body: bytes) -> bool:
-    """Whether this is an AppendReply or a RoundReply, going by its first bytes."""
+    """Whether `body` is an AppendReply or a RoundReply, according to its tag."""
     # An array of fewer than sixteen elements takes one byte, and so does the tag.
     return body[1:2] in (b"\x03", b"\x04")
 
 
 def entry_count(body: bytes) -> int:
-    """Return how many entries a message carries, or, if it is small, how many it could.
+    """Return the number of entries in a message, or an upper bound if the message is small.
 
-    Never less than `decode` finds; cheaper, because no entry is copied.
+    Never less than `decode` finds, and cheaper because no entry is copied.
     """
     if len(body) >= _COUNTED_BYTES_MIN:
         try:
             return len(_COUNTER.decode(body)[-1])
         except msgspec.DecodeError:
-            # Of another kind, or nothing that `decode` takes.
+            # Another kind of message, or one that `decode` rejects.
             pass
     return len(body) // _ENTRY_BYTES_MIN
 
 
 def decode(body: bytes | memoryview) -> Message:
-    """Return the message in `body`.
+    """Decode and validate a message.
 
     Raises:
-        ProtocolError: Not a message of ours, a negative number, or an entry
-            of a kind that is not ours.
+        ProtocolError: `body` is not a Raft message, or contains a negative number or an entry of an
+            unknown kind.
     """
     try:
         message = _DECODER.decode(body)

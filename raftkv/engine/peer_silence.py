@@ -1,9 +1,7 @@
-"""How long a peer has been silent, not counting time in which this node could not listen.
+"""Measures how long a peer has been silent, excluding this node's own stalls.
 
-A node that executes a long command reads nothing, and a leader asks nothing. Only timers that
-detect failures may subtract such a stall; read leases and staleness keep real time.
-
-Owner: engine.syncobj_state. Tests: tests/unit/engine/test_busy.py.
+A node that executes a long command reads no messages, and a leader sends no requests. Only failure
+detection timers may subtract such a stall; read leases and staleness use real time.
 """
 
 from __future__ import annotations
@@ -11,8 +9,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-# A peer that has said nothing during so many stalls, and between them, really is silent.
-# Without this limit a node that is always busy would never notice a dead peer.
+# Limit: stalls subtracted from one silence. Without it, a node that is always busy would never
+# notice a dead peer.
 EXCUSED_MAX: Final = 3
 
 
@@ -20,7 +18,7 @@ class OwnStalls:
     """The latest stalls that this node has announced to its peers."""
 
     def __init__(self) -> None:
-        # The time of the step after each, and its length.
+        # For each stall: the time of the step that followed it, and its length.
         self._latest: deque[tuple[int, int]] = deque(maxlen=EXCUSED_MAX)
 
     def add(self, now_ms: int, stalled_ms: int) -> None:
@@ -32,7 +30,7 @@ class OwnStalls:
         return len(self._latest) < EXCUSED_MAX or self._latest[0][0] <= heard_ms
 
     def silence_ms(self, heard_ms: int, now_ms: int) -> int:
-        """Return the time since `heard_ms`, less the stalls in it."""
+        """Return the time since `heard_ms`, minus this node's stalls in that period."""
         silence_ms = now_ms - heard_ms
         for ended_ms, stalled_ms in self._latest:
             silence_ms -= max(0, min(stalled_ms, ended_ms - heard_ms))

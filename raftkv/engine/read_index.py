@@ -1,12 +1,9 @@
-"""Linearizable reads that wait for a quorum to confirm who leads.
+"""Tickets of linearizable reads that wait for a quorum to confirm the leader.
 
-A read may be served once the leader's own no-op of its term is committed, a
-quorum has answered a broadcast *begun after the read arrived*, in the same
-term, and the store has applied what was committed then (Raft thesis, 6.4).
-All reads of a step share one round.
-
-Pure; owns only the tickets. The rounds themselves are counted by
-engine.syncobj_replication. Owner: engine.core.
+A read may be served once three things hold (Raft thesis, 6.4): the leader's no-op of this term is
+committed; a quorum has replied, in the same term, to a broadcast that *began after the read
+arrived*; and the store has applied everything that was committed then. All reads of a step share
+one round. `engine.syncobj_replication` counts the rounds.
 """
 
 from __future__ import annotations
@@ -29,14 +26,14 @@ class ReadIndex:
         return bool(self._waiting)
 
     def register(self, ticket: int, index: Index) -> None:
-        """Let reads wait for round `ticket`; they need `index` applied."""
+        """Register reads that need round `ticket` confirmed and `index` applied."""
         self._waiting.append(ReadsReady(ticket, index))
 
     def confirm(self, confirmed_round: int) -> ReadsReady | None:
         """Release every ticket whose round a quorum has confirmed.
 
         Returns:
-            The newest of them: its index is the highest, so it covers all.
+            The newest released ticket. It has the highest index, so it covers the others.
         """
         released = None
         while self._waiting and self._waiting[0].ticket <= confirmed_round:
@@ -44,7 +41,7 @@ class ReadIndex:
         return released
 
     def clear(self) -> bool:
-        """Drop all tickets; say whether there were any."""
+        """Drop all tickets, and return whether there were any."""
         had = bool(self._waiting)
         self._waiting.clear()
         return had

@@ -1,21 +1,18 @@
-"""What goes into one step of consensus and what comes out of it.
+"""The input and output types of one consensus step.
 
-`RaftCore.step` computes; `Replica` acts. A `Ready` is the whole conversation
-between the two, so the safety of the system is the order in which the replica
-honours it:
+`RaftCore.step` computes and `Replica` performs the I/O. A `Ready` is the entire contract between
+them, so safety depends on the replica performing its effects in this order:
 
-1. records go to the WAL in one write under `Ready.sequence`;
-2. each message carries the write sequence it needs synced, and the outbox
-   releases it then (a leader's appends need not wait for the entries they
-   carry);
-3. committed entries are applied to the store, in order;
-4. outcomes and reads are answered.
+1. Write the records to the WAL in one write, numbered `Ready.sequence`.
+2. Send each message once the write that it depends on is synced. A leader's appends need not wait
+   for the entries that they carry.
+3. Apply the committed entries to the store, in order.
+4. Reply to failed proposals and to reads.
 
-A vote or an acknowledgement that left this node must survive its crash:
-messages may be lost, doubled or late; records may not.
+A vote or an acknowledgement that was sent must survive a crash of this node. Messages may be lost,
+duplicated or delayed; records may not.
 
-Nothing here does I/O, reads a clock, or knows what a payload means.
-Tests: tests/unit/engine/.
+Nothing here performs I/O, reads a clock or interprets a payload.
 """
 
 from __future__ import annotations
@@ -39,9 +36,8 @@ from raftkv.types import (
 
 # ---------------------------------------------------------------- log entries
 
-# First byte of every entry. 0 and 1 are PySyncObj's REGULAR and NO_OP, whose
-# meaning we keep; its 2 (MEMBERSHIP) and 3 (VERSION) are unpickled by the
-# library and therefore refused wherever they come from.
+# First byte of every entry. 0 and 1 are PySyncObj's REGULAR and NO_OP, with the same meaning. The
+# library unpickles its kinds 2 (MEMBERSHIP) and 3 (VERSION), so they are always rejected.
 KIND_COMMANDS = 0
 KIND_NOOP = 1
 KIND_CONFIGURATION = 4
@@ -54,7 +50,7 @@ LogEntry = tuple[bytes, int, int]
 
 
 class EntryRecord(NamedTuple):
-    """Append one entry; its index is one above the log's last."""
+    """Appends one entry; its index is the log's last index plus one."""
 
     index: Index  # type: ignore[assignment]  # hides tuple.index
     term: Term
@@ -62,20 +58,20 @@ class EntryRecord(NamedTuple):
 
 
 class HardStateRecord(NamedTuple):
-    """Term and vote from now on."""
+    """Sets the current term and vote."""
 
     term: Term
     vote: NodeId | None
 
 
 class TruncateRecord(NamedTuple):
-    """Drop every entry at `first` and above: they conflict with the leader's."""
+    """Drops the entries from `first` on, which conflict with the leader's."""
 
     first: Index
 
 
 class SnapshotRecord(NamedTuple):
-    """The log restarts behind a durable snapshot; no earlier entry counts any more."""
+    """Restarts the log after a durable snapshot, and invalidates all earlier entries."""
 
     index: Index  # type: ignore[assignment]  # hides tuple.index
     term: Term
@@ -86,19 +82,19 @@ WalRecord = EntryRecord | HardStateRecord | TruncateRecord | SnapshotRecord
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveredLog:
-    """What the WAL held when the node started.
+    """The contents of the WAL at startup.
 
     Attributes:
-        hard_state: Newest term and vote.
-        base_index: Index before the first entry; 0, or that of a snapshot.
+        hard_state: Latest term and vote.
+        base_index: Index before the first entry: 0, or a snapshot's index.
         base_term: Term at `base_index`.
-        entries: Continuous, up to the last; from `base_index + 1`, or from behind
-            the evicted ones.
-        commit_hint: A lower bound of what was committed, to be clamped.
-        sequence: Highest write sequence seen; new ones are above.
-        evicted: Those from `base_index + 1` on that were not kept in memory; all
-            of them are committed, and applied before the engine starts.
-        configurations: Configuration entries among those that were applied so.
+        entries: Consecutive entries up to the last one, starting after the base or after the
+            evicted entries.
+        commit_hint: Lower bound of the commit index; must be clamped to the log.
+        sequence: Highest write sequence found; new writes use higher ones.
+        evicted: Entries after the base that were not kept in memory. All are committed, and are
+            applied before the engine starts.
+        configurations: The configuration entries among the evicted ones.
     """
 
     hard_state: HardState
@@ -125,22 +121,22 @@ class RecoveredLog:
 
 
 class PeerHello(NamedTuple):
-    """What a peer said of itself when the link came up.
+    """The state that a peer reported in the handshake of its link.
 
     Attributes:
-        disk_id: Names its data directory.
-        term: Its term at that moment.
-        last_index: Last index of its log at that moment.
-        founding: Its log holds nothing beyond the first configuration.
-        admitted: It counts as a member with this disk (false while it is new
-            or wiped and waits to be let in).
-        refusal_ms: How long it votes for nobody else after it has heard a leader,
-            and after its start; 0 where it does not know the messages for reads
-            (version 1 of the peer protocol).
-        level: The newest formats that it knows, as `kv.catalog.cluster_version` says; 0 where it
-            does not say it (version 2 and below).
-        version: Of its program; empty where it does not say it.
-        misplaced: Its config file gives it other addresses than the cluster does.
+        disk_id: Id of its data directory.
+        term: Its term at that time.
+        last_index: Its last log index at that time.
+        founding: Its log contains nothing beyond the first configuration.
+        admitted: Its disk counts towards quorums. False while a new or wiped node waits for
+            admission.
+        refusal_ms: How long it refuses to vote for another node after a message from a leader, and
+            after it starts. 0 if it lacks the read messages (peer protocol version 1).
+        level: Newest cluster version that it supports (`kv.catalog.cluster_version`). 0 if not
+            reported (peer protocol version 2 and below).
+        version: Its raftkv release; empty if not reported.
+        misplaced: The addresses in its config file differ from those in the cluster's
+            configuration.
         skipped: Entries that it does not apply (`raftkv wal skip`).
     """
 
@@ -180,8 +176,8 @@ class PeerBusy(NamedTuple):
     """A member is executing a long command.
 
     Attributes:
-        term: Of the member.
-        hold_ms: How much longer than usual it may be silent; 0 when it has finished.
+        term: The member's term.
+        hold_ms: How much longer than usual it may be silent; 0 once it has finished.
         leads: It is the leader of that term.
     """
 
@@ -198,7 +194,7 @@ class Synced(NamedTuple):
 
 
 class DiskSpace(NamedTuple):
-    """Whether entries can be taken."""
+    """The disk has become full, or has room for entries again."""
 
     full: bool
 
@@ -211,19 +207,18 @@ class SnapshotTaken(NamedTuple):
 
 
 class SnapshotReceived(NamedTuple):
-    """A snapshot from the leader is verified and durable; adopt it if it is newer."""
+    """A snapshot from the leader is verified and durable; install it if it is newer."""
 
     node: NodeId
     meta: SnapshotMeta
 
 
 class EntriesRead(NamedTuple):
-    """What `Ready.wanted` asked for.
+    """The entries that `Ready.wanted` requested from the WAL.
 
     Attributes:
-        first: As it was asked for.
-        entries: From `first` on, without a gap; empty where compaction has
-            removed them meanwhile.
+        first: First index of the request.
+        entries: Consecutive entries from `first` on; empty if compaction has removed them.
     """
 
     first: Index
@@ -244,13 +239,13 @@ Inbound = (
 
 
 class Proposal(NamedTuple):
-    """Ask for one entry.
+    """A request to append one entry.
 
     Attributes:
-        payload: Opaque; without the kind byte.
-        token: Comes back in exactly one of `CommittedEntry` and `Outcome`.
-        behind: Term and index of the last entry of the log for which it was made: it is
-            refused behind any other. None for one that is good anywhere.
+        payload: Opaque bytes, without the kind byte.
+        token: Returned in exactly one `CommittedEntry` or `Outcome`.
+        behind: Term and index of the entry that this one must directly follow, or it is rejected.
+            None if it may follow any entry.
     """
 
     payload: bytes
@@ -259,11 +254,11 @@ class Proposal(NamedTuple):
 
 
 class ChangeRequest(NamedTuple):
-    """Ask for one configuration entry.
+    """A request to append one configuration entry.
 
     Attributes:
-        change: What shall become of which member.
-        token: Comes back in exactly one of `CommittedEntry` and `Outcome`.
+        change: The membership change.
+        token: Returned in exactly one `CommittedEntry` or `Outcome`.
     """
 
     change: MembershipChange
@@ -274,10 +269,10 @@ class ChangeRequest(NamedTuple):
 
 
 class CommittedEntry(NamedTuple):
-    """An entry to be applied now, exactly once, in index order.
+    """An entry to apply now, exactly once and in index order.
 
     Attributes:
-        token: That of the local proposal which became this entry, else None.
+        token: Token of the local proposal that became this entry, or None.
     """
 
     index: Index  # type: ignore[assignment]  # hides tuple.index
@@ -288,13 +283,13 @@ class CommittedEntry(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """The fate of a proposal that did not become a committed entry here.
+    """The outcome of a proposal that this node will not hand out as a committed entry.
 
     Attributes:
-        token: That of the proposal.
-        definite: Certainly not executed, now or later.
-        reason: For people.
-        lasting: Asking again does not help.
+        token: The proposal's token.
+        definite: The proposal was not executed and never will be.
+        reason: Human-readable explanation.
+        lasting: A retry would fail too.
     """
 
     token: object
@@ -304,7 +299,7 @@ class Outcome(NamedTuple):
 
 
 class OutgoingMessage(NamedTuple):
-    """An encoded message and the write sequence that must be synced before it leaves."""
+    """An encoded message, and the write sequence that must be synced before it is sent."""
 
     node: NodeId
     body: bytes
@@ -319,11 +314,11 @@ class ReadsReady(NamedTuple):
 
 
 class Wanted(NamedTuple):
-    """Entries to read back from the disk for a follower; answered by `EntriesRead`.
+    """Entries to read from the WAL for a follower. They arrive as `EntriesRead`.
 
     Attributes:
-        last: The last one that could be of use.
-        bytes_max: Of commands; a larger first entry comes nevertheless.
+        last: Last index worth reading.
+        bytes_max: Limit on the total size of the commands; the first entry is read regardless.
     """
 
     first: Index
@@ -332,11 +327,11 @@ class Wanted(NamedTuple):
 
 
 class Regress(NamedTuple):
-    """A peer whose log has become shorter than what it had acknowledged.
+    """A peer whose log is now shorter than it had acknowledged.
 
     Attributes:
-        acknowledged: Up to where it had said that its log is durable.
-        last_index: Where its log ends now.
+        acknowledged: Last index that it had reported as durable.
+        last_index: Its last index now.
     """
 
     node: NodeId
@@ -346,7 +341,7 @@ class Regress(NamedTuple):
 
 @dataclass(slots=True)
 class Ready:
-    """Everything one step asks for, in the order of effects."""
+    """The effects of one step, in the order in which to perform them."""
 
     sequence: WriteSequence
     records: list[WalRecord] = field(default_factory=list)
@@ -358,15 +353,15 @@ class Ready:
     read_ticket: int = 0
     reads: ReadsReady | None = None
     reads_failed: bool = False
-    # Of reads that wait for the leader's read index: their ticket, or 0 where there is
-    # nobody to ask; the leader's answers; whether none will come any more.
+    # For follower reads: the ticket of this step's read index request (0 if there is no leader to
+    # ask), the leader's replies, and whether the outstanding requests have failed.
     asked: int = 0
     index_answers: list[ReadsReady] = field(default_factory=list)
     asks_failed: bool = False
     wanted: tuple[Wanted, ...] = ()
     snapshot_peers: tuple[NodeId, ...] = ()
     configuration: Configuration | None = None
-    # Every node to have a link with, when it changed: see `RaftCore.contacts`.
+    # The nodes to keep links with, if they changed; see `RaftCore.contacts`.
     contacts: tuple[Member, ...] | None = None
     leader_changed: bool = False
     admission_changed: bool = False

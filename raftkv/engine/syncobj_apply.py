@@ -1,15 +1,14 @@
-"""Handing out committed entries exactly once, and answering every proposal once.
+"""Hands out each committed entry exactly once, and reports one outcome for every proposal.
 
-* AP: PySyncObj applies inside its loop; a command that raises wedges every
-  node, a callback that raises applies twice, an unknown version repeats the
-  entry before it. Here the applied index advances first, the entry is handed
-  out as a value, and what the store does with it cannot reach this loop. An
-  entry of an unknown kind stops the node.
-* G: a proposal's token leaves in exactly one of `CommittedEntry` and `Outcome`.
+The letters are the findings in docs/internals/engine.md.
 
-The waiting table (index -> term and token) is PySyncObj's own.
+* AP: PySyncObj applies entries inside its own loop. A command that raises blocks every node, a
+  callback that raises applies the entry twice, and an unknown version repeats the previous entry.
+  Here the applied index advances first and the entry is returned as a value, so the store cannot
+  affect this loop. An entry of an unknown kind stops the node.
+* G: A proposal's token is returned in exactly one `CommittedEntry` or `Outcome`.
 
-Tests: tests/unit/engine/test_apply.py.
+The table of waiting proposals (index -> term and token) is PySyncObj's own.
 """
 
 from __future__ import annotations
@@ -27,24 +26,24 @@ from raftkv.engine.syncobj_conf_change import ChangeMends
 from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.types import Index, Term
 
-# What an entry counts for besides its command: the shortest may remove hundreds of dead
-# keys, which is known only behind the first of them.
+# Added to each entry's size when a step's work is limited. Even a tiny entry may remove hundreds of
+# expired keys, and that is known only after the first such entry is applied.
 APPLY_OVERHEAD_BYTES = 16 * 1024
 _COMMANDS_PREFIX = bytes((KIND_COMMANDS,))
 
 
 class ApplyMends(ChangeMends):
-    """Proposals on their way in, committed entries on their way out.
+    """Appends proposals, and hands out committed entries.
 
     Attributes:
-        awaits_fate: Another leader may still commit what this node has proposed.
+        awaits_fate: Another leader may still commit entries that this node proposed.
     """
 
     awaits_fate = False
     _lost_ms = 0
 
     def propose(self, proposal: Proposal) -> None:
-        """Append one proposal, or refuse it definitely."""
+        """Append one proposal, or reject it with a definite outcome."""
         if not self.is_leader or (
             proposal.behind is not None and proposal.behind != (self.term, self.log.last_index)
         ):
@@ -58,14 +57,14 @@ class ApplyMends(ChangeMends):
         self._SyncObj__commandsWaitingCommit[index].append((self.term, proposal.token))
 
     def index_of(self, token: object) -> Index | None:
-        """Return the index of a proposal that waits to be committed."""
+        """Return the index of an uncommitted proposal, or None."""
         for index, waiting in self._SyncObj__commandsWaitingCommit.items():
             if any(proposed is token for _, proposed in waiting):
                 return Index(index)
         return None
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
-        """Hand out what is committed, one entry and as many more as one step may apply."""
+        """Hand out committed entries: at least one, and more up to the limit of a step."""
         size = 0
         size_max = 0 if self.applies_slowly else self.settings.apply_bytes_max
         waiting = self._SyncObj__commandsWaitingCommit
@@ -94,16 +93,16 @@ class ApplyMends(ChangeMends):
         return False
 
     def lose_office(self) -> None:
-        """Begin to look for what becomes of proposals that another leader may still commit."""
+        """Start tracking the proposals that another leader may still commit."""
         self._lost_ms = self.now_ms
         self.answer_lost_proposals()
 
     def answer_lost_proposals(self) -> None:
-        """Answer proposals of earlier terms as soon as the log says what became of them.
+        """Report the outcome of proposals from earlier terms as soon as the log determines it.
 
-        Terms never fall along a log: behind a committed entry of a later term, nothing of an
-        earlier one can be committed any more. Without a leader nobody would say so for long,
-        so that they are given up after an election timeout.
+        Terms never decrease along a log, so once an entry of a later term is committed, no
+        uncommitted entry of an earlier term can be. Without a leader that could take a long time,
+        so after an election timeout the outcome is reported as unknown.
         """
         waiting = self._SyncObj__commandsWaitingCommit
         committed_term = self.log.term_at(self.commit_index) or 0
@@ -112,7 +111,7 @@ class ApplyMends(ChangeMends):
         self.awaits_fate = False
         for index in sorted(waiting):
             is_committed = index <= self.commit_index
-            # No term where a snapshot covers the index: it may hold the proposal.
+            # There is no term if a snapshot covers the index; it may contain the proposal.
             held = self.log.term_at(index) if is_committed else None
             kept = []
             for term, token in waiting[index]:
@@ -131,7 +130,7 @@ class ApplyMends(ChangeMends):
                 del waiting[index]
 
     def answer_covered_proposals(self, index: Index) -> None:
-        """After a snapshot was adopted: what it covers is not handed out any more."""
+        """Report an unknown outcome for the proposals that an installed snapshot covers."""
         waiting = self._SyncObj__commandsWaitingCommit
         for covered in sorted(waiting):
             if covered <= index:

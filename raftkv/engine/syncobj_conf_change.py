@@ -1,20 +1,18 @@
-"""Membership changes at run time: one at a time, learners first, a leader that may leave.
+"""Membership changes at run time, one at a time (Raft thesis, chapter 4).
 
-* N3: PySyncObj's guard against two changes at once is dead code, so two adds
-  split the brain. Here a change is refused while a configuration entry is not
-  committed, and before this term's own no-op is.
-* A new member is a learner: it gets log and snapshots and is not counted. The
-  leader writes the learner's disk into a configuration of its own, so that the
-  disk is committed before it can count; it is promoted only once it keeps up.
-* A leader that removes or demotes itself does not count itself for that entry;
-  when it is committed it hands leadership over, or just steps down.
-* A removed node is told: the leader sends to it until the entry is committed
-  and for a bounded time after.
+* Finding N3: PySyncObj's guard against concurrent changes is dead code, so two additions can split
+  the cluster. Here a change is rejected while a configuration entry is uncommitted, and until this
+  term's no-op is committed.
+* A new member starts as a learner: it receives the log and snapshots but is not counted. The leader
+  records the learner's disk in a separate configuration entry, so that the disk is committed before
+  it can count. A learner is promoted only once it keeps up.
+* A leader that removes or demotes itself does not count itself for that entry. Once the entry is
+  committed, it transfers leadership or steps down.
+* The leader keeps sending to a removed node until the entry is committed and for a bounded time
+  afterwards, so that the node learns of its removal.
 
-The configuration entry holds all members; a truncation rolls it back (see
-`syncobj_membership`). PySyncObj's own membership commands are never used.
-
-Source: Raft thesis, chapter 4. Tests: tests/unit/engine/test_membership_changes.py.
+A configuration entry lists all members, and a truncation rolls it back (see `syncobj_membership`).
+PySyncObj's own membership commands are never used.
 """
 
 from __future__ import annotations
@@ -26,18 +24,18 @@ from raftkv.engine.syncobj_leader_transfer import TransferMends
 from raftkv.engine.syncobj_membership import with_disk
 from raftkv.types import ChangeKind, Configuration, Member, MembershipChange, NodeId
 
-# How long a removed node is still told so after its removal is committed.
+# How long the leader keeps sending to a removed node after the removal is committed.
 FAREWELL_MS = 10_000
 
 
 @dataclass(slots=True)
 class _Lap:
-    """A learner's race to where the leader's log ended a moment ago.
+    """One round in which a learner catches up to a recent end of the leader's log.
 
     Attributes:
         goal: Index to reach.
-        since_ms: When it was set.
-        kept_up: The lap before this one took less than an election timeout.
+        since_ms: When the goal was set.
+        kept_up: The previous round took less than an election timeout.
     """
 
     goal: int
@@ -46,7 +44,7 @@ class _Lap:
 
 
 class ChangeMends(TransferMends):
-    """What a leader checks before a change, and what it owes after it."""
+    """The leader's checks before a membership change, and its duties afterwards."""
 
     _laps_term = -1
     _leave_term = -1
@@ -54,7 +52,7 @@ class ChangeMends(TransferMends):
     # ---------------------------------------------------------------- requests
 
     def propose_change(self, request: ChangeRequest) -> None:
-        """Append the resulting configuration, or refuse the change definitely."""
+        """Append the resulting configuration, or reject the change with a definite outcome."""
         change = request.change
         lasting = self.lasting_refusal(change) if self.is_leader else ""
         refusal = lasting or self.passing_refusal(change)
@@ -66,7 +64,7 @@ class ChangeMends(TransferMends):
         waiting[self.log.last_index].append((self.term, request.token))
 
     def lasting_refusal(self, change: MembershipChange) -> str:
-        """Say why a change makes no sense with the members in force; empty if it does."""
+        """Return the reason why a change is invalid for the current members, or "" if valid."""
         configuration = self.configurations.in_force
         member = configuration.member(change.node)
         if change.kind is ChangeKind.ADD:
@@ -84,7 +82,7 @@ class ChangeMends(TransferMends):
         return "" if changed(configuration, change).voters else "it would leave no voter"
 
     def passing_refusal(self, change: MembershipChange) -> str:
-        """Say why a change cannot be made yet; empty if it can."""
+        """Return the reason why a change cannot be made yet, or "" if it can."""
         if not self.is_leader:
             return "not leader"
         if self.transfer_target is not None:
@@ -106,7 +104,7 @@ class ChangeMends(TransferMends):
         state = self.peers.get(node_id)
         if member is None or state is None or not state.connected or state.hello is None:
             return f"{node_id} is not connected"
-        # What is in force here is committed, so this disk is, too.
+        # The current configuration is committed at this point, and so is this disk.
         if member.disk_id != state.hello.disk_id:
             return f"{node_id} has not been let in with its disk yet"
         lap = self._laps.get(node_id)
@@ -116,7 +114,7 @@ class ChangeMends(TransferMends):
         return ""
 
     def _quorum_refusal(self, change: MembershipChange) -> str:
-        """Refuse what would leave no quorum that answers."""
+        """Reject a change that would leave no reachable quorum."""
         configuration = changed(self.configurations.in_force, change)
         voters = configuration.voters
         if len(voters) == len(self.configurations.in_force.voters):
@@ -138,14 +136,14 @@ class ChangeMends(TransferMends):
 
     @property
     def _laps(self) -> dict[NodeId, _Lap]:
-        """Laps of this term's learners."""
+        """Catch-up progress of each learner in this term."""
         if self._laps_term != self.term:
             self._laps_term = self.term
             self._laps_of_term: dict[NodeId, _Lap] = {}
         return self._laps_of_term
 
     def measure_learners(self) -> None:
-        """See which learners reach the end of the log within an election timeout."""
+        """Track which learners reach the end of the log within an election timeout."""
         laps = self._laps
         for member in self.configurations.in_force.members:
             if member.voter or member.id == self.node_id:
@@ -162,7 +160,7 @@ class ChangeMends(TransferMends):
                 lap.kept_up = False
 
     def name_learner(self) -> None:
-        """Write the disk of a new learner into the configuration, once it is linked."""
+        """Record a new learner's disk in the configuration once the learner is linked."""
         configuration = self.configurations.in_force
         for member in configuration.members:
             if member.voter or member.disk_id or member.id == self.node_id:
@@ -172,10 +170,10 @@ class ChangeMends(TransferMends):
                 self.propose_configuration(with_disk(configuration, member.id, state.hello.disk_id))
                 return
 
-    # ---------------------------------------------------------------- farewell
+    # --------------------------------------------------------- removed members
 
     def say_farewell(self) -> None:
-        """Keep sending to nodes whose removal they may not have heard of."""
+        """Keep sending to nodes that may not have learned of their removal."""
         if not self.farewells and self.configurations.last_index <= self.commit_index:
             return
         if not self.is_leader:
@@ -203,7 +201,7 @@ class ChangeMends(TransferMends):
     # ----------------------------------------------------------------- leaving
 
     def leave_office(self) -> None:
-        """Hand over and step down once the entry that ends this leader's vote is committed."""
+        """Transfer leadership and step down once this leader's removal or demotion commits."""
         if self.counting().own or not self.is_leader:
             return
         if self.configurations.last_index > self.commit_index:
@@ -216,18 +214,18 @@ class ChangeMends(TransferMends):
             self.begin_transfer(None)
             return
         target = self.transfer_target
-        # `tick_transfer` tells a target that holds the whole log to campaign. It
-        # will not ask this node for a vote, so nothing more is to be heard here.
+        # `tick_transfer` sends TimeoutNow to a target that has the whole log. The target will not
+        # ask this node for a vote, so there is nothing left to wait for.
         if target is None or self.match_indexes[self.peers[target].node] == self.log.last_index:
             self.step_down()
 
     @property
     def is_removed(self) -> bool:
-        """Whether the cluster is known to go on without this node.
+        """Whether this node knows that it was removed from the cluster.
 
-        Only a node that counted can be removed: one that has not been added yet
-        reads a history in which it does not occur. And only what is in force at
-        the leader tells, not an old entry on the way to a later one.
+        Only an admitted node can be removed: a node that has not been added yet replays
+        configurations that do not include it. The node must also have reached the leader's commit
+        index, because a later entry may override an old one.
         """
         if self.is_leader or not self.admitted or self.counting().own:
             return False
@@ -242,7 +240,7 @@ class ChangeMends(TransferMends):
 
 
 def changed(configuration: Configuration, change: MembershipChange) -> Configuration:
-    """Return the configuration that a change leads to."""
+    """Return the configuration that results from a change."""
     members = {member.id: member for member in configuration.members}
     if change.kind is ChangeKind.ADD:
         members[change.node] = Member(

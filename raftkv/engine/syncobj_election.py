@@ -1,22 +1,19 @@
-"""Who leads: pre-vote, stickiness and check-quorum over PySyncObj's elections.
+"""Leader election: adds pre-vote, leader stickiness and check-quorum to PySyncObj.
 
-The three work only together (finding E): pre-vote keeps a node that cannot win
-from raising the term, stickiness keeps a healthy leader from being deposed, and
-check-quorum makes a leader that lost its quorum stop by itself, without which
-stickiness would keep a dead leader in office.
+The three only work together (finding E in docs/internals/engine.md). Pre-vote stops a node that
+cannot win from raising the term. Stickiness stops a healthy leader from being deposed. Check-quorum
+makes a leader that has lost its quorum step down; without it, stickiness would keep that leader in
+place.
 
-* V: votes are a set of distinct members per term whose disks the configuration
-  names; PySyncObj counts messages.
-* A leader whose loop or disk stalled for an election timeout steps down when it
-  wakes, before it serves anything.
-* A node that says it is busy is waited for longer, and does not count its own
-  stall as the silence of others. That moves timers only, and proves nothing.
+* Finding V: PySyncObj counts vote messages. Here the votes of a term are a set of distinct members,
+  whose disks the configuration must name.
+* A leader whose event loop or disk stalled for an election timeout steps down when it resumes,
+  before it serves anything.
+* Peers wait longer for a node that announces that it is busy, and that node does not count its own
+  stall as their silence. This only moves timers and proves nothing.
 
-PySyncObj's vote handlers and its way into office run unchanged behind these
-guards; its timers are replaced.
-
-Source: Raft thesis, sections 4.2.3 and 9.6.
-Tests: tests/unit/engine/test_election.py, tests/unit/engine/test_busy.py.
+PySyncObj's vote handlers and its transition to leader run unchanged behind these guards. Its timers
+are replaced. See the Raft thesis, sections 4.2.3 and 9.6.
 """
 
 from __future__ import annotations
@@ -29,12 +26,12 @@ from raftkv.types import Index, NodeId
 
 
 class ElectionMends(ReplicationMends):
-    """Both sides of a vote, and the ways out of office."""
+    """The voter's and the candidate's side of an election, and stepping down."""
 
     # ------------------------------------------------------------------- voter
 
     def is_sticky(self) -> bool:
-        """Whether a leader was heard, or this node started, too recently to vote."""
+        """Whether this node refuses votes because it recently heard from a leader or started."""
         if self.is_leader:
             return True
         timeout = self.settings.election_timeout_min_ms
@@ -44,7 +41,7 @@ class ElectionMends(ReplicationMends):
         )
 
     def on_vote_request(self, node_id: NodeId, message: VoteRequest) -> None:
-        """Give the vote of this term, or say whether it would be given."""
+        """Handle a vote or pre-vote request."""
         state = self.peers[node_id]
         if not self._may_answer(message):
             if not self._is_up_to_date(message):
@@ -52,7 +49,7 @@ class ElectionMends(ReplicationMends):
             return
         if self.is_other_disk(node_id, state) and not self._is_ahead(message):
             return
-        # Only an admitted disk asks, or answers.
+        # Only an admitted disk requests or grants votes.
         state.admitted = True
         self.members_changed()
         if message.term < self.term or (message.pre and message.term == self.term):
@@ -76,33 +73,33 @@ class ElectionMends(ReplicationMends):
         )
 
     def _may_answer(self, message: VoteRequest) -> bool:
-        """Whether this node has a vote in an election by that candidate's configuration.
+        """Whether this node may vote in the candidate's election.
 
-        A candidate asks those whom its configuration names as voters. One whose
-        log goes on beyond this node's may know of a change that this node does
-        not, and may need its vote because of it (Raft thesis, 4.2).
+        A candidate asks the voters of its own configuration. If its log is ahead, it may have a
+        membership change that this node lacks, and need this vote because of that change (Raft
+        thesis, 4.2).
         """
         return self.may_vote or (self.admitted and self._is_ahead(message))
 
     def _is_ahead(self, message: VoteRequest) -> bool:
-        """Whether the candidate's log goes on beyond this node's.
+        """Whether the candidate's log is strictly ahead of this node's.
 
-        Then it may hold the entry that names its new disk, which this node missed,
-        and the cluster may depend on this vote. A lost disk that is attached again
-        is never ahead of a node that holds that entry (ADR 0013).
+        If so, it may hold an entry that names its new disk and that this node missed, and the
+        cluster may depend on this vote. A lost disk that is reattached is never ahead of a node
+        that holds that entry (ADR 0013).
         """
         mine = (self.log.last_term, self.log.last_index)
         return (message.last_term, message.last_index) > mine
 
     def _is_up_to_date(self, message: VoteRequest) -> bool:
-        """Compare logs as Raft, section 5.4.1."""
+        """Whether the candidate's log is at least as up to date (Raft, section 5.4.1)."""
         mine = (self.log.last_term, self.log.last_index)
         return (message.last_term, message.last_index) >= mine
 
     # --------------------------------------------------------------- candidate
 
     def on_vote_reply(self, node_id: NodeId, message: VoteReply) -> None:
-        """Count one vote of one member of this term."""
+        """Count a vote or pre-vote, at most once per member and term."""
         state = self.peers[node_id]
         self.note_wall(node_id, message.wall_ms)
         if not self.is_named(node_id, state) or not message.granted:
@@ -117,7 +114,7 @@ class ElectionMends(ReplicationMends):
         self.voters_heard.add(node_id)
         self._note_log_time(message.log_time_ms)
         if not self.may_vote:
-            # The library counts with a candidate that votes for itself.
+            # The library's count assumes that the candidate votes for itself.
             if len(self.voters_heard) >= self.configurations.in_force.quorum:
                 self._SyncObj__onBecomeLeader()
             return
@@ -143,13 +140,13 @@ class ElectionMends(ReplicationMends):
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this node may stand for election.
+        """Whether this node may start an election.
 
-        A leader that crashed with the entry that removes or demotes it may be the
-        only one to have that entry, and then nobody else can win. Nor can anybody
-        where a candidate counts on the vote of a learner, by an entry that the learner
-        lacks, whose log is ahead of that candidate's. The votes it needs are those of its
-        own configuration, without its own; in office it hands over (`leave_office`).
+        A non-voter may in two cases, because otherwise no node could win. It may be a leader that
+        crashed as the only holder of the entry that removes or demotes it. Or it may be a learner
+        whose vote a candidate needs, because of an entry that the learner lacks, while the
+        learner's log is ahead of that candidate's. Such a node needs a quorum of its own
+        configuration without its own vote, and transfers leadership once elected (`leave_office`).
         """
         if self.counting().own:
             return True
@@ -165,7 +162,7 @@ class ElectionMends(ReplicationMends):
         return {self.node_id} if self.may_vote else set()
 
     def campaign(self, *, transfer: bool = False) -> None:
-        """Enter a new term and ask for its votes."""
+        """Start a new term and request votes."""
         self.prevotes = None
         self.voters_heard = self._own_vote()
         self.voter_log_offsets_ms = []
@@ -193,7 +190,7 @@ class ElectionMends(ReplicationMends):
                 self.send(node_id, request)
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
-        """Take office: nothing heard in earlier terms counts (finding A)."""
+        """Become the leader, and discard all peer progress from earlier terms (finding A)."""
         SyncObj._SyncObj__onBecomeLeader(self)
         for state in self.peers.values():
             self.next_indexes[state.node] = self.noop_index
@@ -206,20 +203,17 @@ class ElectionMends(ReplicationMends):
         self.sync_progress_ms = self.now_ms
 
     def quorum_log_time_ms(self) -> int:
-        """Return the median of what the quorum that elected this leader takes for log time.
-
-        0 where none of them knows it.
-        """
+        """Return the median log time estimate of the electing quorum; 0 if no voter had one."""
         offsets = self.voter_log_offsets_ms
         return _lower_median(offsets) + self.now_ms if offsets else 0
 
     def _note_log_time(self, log_time_ms: int) -> None:
-        """Take what a voter says; 0 is that it does not know."""
+        """Record a voter's log time estimate; 0 means that it has none."""
         if log_time_ms:
             self.voter_log_offsets_ms.append(log_time_ms - self.now_ms)
 
     def voters_wall_ms(self) -> int | None:
-        """Return the median wall clock of the voters, as far as they have said it."""
+        """Return the median of the voters' wall clocks, or None until a quorum has reported."""
         walls = [
             state.wall_offset_ms + self.now_ms
             for state in self.counted_peers()
@@ -227,11 +221,11 @@ class ElectionMends(ReplicationMends):
         ]
         if self.may_vote:
             walls.append(self.wall_ms)
-        # One clock alone, this one perhaps, tells nothing.
+        # A single clock, possibly this node's, cannot be trusted.
         return _lower_median(walls) if len(walls) >= self.configurations.in_force.quorum else None
 
     def all_walls_known(self) -> bool:
-        """Whether every voter has said what its wall clock shows."""
+        """Whether every voter has reported its wall clock."""
         states = [
             self.peers.get(member.id)
             for member in self.configurations.in_force.voters
@@ -242,7 +236,7 @@ class ElectionMends(ReplicationMends):
     # ------------------------------------------------------------------ timers
 
     def tick(self) -> None:
-        """Campaign when no leader is heard; leave office when no quorum is."""
+        """Start a pre-vote if the leader is silent; step down if the quorum or the disk is."""
         if self.is_leader:
             if not self._hears_quorum() or self._disk_stalled():
                 self.step_down()
@@ -250,28 +244,28 @@ class ElectionMends(ReplicationMends):
             self._ask_for_prevotes()
 
     def on_busy(self, item: PeerBusy) -> None:
-        """Wait longer for the leader, or as the leader for a follower, if it is of this term."""
+        """Extend the timeout for a busy leader or, on the leader, a busy follower of this term."""
         if item.term != self.term or item.node not in self.peers:
             return
-        # A leader that has stepped down still has its term, and must not delay its successor.
+        # A leader that has stepped down keeps its term, and must not delay its successor.
         if self.is_leader or (item.leads and item.node == self.leader_id):
             self.hold(item.node, item.hold_ms)
 
     def hold(self, node_id: NodeId, hold_ms: int) -> None:
-        """Count the silence of a peer from `hold_ms` after now."""
+        """Count a peer's silence starting `hold_ms` from now."""
         self.peers[node_id].busy_until_ms = self.now_ms + hold_ms
         if node_id == self.leader_id:
             self.leader_contact_ms = self.now_ms
             self.postpone_election()
 
     def excuse_stall(self, stalled_ms: int) -> None:
-        """Keep a stall that this node has announced out of the timers that detect failures."""
+        """Exclude a stall that this node announced from the failure detection timers."""
         if self.own_stalls.excuses_another(self.leader_contact_ms):
             self._SyncObj__raftElectionDeadline += stalled_ms / 1000
         self.own_stalls.add(self.now_ms, stalled_ms)
 
     def _is_overdue(self, since_ms: int) -> bool:
-        """Whether the longest election timeout has passed, apart from this node's own stalls."""
+        """Whether the longest election timeout has passed, excluding this node's own stalls."""
         timeout_ms = self.settings.election_timeout_max_ms
         return (
             self.now_ms - since_ms > timeout_ms
@@ -279,10 +273,10 @@ class ElectionMends(ReplicationMends):
         )
 
     def step_down_if_stalled(self) -> None:
-        """Leave office if the loop slept for an election timeout: another may lead."""
+        """Step down if no step ran for an election timeout, since another node may now lead."""
         if not self.is_leader or not self._is_overdue(self.last_step_ms):
             return
-        # Alone there is nobody else who could have been elected.
+        # With a single voter, no other node can have been elected.
         if self.configurations.in_force.quorum == 1 and self.may_vote:
             return
         self.step_down()
@@ -303,5 +297,5 @@ class ElectionMends(ReplicationMends):
 
 
 def _lower_median(values: list[int]) -> int:
-    """Return the median, of two the lower: expiring late is the smaller harm."""
+    """Return the lower median: expiring keys late does less harm than expiring them early."""
     return sorted(values)[(len(values) - 1) // 2]

@@ -1,14 +1,11 @@
-"""Handing leadership over on purpose: no election timeout, no lost proposal.
+"""Leadership transfer, without an election timeout or a lost proposal (Raft thesis, 3.10).
 
-The leader takes no new proposals, brings one follower up to its last index,
-and tells it to campaign at once; that campaign needs no pre-vote and is not
-refused for having heard the leader lately. If it does not succeed within an
-election timeout, the leader goes on leading.
+The leader stops taking proposals, brings one follower up to its last index, and tells it to start
+an election immediately. That election skips the pre-vote and bypasses leader stickiness. If it does
+not succeed within an election timeout, the leader continues.
 
-PySyncObj's own transfer (`timeout_now`) is not used: its campaign would be
-refused by stickiness, and it neither holds proposals nor gives up.
-
-Source: Raft thesis, section 3.10. Tests: tests/unit/engine/test_leader_transfer.py.
+PySyncObj's own transfer (`timeout_now`) is not used: stickiness would reject its election, and it
+neither holds proposals back nor gives up.
 """
 
 from __future__ import annotations
@@ -24,7 +21,7 @@ class TransferMends(ElectionMends):
     _transfer_deadline_ms = 0
 
     def transfer_refusal(self, target: NodeId | None) -> str:
-        """Say why leadership cannot be handed over now; empty if it can."""
+        """Return the reason why leadership cannot be transferred now, or "" if it can."""
         if not self.is_leader:
             return "this node does not lead"
         if self.transfer_target is not None:
@@ -37,7 +34,7 @@ class TransferMends(ElectionMends):
         return "" if candidates else "no other voter is connected"
 
     def begin_transfer(self, target: NodeId | None) -> NodeId:
-        """Start a transfer, to the most advanced voter if none is named."""
+        """Start a transfer to `target`, or by default to the voter with the longest log."""
         if target is None:
             candidates = self._transfer_candidates()
             target = max(
@@ -49,7 +46,7 @@ class TransferMends(ElectionMends):
         return target
 
     def tick_transfer(self) -> None:
-        """Tell the target to campaign once it holds the whole log; give up in time."""
+        """Send TimeoutNow once the target has the whole log; give up at the deadline."""
         target = self.transfer_target
         if target is None:
             return
@@ -62,7 +59,7 @@ class TransferMends(ElectionMends):
             self.send(target, TimeoutNow(term=self.term))
 
     def on_timeout_now(self, node_id: NodeId, message: TimeoutNow) -> None:
-        """Campaign at once because the leader asks for it."""
+        """Start an election immediately, at the leader's request."""
         if message.term == self.term and self.leader_id == node_id and self.may_vote:
             self.campaign(transfer=True)
 

@@ -1,17 +1,12 @@
-"""The one door to PySyncObj: version, private names, clock, dice, no pickle.
+"""The only module that imports PySyncObj. It patches the library for the whole process.
 
-Owns the import of the library and everything that is changed in its modules
-for the whole process:
-
-* the version is pinned, and every private name that the mends rely on is
-  looked up at import, so that another release fails at once and by name;
-* the library's clock and random source are replaced by `WORLD`, which
-  `RaftCore.step` sets before it lets any library code run;
-* the name `pickle` in every module of the library is replaced by an object
-  that raises: its membership, version, transmission and dump paths unpickle
-  bytes from the network and the disk without our code naming them.
-
-Users: the `syncobj_*` modules of this package, nobody else.
+* The version is pinned, and every private method that the engine relies on is looked up at import,
+  so that another release fails immediately and names what is missing.
+* The library's clock and random generator are replaced by `WORLD`, which `RaftCore.step` sets
+  before any library code runs.
+* The name `pickle` in every library module is replaced by an object that raises. Otherwise the
+  library's membership, version, transmission and dump code could unpickle bytes from the network or
+  the disk without our code ever calling it by name.
 """
 
 from __future__ import annotations
@@ -42,7 +37,7 @@ FOLLOWER = 0
 CANDIDATE = 1
 LEADER = 2
 
-# Methods of SyncObj that the mends call, guard or replace.
+# Methods of SyncObj that the engine calls, guards or replaces.
 PRIVATE_METHODS = (
     "__onMessageReceived",
     "__sendAppendEntries",
@@ -88,7 +83,7 @@ PRIVATE_ATTRIBUTES = (
 
 
 class RandomSource(Protocol):
-    """Where election timeouts get their jitter."""
+    """Source of election timeout jitter."""
 
     def random(self) -> float:
         """Return a number in [0, 1)."""
@@ -96,7 +91,7 @@ class RandomSource(Protocol):
 
 
 class _World:
-    """The clock and the dice that library code sees during a step."""
+    """The clock and random generator that library code sees during a step."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -112,7 +107,7 @@ class _World:
 
 
 class _PickleRefused:
-    """Stands where the library expects the name `pickle`."""
+    """Replaces the library's `pickle` module; every attribute access raises."""
 
     def __getattr__(self, name: str) -> NoReturn:
         raise RuntimeError(f"pickle.{name} is refused: no code runs from the network or the disk")

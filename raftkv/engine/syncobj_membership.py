@@ -1,20 +1,16 @@
-"""Who counts: configuration in force, disks, founding, letting a new disk in.
+"""Decides which nodes count towards a quorum: configuration, bootstrap and disk admission.
 
-Mends finding K (after a restart PySyncObj's configuration entries count only
-once applied) and replaces the library's membership commands, which carry
-pickles: the configuration in force is read from the log, also at the start,
-and rolled back with it.
+Fixes finding K (after a restart, PySyncObj's configuration entries take effect only once applied),
+and replaces the library's membership commands, which contain pickles. The current configuration is
+read from the log, also at startup, and is rolled back with it.
 
-A vote or an acknowledgement counts only if it comes from the disk that the
-configuration names, because a node whose directory was wiped has forgotten
-what it promised:
+A vote or an acknowledgement counts only if it comes from the disk that the configuration names,
+because a node whose directory was wiped has forgotten its promises:
 
-* founding: a node with an empty log may vote once *every* initial member has
-  answered and none holds anything either;
-* a wiped node follows the log without being counted, until a configuration that
-  names its new disk is committed by a quorum without it (ADR 13).
-
-Tests: tests/unit/engine/test_membership.py, tests/sim.
+* At bootstrap, a node with an empty log may vote once *every* initial member has connected and
+  reported an empty log too.
+* A wiped node follows the log without being counted, until a quorum without it has committed a
+  configuration that names its new disk (ADR 13).
 """
 
 from __future__ import annotations
@@ -28,10 +24,10 @@ from raftkv.types import Configuration, Index, Member, NodeId
 
 
 class MembershipMends(EngineState):
-    """Configuration in force and the question whose word counts."""
+    """Tracks the current configuration, and the nodes that count towards a quorum."""
 
     def refresh_members(self) -> None:
-        """Make PySyncObj's tables and the peer states follow the configuration in force."""
+        """Update PySyncObj's tables and the peer states to match the current configuration."""
         self.members_changed()
         configuration = self.configurations.in_force
         others = [member for member in configuration.members if member.id != self.node_id]
@@ -48,7 +44,7 @@ class MembershipMends(EngineState):
         self.refresh_admission()
 
     def ensure_peer(self, node_id: NodeId) -> PeerState:
-        """Return what is known of a node, whether the configuration names it or not."""
+        """Return a node's peer state, creating it if necessary, even for a non-member."""
         state = self.peers.get(node_id)
         if state is None:
             self.members_changed()
@@ -60,10 +56,10 @@ class MembershipMends(EngineState):
         return state
 
     def forget_stranger(self, node_id: NodeId) -> None:
-        """Drop a node that is no member; one that is still linked is only sent nothing.
+        """Drop a non-member. If it is still linked, keep its state but send it nothing.
 
-        Why keep that: a leader may be a member by an entry that this node does
-        not have yet, and nobody else would send it (Raft thesis, 4.1).
+        It may be the leader, and a member through an entry that this node lacks and that no other
+        node would send (Raft thesis, 4.1).
         """
         self.members_changed()
         state = self.peers[node_id]
@@ -77,12 +73,12 @@ class MembershipMends(EngineState):
         self._SyncObj__lastResponseTime.pop(state.node, None)
 
     def refresh_admission(self) -> None:
-        """Decide whether this node's own word counts."""
+        """Decide whether this node's own votes and acknowledgements count."""
         mine = self.member
         if mine is None or not mine.disk_id:
             return
-        # A configuration in force that names another disk revokes at once; one
-        # that names this disk must be committed before it admits.
+        # A configuration that names another disk revokes admission immediately. One that names this
+        # disk grants it only once committed.
         if mine.disk_id != self.disk_id:
             self._set_admitted(False)
         elif not self.admitted:
@@ -96,7 +92,7 @@ class MembershipMends(EngineState):
             self.ready.admission_changed = True
             self.members_changed()
 
-    # ---------------------------------------------------------------- counting
+    # ----------------------------------------------------------------- quorums
 
     @property
     def may_vote(self) -> bool:
@@ -105,9 +101,9 @@ class MembershipMends(EngineState):
         return self.admitted and mine is not None and mine.voter
 
     def is_named(self, node_id: NodeId, state: PeerState) -> bool:
-        """Whether the configuration in force counts the disk that a peer has.
+        """Whether the current configuration names the peer's disk as a voter.
 
-        That is enough for a vote: a disk that is not admitted gives none.
+        This is enough to count a vote, because a disk that is not admitted never votes.
         """
         member = self.configurations.in_force.member(node_id)
         if member is None or not member.voter or state.hello is None:
@@ -115,18 +111,17 @@ class MembershipMends(EngineState):
         return member.disk_id in ("", state.hello.disk_id)
 
     def is_other_disk(self, node_id: NodeId, state: PeerState) -> bool:
-        """Whether the configuration in force names another disk than a peer has."""
+        """Whether the current configuration names a different disk for this peer."""
         member = self.configurations.in_force.member(node_id)
         if member is None or not member.disk_id or state.hello is None:
             return False
         return member.disk_id != state.hello.disk_id
 
     def counts(self, node_id: NodeId, state: PeerState) -> bool:
-        """Whether a peer's acknowledgements and answers to rounds count."""
-        # Why the configuration in force does not suffice: a candidate may hold the
-        # vote of the lost disk in a newer term, and win once its requests reach a
-        # node that this configuration has not reached. So it must be committed by
-        # the others first. Proof: tests/unit/engine/test_membership.py.
+        """Whether a peer's acknowledgements and round replies count."""
+        # The current configuration is not enough. A candidate may hold the lost disk's vote in a
+        # newer term, and win once its requests reach a node that lacks this configuration. So the
+        # other nodes must commit it first. See tests/unit/engine/test_membership.py.
         if not self.is_named(node_id, state):
             return False
         if not state.admitted and state.hello is not None:
@@ -135,7 +130,7 @@ class MembershipMends(EngineState):
         return state.admitted
 
     def counting(self) -> Counting:
-        """Return whose word counts; worked out once between two rare events."""
+        """Return the nodes that count towards a quorum; cached until `members_changed`."""
         counting = self.known_counting
         if counting is None:
             counting = self.known_counting = Counting(
@@ -147,11 +142,11 @@ class MembershipMends(EngineState):
         return counting
 
     def counted_peers(self) -> list[PeerState]:
-        """Peers whose word counts, connected or not; the list is not to be changed."""
+        """Return the peers that count, connected or not. Callers must not modify the list."""
         return self.counting().peers
 
     def _is_settled(self) -> bool:
-        """Whether no member is a learner, and none waits with a new disk."""
+        """Whether no member is a learner or is waiting for the admission of a new disk."""
         for member in self.configurations.in_force.members:
             state = self.peers.get(member.id)
             if not member.voter or not member.disk_id:
@@ -160,15 +155,15 @@ class MembershipMends(EngineState):
                 return False
         return True
 
-    # ---------------------------------------------------------------- founding
+    # --------------------------------------------------------------- bootstrap
 
     @property
     def is_blank(self) -> bool:
-        """Whether the log has never held anything."""
+        """Whether the log has never held an entry."""
         return self.log.last_index == 0
 
     def waiting_for(self) -> tuple[NodeId, ...]:
-        """Members whose answer is missing before this node may take part in founding."""
+        """Return the members that must still connect before this node can bootstrap."""
         if self.admitted or not self.is_blank or self.configurations.last_index > 0:
             return ()
         return tuple(
@@ -178,7 +173,7 @@ class MembershipMends(EngineState):
         )
 
     def try_found(self) -> None:
-        """Take part in the very first election once every member is known to be blank."""
+        """Join the first election once every member is known to have an empty log."""
         if self.admitted or not self.is_blank or self.member is None:
             return
         hellos: list[PeerHello] = []
@@ -187,9 +182,9 @@ class MembershipMends(EngineState):
                 if not state.connected or state.hello is None or not state.hello.founding:
                     return
                 hellos.append(state.hello)
-        # Why not simply vote: this node may have voted and then lost its disk.
-        # Every vote it gave is known to the candidate that asked, hence to the
-        # highest term among the others; that term counts as used.
+        # This node may have voted and then lost its disk. The candidate that got such a vote knows
+        # its term, so the vote is at most in the highest term among the peers. Treat this node's
+        # vote in that term as used.
         term = max([self.term, *(hello.term for hello in hellos)])
         voted = term == self.term and self.log.hard_state.vote is not None
         if term > 0 and not voted:
@@ -199,7 +194,7 @@ class MembershipMends(EngineState):
     # ----------------------------------------------------- configuration entries
 
     def append_entry(self, command: bytes, index: int, term: int) -> None:
-        """Append one entry; a configuration is in force at once."""
+        """Append one entry. A configuration takes effect immediately."""
         self.log.add(command, index, term)
         if command[0] == KIND_CONFIGURATION:
             configuration = decode_configuration(memoryview(command)[1:])
@@ -207,16 +202,16 @@ class MembershipMends(EngineState):
             self.refresh_members()
 
     def _SyncObj__deleteEntriesFrom(self, fromIDx: int) -> None:  # noqa: N802, N803
-        """Truncate, and roll the configuration in force back with the log."""
+        """Truncate the log, and roll the current configuration back with it."""
         EngineState._SyncObj__deleteEntriesFrom(self, fromIDx)
         if self.configurations.truncate(Index(fromIDx)):
             self.refresh_members()
 
     def propose_configuration(self, configuration: Configuration) -> bool:
-        """Append a configuration entry; one change at a time, none before the own no-op.
+        """Append a configuration entry: one at a time, and only after the leader's no-op commits.
 
         Returns:
-            False when it must not be done now; nothing was changed.
+            False, without changing anything, if that is not allowed now.
         """
         if not self.is_leader or self.commit_index < self.noop_index:
             return False
@@ -231,7 +226,7 @@ class MembershipMends(EngineState):
         self.broadcast_requested = True
 
     def found_cluster(self, cluster_id: str) -> None:
-        """Write the first configuration, naming the cluster and every disk."""
+        """Append the first configuration, with the cluster id and every member's disk id."""
         configuration = self.configurations.in_force
         if configuration.cluster_id:
             return
@@ -249,8 +244,8 @@ class MembershipMends(EngineState):
     def let_in_new_disk(self) -> None:
         """Propose the new disk of a wiped member that has caught up.
 
-        The entry is committed without that disk (see `counts`), and everybody
-        who gets it forgets the old one.
+        The entry commits without that disk (see `counts`), and every node that receives it stops
+        counting the old disk.
         """
         for node_id, state in self.peers.items():
             member = self.configurations.in_force.member(node_id)
@@ -266,7 +261,7 @@ class MembershipMends(EngineState):
             return
 
     def confirmed_round(self) -> int:
-        """Return the newest round of this term that a quorum has answered."""
+        """Return the latest round of this term that a quorum has replied to."""
         rounds = [state.confirmed_round for state in self.counted_peers()]
         return self.quorum_value(rounds, self.round)
 
@@ -274,8 +269,8 @@ class MembershipMends(EngineState):
         """Return the highest value that a quorum has reached.
 
         Args:
-            values: Of the counted peers.
-            own: Of this node, taken only if it counts itself.
+            values: One value per counted peer.
+            own: This node's value, used only if it counts itself.
         """
         _, own_counts, quorum, _ = self.counting()
         if own_counts:
@@ -287,7 +282,7 @@ class MembershipMends(EngineState):
 
 
 def with_disk(configuration: Configuration, node_id: NodeId, disk_id: str) -> Configuration:
-    """Return the configuration with one member's disk named."""
+    """Return a copy of the configuration with one member's disk id set."""
     return Configuration(
         configuration.cluster_id,
         tuple(

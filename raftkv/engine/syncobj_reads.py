@@ -1,20 +1,19 @@
-"""What may be read without asking the log: proofs that rounds of messages give.
+"""Leader leases, follower reads and staleness bounds, all derived from broadcast rounds.
 
-A round is one broadcast of a leader; its answers show, of the moment at which the
-round began, who led, and of the moment at which it arrived, whom a node follows.
-From that follow the three proofs that are weaker than a read's own round:
+A round is one broadcast by the leader. The replies prove who was leader when the round began, and
+which leader each node followed when the round arrived. This supports three kinds of read that need
+no round of their own:
 
-* *lease*: who answered a round votes for nobody else for a while, counted from the
-  moment at which the round began. It ends when the first of a quorum may vote again.
-* *read index of a follower*: the leader confirms a round that began after the
-  follower had asked, and says what was committed when it was asked.
-* *freshness*: a round that a quorum confirmed shows that everything acknowledged
-  before it began is within the commit index of that moment. A follower does not
-  know that moment on its own clock, but it knows when it heard an earlier round,
-  whose answer the leader had before this one began. No two clocks are compared.
+* *Lease*: a node that replied to a round refuses to vote for another node for a while, counted from
+  the start of the round. The lease ends when the first node of a quorum may vote again.
+* *Follower read index*: the leader confirms a round that began after the follower's request, and
+  replies with its commit index at the time of the request.
+* *Freshness*: a round confirmed by a quorum proves that every write acknowledged before it began is
+  within the commit index of that moment. A follower does not know that moment on its own clock. It
+  does know when it received an earlier round, whose reply the leader had before this one began, so
+  no two clocks are compared.
 
-Source: Raft thesis, sections 6.4 and 6.4.1; docs/adr/0023-read-levels.md.
-Tests: tests/unit/engine/test_reads.py, tests/support/sim/clients/read_levels.py.
+See the Raft thesis, sections 6.4 and 6.4.1, and docs/adr/0023-read-levels.md.
 """
 
 from __future__ import annotations
@@ -28,43 +27,44 @@ from raftkv.engine.syncobj_membership import MembershipMends
 from raftkv.engine.syncobj_state import PeerState
 from raftkv.types import Index, NodeId, Term
 
-# What a node refuses at least after its start, and reports at most.
-# Why one number for both: a node that comes back with shorter timeouts has forgotten
-# what it promised before, so no leader may count on more than any start keeps.
+# Both the minimum time that a node refuses votes after it starts, and the maximum that it promises
+# to a leader. A node that restarts with shorter timeouts has forgotten its earlier promise, so a
+# leader must not rely on more than every restart guarantees.
 REFUSAL_MS = 300
-# Clocks of two nodes may run at rates that differ by a tenth.
+# The clock rates of two nodes may differ by up to 10 %.
 _LEASE_TENTHS = 9
 _FOREVER_MS = 1 << 62
-# More tickets than a millisecond can use, below the time at which the node started.
+# Tickets start at the node's start time shifted by this many bits, which leaves more tickets per
+# millisecond than can be used.
 _TICKET_BITS = 16
-# Limit: rounds of which a leader knows when they began; a power of two.
+# Limit: rounds whose start time the leader remembers; a power of two.
 _ROUNDS_KEPT = 1024
-# Limit: rounds of which a follower knows when it heard them, and how far apart.
+# Limit: rounds whose arrival time a follower remembers, and the minimum time between them.
 _HEARD_KEPT = 256
 _HEARD_EVERY_MS = 8
-# Limit: proofs of freshness that wait for the store; the oldest goes first.
+# Limit: freshness proofs waiting for the store to catch up; the oldest is dropped first.
 _PROOFS_KEPT = 16
 
 
 class _Heard(NamedTuple):
-    """When a follower heard a round; no later one before that."""
+    """When a follower received a round. It had received no later round before then."""
 
     round: int
     at_ms: int
 
 
 class _Proof(NamedTuple):
-    """Everything acknowledged before `since_ms` is at or below `index`."""
+    """Every write acknowledged before `since_ms` is at or below `index`."""
 
     since_ms: int
     index: int  # type: ignore[assignment]  # hides tuple.index
 
 
 class _ProofBegun(NamedTuple):
-    """A round that, once confirmed, proves something to each peer.
+    """A round that gives each peer a freshness proof once it is confirmed.
 
     Attributes:
-        answered: By peer, the newest of its answers that was heard before it began.
+        answered: For each peer, the latest round that it had replied to when this one began.
     """
 
     term: Term
@@ -74,27 +74,27 @@ class _ProofBegun(NamedTuple):
 
 
 class ReadMends(MembershipMends):
-    """Lease, freshness and the read index that followers ask for."""
+    """The leader lease, freshness proofs and read index requests from followers."""
 
     transfer_target: NodeId | None = None
-    # In this term somebody was told to campaign at once, and may still do it.
+    # Last term in which a TimeoutNow was sent; its receiver may still act on it.
     transfer_told_term = 0
 
     def __init__(self, **arguments: Any) -> None:
-        # Before the library's own: see `EngineState`.
+        # Set before the library's __init__: see `EngineState`.
         self.round_begun_ms: list[int] = [0] * _ROUNDS_KEPT
-        # Of this term; those of others are worth nothing.
+        # Rounds of the current term only; those of other terms prove nothing.
         self._heard: deque[_Heard] = deque(maxlen=_HEARD_KEPT)
         self._heard_term = Term(0)
         self._heard_highest = 0
         self._proofs: deque[_Proof] = deque(maxlen=_PROOFS_KEPT)
         self._proof_begun: _ProofBegun | None = None
-        # Beside the heartbeat's: rounds of reads put that off.
+        # Separate from the heartbeat timer, which read rounds postpone.
         self.proof_due_ms = 0
-        # Above those of earlier processes, whose answers may still come.
+        # Start above the tickets of earlier processes, whose replies may still arrive.
         self._first_ticket: int = arguments["now_ms"] << _TICKET_BITS
         self._asked: int = self._first_ticket
-        # Requests of peers: new ones, and those whose round is under way.
+        # Read index requests from peers: new ones, and those whose round is in progress.
         self.index_requests: list[tuple[NodeId, int]] = []
         self._index_rounds: deque[tuple[int, Index, list[tuple[NodeId, int]]]] = deque()
         super().__init__(**arguments)
@@ -103,25 +103,25 @@ class ReadMends(MembershipMends):
 
     @property
     def refusal_ms(self) -> int:
-        """How long others may count on this node's refusal to vote, restarts included."""
+        """How long a leader may rely on this node's refusal to vote, even across a restart."""
         return min(REFUSAL_MS, self.settings.election_timeout_min_ms)
 
     @property
     def start_refusal_ms(self) -> int:
-        """How long this node votes for nobody after its start."""
+        """How long this node refuses to vote after it starts."""
         return max(REFUSAL_MS, self.settings.election_timeout_min_ms)
 
     def election_due_ms(self) -> int:
-        """Return when this node may stand; one that has just started not even for itself."""
+        """Return when to start an election. A node that just started cannot vote for itself."""
         deadline_ms = int(self._SyncObj__raftElectionDeadline * 1000) + 1 + self.leader_hold_ms
         return max(deadline_ms, self.started_ms + self.start_refusal_ms)
 
     def lease_end_ms(self) -> int:
-        """Return until when a quorum votes for nobody else; 0 while that is not known.
+        """Return the time until which a quorum refuses to vote for another node; 0 if unknown.
 
-        A transfer ends it at once: its target may be voted for whomever one has
-        heard. Once told to campaign it may do so late, so that no lease is counted
-        any more in this term.
+        A leadership transfer ends the lease immediately, because its election bypasses stickiness.
+        The target may act on a TimeoutNow late, so after sending one there is no lease for the rest
+        of the term.
         """
         if not self.is_leader or self.transfer_target is not None:
             return 0
@@ -139,22 +139,22 @@ class ReadMends(MembershipMends):
         return begun_ms + min(state.hello.refusal_ms, REFUSAL_MS) * _LEASE_TENTHS // 10
 
     def note_round_begun(self) -> None:
-        """Remember when this round began: before any of its messages left."""
+        """Record the start time of this round, before any of its messages is sent."""
         self.round_begun_ms[self.round % _ROUNDS_KEPT] = self.now_ms
 
-    # --------------------------------------------------- read index of followers
+    # ------------------------------------------------------------ follower reads
 
     def leader_to_ask(self) -> NodeId | None:
-        """Return the leader, another node, if it is linked and knows what a read index is."""
+        """Return the leader if it is another node, linked, and supports read index requests."""
         leader = self.leader_id
         state = None if leader is None else self.peers.get(leader)
         return leader if state is not None and state.connected and _speaks(state) else None
 
     def ask_read_index(self) -> int:
-        """Ask the leader what must be applied for a read that arrived before.
+        """Request the read index from the leader, for reads that have already arrived.
 
         Returns:
-            A ticket, which `Ready.index_answers` repeats; 0 when there is nobody to ask.
+            A ticket that `Ready.index_answers` echoes; 0 if there is no leader to ask.
         """
         leader = self.leader_to_ask()
         if leader is None:
@@ -164,20 +164,20 @@ class ReadMends(MembershipMends):
         return self._asked
 
     def on_read_index_request(self, node_id: NodeId, message: ReadIndexRequest) -> None:
-        """Let a follower's reads share the round of this step."""
+        """Add a follower's request to this step's round."""
         if self.is_leader and message.term == self.term:
             self.index_requests.append((node_id, message.ticket))
         else:
             self.send(node_id, ReadIndexReply(term=self.term, ticket=message.ticket, index=0))
 
     def begin_index_round(self, round_: int, index: Index) -> None:
-        """Answer the requests of this step when `round_` is confirmed."""
+        """Schedule the replies to this step's requests for when `round_` is confirmed."""
         if self.index_requests:
             self._index_rounds.append((round_, index, self.index_requests))
             self.index_requests = []
 
     def answer_index_requests(self, confirmed_round: int) -> None:
-        """Tell followers what to apply before they read."""
+        """Send the read index for every request whose round is confirmed."""
         while self._index_rounds and self._index_rounds[0][0] <= confirmed_round:
             _, index, requests = self._index_rounds.popleft()
             for node_id, ticket in requests:
@@ -186,12 +186,12 @@ class ReadMends(MembershipMends):
                     self.send(node_id, reply)
 
     def drop_index_requests(self) -> None:
-        """Answer nobody any more: followers learn that this node leads no longer."""
+        """Drop all requests without a reply; the followers will notice the leader change."""
         self.index_requests = []
         self._index_rounds.clear()
 
     def on_read_index_reply(self, node_id: NodeId, message: ReadIndexReply) -> None:
-        """Take the leader's answer, or learn that it does not lead."""
+        """Accept the leader's read index, or fail the reads if the sender no longer leads."""
         if message.term != self.term or self.leader_id != node_id:
             return
         if message.index == 0:
@@ -202,20 +202,20 @@ class ReadMends(MembershipMends):
     # ---------------------------------------------------------------- freshness
 
     def note_heard(self, round_: int) -> None:
-        """Remember when a round of the leader was heard first, one in a few milliseconds."""
+        """Record when a round first arrived, at most once every few milliseconds."""
         heard = self._heard
         if self.term != self._heard_term:
             self._heard_term = self.term
             heard.clear()
         elif round_ <= self._heard_highest:
-            # Late, or a copy: later rounds were answered before this moment.
+            # Delayed or duplicated: this node has already replied to later rounds.
             return
         self._heard_highest = round_
         if not heard or self.now_ms - heard[-1].at_ms >= _HEARD_EVERY_MS:
             heard.append(_Heard(round_, self.now_ms))
 
     def prove_freshness(self) -> None:
-        """Tell everybody what the last proof shows once it is confirmed, and begin another."""
+        """Send the previous freshness proof once its round is confirmed, and start the next."""
         self.proof_due_ms = self.now_ms + self.settings.heartbeat_ms
         begun = self._proof_begun
         if begun is not None and begun.term == self.term:
@@ -234,11 +234,11 @@ class ReadMends(MembershipMends):
         self._proof_begun = _ProofBegun(self.term, self.round, _Proof(self.now_ms, index), answered)
 
     def on_freshness(self, node_id: NodeId, message: Freshness) -> None:
-        """Place what the leader proved on this node's own clock."""
+        """Convert the leader's proof to a time on this node's own clock."""
         if message.term != self.term or self.leader_id != node_id:
             return
         for heard in reversed(self._heard):
-            # Whatever was answered up to that round was answered later.
+            # This node replied to `message.round` no earlier than `heard.at_ms`.
             if self._heard_term == message.term and heard.round <= message.round:
                 self._add_proof(_Proof(heard.at_ms, message.index))
                 return
@@ -249,9 +249,9 @@ class ReadMends(MembershipMends):
             proofs.append(proof)
 
     def staleness_ms(self, now_ms: int, applied_index: int) -> int | None:
-        """Return how old the store is at most, or None while nothing is proven.
+        """Return an upper bound on the store's staleness, or None without a proof.
 
-        Everything that was acknowledged so long ago, or earlier, is in it.
+        The store contains every write that was acknowledged at least that long ago.
         """
         proofs = self._proofs
         while len(proofs) > 1 and proofs[1].index <= applied_index:
@@ -262,5 +262,5 @@ class ReadMends(MembershipMends):
 
 
 def _speaks(state: PeerState) -> bool:
-    """Whether a peer knows the messages of this module."""
+    """Whether a peer supports the read index and freshness messages."""
     return state.hello is not None and state.hello.refusal_ms > 0

@@ -1,19 +1,18 @@
-"""Appending, acknowledging, committing: the mends of log replication.
+"""Log replication: appending, acknowledging and committing entries.
 
-* A: a reply carries term and round; one of another term changes nothing.
-* B: a follower skips the prefix that it already holds, truncates only from the
-  first real conflict, never below its commit index, and commits no further
-  than the message proved.
-* N1: a message that verified nothing about the log commits nothing.
-* N4: one rewind per burst; rejections of older rounds are late.
-* The leader counts itself only up to its durable index, and an acknowledgement
-  carries the write sequence it depends on.
+The letters are the findings in docs/internals/engine.md.
 
-PySyncObj's append_entries handler only says who leads. Appending, its handler for
-acknowledgements and its sending are replaced: the second moves the next index back
-over entries in flight, the third loops until a clock moves.
+* A: A reply carries its term and round. A reply from another term changes nothing.
+* B: A follower skips the entries that it already has, and truncates only from the first real
+  conflict, never below its commit index. It commits no further than the message verified.
+* N1: A message that verified nothing about the log commits nothing.
+* N4: The leader rewinds once per burst of rejections, and ignores those of older rounds.
+* The leader counts itself only up to its durable index, and an acknowledgement waits for the write
+  that it depends on.
 
-Tests: tests/unit/engine/test_replication.py, tests/unit/engine/test_findings.py.
+PySyncObj's append_entries handler is used only to record the leader. Its appending is replaced, as
+are its acknowledgement handler (which moves the next index back over entries in flight) and its
+send loop (which spins until the clock advances).
 """
 
 from __future__ import annotations
@@ -26,17 +25,17 @@ from raftkv.engine.syncobj_reads import ReadMends
 from raftkv.engine.syncobj_state import ContradictionError, PeerState, SafetyViolationError
 from raftkv.types import Index, NodeId, WriteSequence
 
-# In an answer that only shows a newer term; no follower takes entries from there.
+# Index in a reply that only reports a newer term. No follower asks for entries from 0.
 _REFUSED = Index(0)
 
 
 class ReplicationMends(ReadMends):
-    """Both ends of AppendEntries, and the commit rule."""
+    """Both sides of AppendEntries, and the commit rule."""
 
     # ---------------------------------------------------------------- follower
 
     def on_heartbeat(self, node_id: NodeId, message: Heartbeat) -> None:
-        """Follow the leader of this term; prove nothing else."""
+        """Accept the sender as leader of this term; the log is not verified."""
         if message.term < self.term:
             self._refuse_stale_leader(node_id)
             return
@@ -45,7 +44,7 @@ class ReplicationMends(ReadMends):
         self.send(node_id, RoundReply(term=self.term, round=message.round))
 
     def on_append(self, node_id: NodeId, message: Append) -> None:
-        """Take the entries that are new, and say what is durable."""
+        """Append the new entries, and acknowledge them once they are durable."""
         if message.term < self.term:
             self._refuse_stale_leader(node_id)
             return
@@ -56,7 +55,7 @@ class ReplicationMends(ReadMends):
         self.note_heard(message.round)
         verified = message.prev_index + len(message.entries)
         if verified <= self.log.base_index:
-            # The snapshot under the log covers all of it, hence it is committed.
+            # This node's snapshot covers all of these entries, so they are committed.
             self._acknowledge(node_id, message, Index(verified))
             return
         previous, previous_term, entries = self._skip_base(message)
@@ -83,11 +82,11 @@ class ReplicationMends(ReadMends):
         self._acknowledge(node_id, message, Index(verified))
 
     def _follow(self, node_id: NodeId, term: int) -> None:
-        """Run the library's own handler without a log part: leader, timer, state."""
+        """Update leader, role and election timer through the library's handler, without entries."""
         if self.is_leader:
             raise SafetyViolationError(f"{node_id} also leads term {term}")
         if self.role == FOLLOWER and term == self.term and self.leader_id == node_id:
-            # Nothing changes but the timer.
+            # Only the timer changes.
             self.postpone_election()
             self.leader_contact_ms = self.now_ms
             self.prevotes = None
@@ -102,14 +101,14 @@ class ReplicationMends(ReadMends):
         self.prevotes = None
 
     def _skip_base(self, message: Append) -> tuple[int, int, list[WireEntry]]:
-        """Leave out what the snapshot under the log covers: it is committed."""
+        """Skip the entries that this node's snapshot covers; they are committed."""
         covered = self.log.base_index - message.prev_index
         if covered <= 0:
             return message.prev_index, message.prev_term, message.entries
         return self.log.base_index, self.log.base_term, message.entries[covered:]
 
     def _skip_held(self, entries: list[WireEntry], previous: int) -> tuple[list[WireEntry], int]:
-        """Leave out what the log holds already; return the rest and the index before it."""
+        """Skip the entries already in the log; return the rest and the index before them."""
         count = 0
         for term, _ in entries:
             if self.log.term_at(previous + count + 1) != term:
@@ -118,7 +117,7 @@ class ReplicationMends(ReadMends):
         return entries[count:], previous + count
 
     def _add(self, node_id: NodeId, entries: list[WireEntry], previous: int) -> None:
-        """Put entries behind `previous`, in place of what conflicts with them."""
+        """Append entries after `previous`, replacing any that conflict."""
         if previous < self.commit_index:
             raise ContradictionError(
                 f"{node_id} leads with another entry {previous + 1} than this node, which knows "
@@ -143,7 +142,7 @@ class ReplicationMends(ReadMends):
         )
 
     def _next_hint(self, previous: int, held_term: int | None) -> int:
-        """Return where the logs may agree: the whole conflicting term is skipped."""
+        """Return the next index for the leader to try, skipping the whole conflicting term."""
         if held_term is None:
             return self.log.last_index + 1
         index = previous
@@ -155,10 +154,10 @@ class ReplicationMends(ReadMends):
         self._reply(node_id, round_, success=False, index=Index(index), full=full)
 
     def _refuse_stale_leader(self, node_id: NodeId) -> None:
-        """Show the newer term, so that a deposed leader learns of it at once.
+        """Reply with the newer term, so that a deposed leader steps down immediately.
 
-        Not the round, which was one of an older term: by now its leader may have begun to
-        count anew, and lead the term of this answer.
+        The round is not echoed, because it belongs to an older term. The sender may since have
+        restarted its round numbers and become the leader of this reply's term.
         """
         self._reply(node_id, 0, success=False, index=_REFUSED)
 
@@ -185,12 +184,12 @@ class ReplicationMends(ReadMends):
     # ------------------------------------------------------------------ leader
 
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
-        """Note what a follower holds, or where to try again."""
+        """Advance a follower's match index, or rewind its next index after a rejection."""
         state = self.peers[node_id]
         if not self.is_leader or message.term != self.term:
             return
         if not message.success and message.index == _REFUSED:
-            return  # It answers a message of an older term, whose round 0.1.0 repeats.
+            return  # Replies to an older term, whose round release 0.1.0 echoes.
         self._note_round(state, message.round)
         state.full = message.full
         if message.wall_ms:
@@ -209,7 +208,7 @@ class ReplicationMends(ReadMends):
             self.rewind(state, max(match + 1, min(message.index, self.log.last_index + 1)))
 
     def on_round_reply(self, node_id: NodeId, message: RoundReply) -> None:
-        """Note that a follower still followed when the round arrived."""
+        """Record that a follower still accepted this leader when the round arrived."""
         if self.is_leader and message.term == self.term:
             self._note_round(self.peers[node_id], message.round)
 
@@ -220,18 +219,18 @@ class ReplicationMends(ReadMends):
         self._SyncObj__lastResponseTime[state.node] = self.now_ms / 1000
 
     def silent_ms(self, state: PeerState) -> int:
-        """Return how long ago a peer last answered this leader."""
+        """Return the time since a peer last replied to this leader."""
         heard_s: float = self._SyncObj__lastResponseTime[state.node]
         return max(0, self.now_ms - round(heard_s * 1000))
 
     def rewind(self, state: PeerState, next_index: int) -> None:
-        """Send from `next_index` again; answers to earlier messages are late now."""
+        """Resend from `next_index`, and treat rejections of earlier messages as stale."""
         self.next_indexes[state.node] = next_index
         state.rewind_round = self.round
         state.forget_inflight()
 
     def advance_commit(self) -> None:
-        """Commit what a quorum holds durably, if it is of this term (Raft, 5.4.2)."""
+        """Commit the highest entry of this term that a quorum holds durably (Raft, 5.4.2)."""
         matches = [self.match_indexes[state.node] for state in self.counted_peers()]
         candidate = self.quorum_value(matches, self.log.durable_index())
         if candidate > self.commit_index and self.log.term_at(candidate) == self.term:
@@ -240,18 +239,18 @@ class ReplicationMends(ReadMends):
             self.refresh_admission()
 
     def quorum_takes_entries(self) -> bool:
-        """Whether enough disks have space."""
+        """Whether the leader and a quorum have disk space for entries."""
         if self.disk_full:
             return False
         peers, own, quorum, _ = self.counting()
         return own + sum(not state.full for state in peers) >= quorum
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        """The library asks for a broadcast; the step makes one at its end."""
+        """Defer a broadcast that the library requests to the end of the step."""
         self.broadcast_requested = True
 
     def broadcast(self) -> None:
-        """Send each peer at most one message: entries, or a sign of life if one is due."""
+        """Send each peer at most one message: entries, or a heartbeat if one is due."""
         due = (
             self.now_ms >= self.heartbeat_due_ms or self.round_requested or self.broadcast_requested
         )
@@ -311,9 +310,10 @@ class ReplicationMends(ReadMends):
         )
 
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
-        """Return an empty append for each follower, without changing anything.
+        """Return an empty append for each follower, without changing any state.
 
-        It repeats the last round: an answer to a new one would confirm reads that arrive later.
+        It repeats the last round, because a reply to a new round would confirm reads that arrive
+        later.
         """
         return [
             (node_id, self._append_from(next_index, []))
@@ -323,10 +323,10 @@ class ReplicationMends(ReadMends):
             and (next_index := self.next_indexes[state.node]) > self.log.base_index
         ]
 
-    # ------------------------------------------------------------ long logs
+    # ------------------------------------------------------ evicted entries
 
     def _from_disk(self, state: PeerState, next_index: int) -> list[LogEntry]:
-        """Return what to send next, if it was read for this step; else have it read."""
+        """Return the next entries if they were read for this step; otherwise request them."""
         for entries in self.loaded:
             position = next_index - entries[0][1]
             if 0 <= position < len(entries):
@@ -335,7 +335,7 @@ class ReplicationMends(ReadMends):
         return []
 
     def _want(self, state: PeerState, first: int) -> None:
-        """Ask for entries that are not in memory: one read a peer at a time."""
+        """Request evicted entries from the WAL, with at most one read in progress per peer."""
         if state.reading or state.full:
             return
         if state.inflight_bytes >= self.settings.inflight_bytes_max:
@@ -345,11 +345,10 @@ class ReplicationMends(ReadMends):
         state.reading = first
 
     def on_entries_read(self, item: EntriesRead) -> None:
-        """Take what was read from the disk; `broadcast` sends it to whom it fits.
+        """Accept entries read from the WAL; `broadcast` sends them to the peers that need them.
 
-        It was asked for some time ago. This node may lead no more, and a snapshot
-        may cover a part of it; it cannot have been truncated, for only what is
-        applied leaves the memory.
+        Since the request, this node may have lost leadership and a snapshot may have covered some
+        of them. They cannot have been truncated, because only applied entries are evicted.
         """
         for state in self.peers.values():
             if state.reading == item.first:
@@ -366,13 +365,13 @@ class ReplicationMends(ReadMends):
             self.loaded.append(entries)
 
     def evict(self) -> None:
-        """Let the oldest entries leave the memory, so that it keeps to the budget."""
+        """Evict the oldest entries to keep the log within its memory budget."""
         budget = self.settings.log_memory_bytes_max
-        # A little more than needed, so that it is not done at every step.
+        # Evict a little extra, so that this does not run at every step.
         self.log.evict(self.applied_index, budget - budget // 8)
 
     def has_backlog(self) -> bool:
-        """Whether a connected peer could be sent more entries at once."""
+        """Whether a connected peer could be sent more entries immediately."""
         return any(
             state.connected
             and state.reached

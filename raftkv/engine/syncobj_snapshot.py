@@ -1,12 +1,12 @@
-"""Snapshots and the log: adopting a newer one, dropping what one covers.
+"""Installs a newer snapshot, and compacts the log that a snapshot covers.
 
-* SN: a snapshot never installs backwards, and is acknowledged with its own
-  index, whatever tail the log keeps.
-* N2: a log that covers the snapshot keeps its tail.
-* D: the library's dump files and its loading are never used; the replica hands
-  over a snapshot only once it is verified and durable.
+The letters are the findings in docs/internals/engine.md.
 
-Tests: tests/unit/engine/test_snapshot.py.
+* SN: Installing a snapshot never moves the state backwards. It is acknowledged with its own index,
+  even if the log keeps a tail.
+* N2: A log that contains the snapshot's last entry keeps its tail.
+* D: The library's dump files are never written or loaded. The replica reports a snapshot only once
+  it is verified and durable.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from raftkv.types import Index, NodeId, SnapshotMeta
 
 
 class SnapshotMends(ApplyMends):
-    """What a durable snapshot means for the log."""
+    """Updates the log for durable snapshots. The last class of the chain: the complete engine."""
 
     def on_snapshot_taken(self, keep_from: Index) -> None:
-        """Drop entries below `keep_from`; never more than what is applied."""
+        """Drop the entries below `keep_from`, but never an entry that is not yet applied."""
         index = Index(min(keep_from - 1, self.applied_index))
         self.log.compact(index)
         self.configurations.compact(index)
 
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
-        """Adopt a verified, durable snapshot if it is newer than what is applied."""
+        """Install a verified, durable snapshot if it is ahead of the commit index."""
         if meta.index > self.commit_index:
             if self.log.term_at(meta.index) != meta.term:
                 self.log.restart(meta.index, meta.term)
@@ -43,7 +43,7 @@ class SnapshotMends(ApplyMends):
             self.ready.install = meta
             self.refresh_members()
         if node_id in self.peers:
-            # Why this index and not the log's last: a kept tail is unverified.
+            # Acknowledge the snapshot's index, not the log's last: a kept tail is unverified.
             self.send(
                 node_id,
                 AppendReply(
@@ -61,5 +61,5 @@ class SnapshotMends(ApplyMends):
         raise SafetyViolationError("the library tried to compact the log")
 
     def _onTick(self, timeToWait: float = 0.0) -> NoReturn:  # noqa: N802, N803
-        """Replaced as a whole by RaftCore.step."""
+        """Unreachable: `RaftCore.step` replaces it."""
         raise SafetyViolationError("the library tried to tick by itself")

@@ -1,13 +1,11 @@
-"""PySyncObj's object with names we can read, our log, and no world behind it.
+"""Base class of the engine: a PySyncObj object with our log, no I/O, and readable attribute names.
 
-Owns the construction: the library starts on an in-memory journal and an inert
-transport, then gets our `RaftLog` and the recovered positions put in place.
-Role, term, vote, leader, commit and applied index, next and match index stay
-in the library's own attributes; the properties here are only their names.
+The library starts with an in-memory journal and an inert transport. The constructor then installs
+`RaftLog` and the recovered positions. Role, term, vote, leader and the commit, applied, next and
+match indexes stay in the library's private attributes; the properties here are aliases. `PeerState`
+holds the per-peer state that PySyncObj lacks.
 
-What PySyncObj has no place for is in `PeerState`, one for each other member.
-
-Users: the `syncobj_*` mends, which extend `EngineState` one duty at a time.
+Each of the other `syncobj_*` modules extends `EngineState` with one duty.
 """
 
 from __future__ import annotations
@@ -35,27 +33,27 @@ from raftkv.types import Index, Member, NodeId, Term, WriteSequence
 
 
 class SafetyViolationError(AssertionError):
-    """A promise of Raft was about to be broken; the node must stop at once."""
+    """A Raft safety property was about to be violated; the node must stop immediately."""
 
 
 class ContradictionError(SafetyViolationError):
-    """A leader has other entries than those that this node knows to be committed.
+    """A leader's log conflicts with entries that this node knows to be committed.
 
-    Some node has lost what it had acknowledged, and this one may be the last that has it.
+    Some node has lost entries that it acknowledged, and this node may hold the last copy.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineSettings:
-    """Numbers that the engine needs; see config.TimingConfig and config.Limits.
+    """The engine's timeouts and limits; see `TimingConfig` and `Limits` in `raftkv.config`.
 
     Attributes:
-        inflight_bytes_max: Bytes of entries sent to a peer and not yet
-            acknowledged, beyond which it gets heartbeats only.
-        apply_bytes_max: Bytes of entries handed out by one step, of which a larger one is
-            alone: applying so much takes about four milliseconds.
-        log_memory_bytes_max: What the log may cost in memory, apart from
-            entries that are not yet durable or not yet applied.
+        inflight_bytes_max: Unacknowledged bytes of entries per peer, beyond which the peer gets
+            only heartbeats.
+        apply_bytes_max: Bytes of entries that one step hands out; a larger entry is handed out
+            alone. The default takes about 4 ms to apply.
+        log_memory_bytes_max: Memory budget of the log, not counting entries that are not yet
+            durable or not yet applied.
     """
 
     heartbeat_ms: int = 50
@@ -68,13 +66,13 @@ class EngineSettings:
 
 
 class Counting(NamedTuple):
-    """Whose word counts, as of the last rare event: see `EngineState.members_changed`.
+    """The nodes that count towards a quorum, cached until `EngineState.members_changed`.
 
     Attributes:
-        peers: Those whose acknowledgements and answers count, connected or not.
+        peers: Peers whose acknowledgements and round replies count, connected or not.
         own: This node counts itself.
-        quorum: Of the configuration in force.
-        settled: All members are voters, and no disk waits to be let in.
+        quorum: Quorum size of the current configuration.
+        settled: All members are voters, and no disk is waiting for admission.
     """
 
     peers: list[PeerState]
@@ -84,12 +82,11 @@ class Counting(NamedTuple):
 
 
 class PeerNode(Node):  # type: ignore[misc]  # the library has no annotations
-    """A PySyncObj node whose place in a set does not change between processes."""
+    """A PySyncObj node whose hash is the same in every process."""
 
-    # Why not the inherited hash: it is the hash of a string, which Python salts
-    # per process. PySyncObj walks sets of nodes when it sends, so the salt would
-    # choose who hears first and a seed would no longer replay its run.
-    # Proof: tests/sim/test_replay.py.
+    # The inherited hash is a string hash, which Python salts per process. PySyncObj iterates over
+    # sets of nodes when it sends, so the salt would change the message order and a simulator seed
+    # would not replay. See tests/sim/test_replay.py.
     def __init__(self, node_id: str) -> None:
         super().__init__(node_id)
         self._hash = zlib.crc32(node_id.encode())
@@ -100,24 +97,23 @@ class PeerNode(Node):  # type: ignore[misc]  # the library has no annotations
 
 @dataclass(slots=True)
 class PeerState:
-    """What this node knows of one other node, beyond PySyncObj's own tables.
+    """State of one peer, in addition to PySyncObj's own tables.
 
     Attributes:
         node: Key of this peer in the library's tables.
-        reached: A leader sends to it: it is a member, or is being told that it
-            no longer is. Any other is only linked, and may lead us.
-        hello: What it said when its link last came up; kept after a loss.
-        admitted: Its disk is known to be admitted: it said so, or gave or
-            asked for a vote, or a committed configuration names it.
-        confirmed_round: Newest round of this term that it has answered.
-        rewind_round: Rejections of this round or an older one are late.
-        inflight: (last index, bytes) of each append not yet acknowledged.
-        full: Its disk takes no entries.
+        reached: The leader sends to it: it is a member, or is being notified of its removal. Any
+            other peer is only linked, but may be our leader.
+        hello: Its latest handshake; kept after the link is lost.
+        admitted: Its disk is known to be admitted: it said so, or granted or requested a vote, or a
+            committed configuration names the disk.
+        confirmed_round: Latest round of this term that it has replied to.
+        rewind_round: Rejections of this round or an earlier one are stale.
+        inflight: (last index, bytes) of each unacknowledged append.
+        full: Its disk has no room for entries.
         wants_snapshot: Its next entry is no longer in the log.
-        reading: First index of what is being read from the disk for it, or 0.
-        wall_offset_ms: Its wall clock less this node's boot clock, as last heard; None
-            before it has said it.
-        busy_until_ms: Its silence counts from here, because it said that it is busy.
+        reading: First index being read from the WAL for it, or 0.
+        wall_offset_ms: Its last reported wall clock minus this node's boot clock, or None.
+        busy_until_ms: End of the time that it announced as busy; its silence counts from here.
     """
 
     node: PeerNode
@@ -136,13 +132,12 @@ class PeerState:
     busy_until_ms: int = -(1 << 62)
 
     def forget_inflight(self) -> None:
-        """Nothing sent before counts as on its way any more."""
         self.inflight.clear()
         self.inflight_bytes = 0
 
 
 class _InertTransport(Transport):  # type: ignore[misc]
-    """Takes what unchanged library methods send and hands it to the engine."""
+    """Passes the messages that unmodified library methods send to the engine."""
 
     def __init__(self) -> None:
         super().__init__(None, None, [])
@@ -156,10 +151,10 @@ class _InertTransport(Transport):  # type: ignore[misc]
 
 
 class _InertPoller:
-    """No sockets belong to the library."""
+    """Replaces the library's poller; the library owns no sockets."""
 
     def poll(self, _timeout: float) -> None:
-        """Do nothing: the replica waits for the world."""
+        """Do nothing: the replica performs all I/O."""
 
     def subscribe(self, *_: object) -> NoReturn:
         raise SafetyViolationError("the library opened a socket")
@@ -168,7 +163,7 @@ class _InertPoller:
 
 
 class EngineState(SyncObj):  # type: ignore[misc]
-    """One PySyncObj object on our log, with readable names for what it holds."""
+    """A PySyncObj object on our log, with readable names for its private attributes."""
 
     def __init__(
         self,
@@ -183,8 +178,8 @@ class EngineState(SyncObj):  # type: ignore[misc]
         admitted: bool,
         now_ms: int,
     ) -> None:
-        # Set before the library's own __init__: whatever a SyncObj gains later
-        # would belong to its snapshots.
+        # Set before the library's __init__: SyncObj treats attributes added later as snapshot
+        # state.
         self.node_id = node_id
         self.disk_id = disk_id
         self.log = log
@@ -195,14 +190,15 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.started_ms = now_ms
         self.last_step_ms = now_ms
         self.leader_contact_ms = now_ms - settings.election_timeout_max_ms
-        # When a candidate that this node is ahead of last counted on a vote it does not have.
+        # Last time that a candidate with an older log asked this node for a vote that it does not
+        # have.
         self.counted_ms = self.leader_contact_ms
         self.sync_progress_ms = now_ms
         self.own_stalls = OwnStalls()
         self.peers: dict[NodeId, PeerState] = {}
         self.known_counting: Counting | None = None
         self.members_version = 0
-        # Nodes that were removed, as they were named, and until when they are told.
+        # Removed members, and the time until which the leader keeps notifying each.
         self.farewells: dict[NodeId, tuple[Member, int]] = {}
         self.disk_full = False
         self.round = 0
@@ -211,12 +207,12 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.heartbeat_due_ms = now_ms
         self.voters_heard: set[NodeId] = set()
         self.wall_ms = 0
-        # What this node takes for the present log time; and what those that voted for it did,
-        # itself included, less its boot clock at that moment.
+        # This node's estimate of the current log time, and the estimates of the nodes that voted
+        # for it (including itself), each minus this node's boot clock at the time.
         self.log_time_ms = 0
         self.voter_log_offsets_ms: list[int] = []
         self.prevotes: set[NodeId] | None = None
-        # Filled from one step to the end of the next, which hands it out.
+        # Collects effects until the end of the next step, which returns it.
         self.ready = Ready(log.last_sequence)
         self.apply_backlog = False
         self.applies_slowly = False
@@ -231,8 +227,8 @@ class EngineState(SyncObj):  # type: ignore[misc]
             commandsWaitLeader=False,
             raftMinTimeout=settings.election_timeout_min_ms / 1000,
             raftMaxTimeout=settings.election_timeout_max_ms / 1000,
-            # The step keeps the time of heartbeats. The library only insists on more than
-            # three of its own periods before an election, which is not our rule.
+            # The step times the heartbeats itself. This value only satisfies the library's check
+            # that an election timeout is longer than three periods.
             appendEntriesPeriod=settings.election_timeout_min_ms / 4000,
             connectionTimeout=settings.election_timeout_max_ms / 1000 + 1,
         )
@@ -247,7 +243,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftLastApplied = applied_index
         log.setRaftCommitIndex(commit_index)
 
-    # --------------------------------------------- names of library attributes
+    # ------------------------------------------- aliases of library attributes
 
     @property
     def role(self) -> int:
@@ -256,12 +252,10 @@ class EngineState(SyncObj):  # type: ignore[misc]
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads its term."""
         return self._SyncObj__raftState == LEADER  # type: ignore[no-any-return]
 
     @property
     def term(self) -> Term:
-        """Current term."""
         return self._SyncObj__raftCurrentTerm
 
     @property
@@ -276,18 +270,18 @@ class EngineState(SyncObj):  # type: ignore[misc]
 
     @property
     def noop_index(self) -> Index:
-        """Where this leader's own no-op is; meaningless on others."""
+        """Index of this leader's no-op entry; meaningless on other nodes."""
         return self._SyncObj__noopIDx or Index(0)
 
     @property
     def leader_id(self) -> NodeId | None:
-        """Who leads, as far as this node knows."""
+        """The leader, if this node knows it."""
         leader: PeerNode | None = self._SyncObj__raftLeader
         return None if leader is None else NodeId(leader.id)
 
     @property
     def leader_hold_ms(self) -> int:
-        """How long after the last contact a busy leader has asked this node to wait."""
+        """Extra time after the last contact that a busy leader has asked this node to wait."""
         leader: PeerNode | None = self._SyncObj__raftLeader
         state = None if leader is None else self.peers.get(leader.id)
         return 0 if state is None else max(0, state.busy_until_ms - self.leader_contact_ms)
@@ -304,21 +298,20 @@ class EngineState(SyncObj):  # type: ignore[misc]
 
     @property
     def member(self) -> Member | None:
-        """This node in the configuration in force."""
+        """This node's entry in the current configuration."""
         return self.configurations.in_force.member(self.node_id)
 
-    # ------------------------------------------------------------ small verbs
+    # ---------------------------------------------------------------- helpers
 
     def send(
         self, node_id: NodeId, message: messages.Message, depends: WriteSequence | None = None
     ) -> None:
-        """Queue a message; it waits at least for the newest hard state to be durable."""
+        """Queue a message. It always waits at least until the latest hard state is durable."""
         hard_state = self.log.hard_state_sequence
         needed = hard_state if depends is None or depends < hard_state else depends
         self.ready.messages.append(OutgoingMessage(node_id, messages.encode(message), needed))
 
     def send_vote_reply(self, node_id: NodeId, term: int, *, granted: bool, pre: bool) -> None:
-        """Answer a request for a vote."""
         reply = messages.VoteReply(
             term=term,
             granted=granted,
@@ -329,41 +322,40 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.send(node_id, reply)
 
     def note_wall(self, node_id: NodeId, wall_ms: int) -> None:
-        """Remember what a peer's wall clock shows."""
+        """Record a peer's wall clock; 0 means that it was not reported."""
         if wall_ms:
             self.peers[node_id].wall_offset_ms = wall_ms - self.now_ms
 
     def set_commit(self, index: Index) -> None:
-        """Advance the commit index."""
         if self.configurations.last_index > self._SyncObj__raftCommitIndex:
             self.members_changed()
         self._SyncObj__raftCommitIndex = index
         self.log.setRaftCommitIndex(index)
 
     def members_changed(self) -> None:
-        """Look anew at who counts: something rare happened that it may depend on.
+        """Invalidate the cached set of nodes that count towards a quorum.
 
-        That is a change of configuration, commit of one, or of admission, a link that
-        came or went, and a vote; not what makes up the steps of every day.
+        Called on rare events only: a configuration is appended or committed, an admission changes,
+        a link comes up or goes down, or a vote arrives.
         """
         self.known_counting = None
         self.members_version += 1
 
     def postpone_election(self) -> None:
-        """Wait a fresh, random election timeout before campaigning."""
+        """Restart the election timer with a new random timeout."""
         self._SyncObj__raftElectionDeadline = (
             self.now_ms / 1000 + self._SyncObj__generateRaftTimeout()
         )
 
     def step_down(self) -> None:
-        """Follow nobody in particular; the term stays."""
+        """Become a follower without a known leader, in the same term."""
         self._SyncObj__setState(FOLLOWER)
         self._SyncObj__raftLeader = None
         self.prevotes = None
         self.postpone_election()
 
     def adopt_term(self, term: int) -> None:
-        """Enter a newer term without a vote in it (Raft, section 5.1)."""
+        """Move to a newer term, without a vote in it (Raft, section 5.1)."""
         if self.role in (LEADER, CANDIDATE):
             self.step_down()
         self.prevotes = None
