@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from raftkv.config.schema import Limits
@@ -136,7 +137,7 @@ def test_no_part_leaves_before_all_members_know_them() -> None:
     leader = leader_of(cluster).replica
     leader._batches.cuts_up = False
     leader._batches.add([set_to(LARGE)], SimSlot(lambda _results, _failure: None))
-    (proposal,) = leader._batches.take(0, leader._stamped)
+    (proposal,) = leader._batches.take(0, partial(leader._proposer._encode, leader.store))
     assert len(proposal.payload) > len(LARGE)
 
 
