@@ -1,13 +1,13 @@
-"""Who each client of this node is, and what he may do.
+"""Maps each client of this node to its user and permissions.
 
-`Accounts` follows the users that this node has applied, and makes one `Judge` for each that is
-connected; a client who may do everything has none, and costs nothing. Whoever has not logged in is
-the user `default`, as long as that one needs no password.
+`Accounts` tracks the users that this node has applied, and creates one `Judge` per connected user.
+A client with all permissions has none, so its requests are not checked. A client that has not
+logged in acts as `default`, as long as that user needs no password.
 
-Rights count from the turn on in which their change is applied. On the leader that is before
-anybody is told of it (`Situation.leads`), so that no later write passes against them.
+A permission change takes effect in the turn that applies it. On the leader, that is before any
+client learns of the change (`Situation.leads`), so no later write can bypass it.
 
-Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -23,23 +23,23 @@ from raftkv.server.clients.session import Session
 from raftkv.server.ports import Replica
 
 STRANGER: Final = Stranger()
-# Number of whoever has proved to a node that he knows the secret of the nodes; of no user.
+# User number of a caller who has proved knowledge of the peer secret; no real user has it.
 OPERATOR: Final = (1 << 64) - 2
 
 
 def _nothing() -> None:
-    """Nobody is connected yet."""
+    """Do nothing: no client is connected yet."""
 
 
 class Accounts:
-    """The users as this node knows them.
+    """This node's view of the ACL users.
 
     Attributes:
-        on_change: Hears that they have changed, and admits all clients anew.
+        on_change: Called when the users change, to update the permissions of all clients.
     """
 
     def __init__(self, replica: Replica, first_password: FirstPassword) -> None:
-        """Begin with what the store holds, or with the first password."""
+        """Load the users from the store, with the initial password applied."""
         self.on_change: Callable[[], None] = _nothing
         self._replica = replica
         self._first_password = first_password
@@ -47,36 +47,34 @@ class Accounts:
         self._judges.follow(first_password.applied_to(replica.store.users))
 
     def follow(self) -> None:
-        """Take over the users that are applied, if they have changed."""
+        """Pick up the applied users if they have changed."""
         if self._judges.follow(self._first_password.applied_to(self._replica.store.users)):
             self.on_change()
 
     @property
     def users(self) -> Users:
-        """All of them."""
         return self._judges.users
 
     @property
     def is_open(self) -> bool:
-        """Whether anybody may connect and be the user `default`."""
+        """Whether clients can act as `default` without a password."""
         user = self.users.by_name[DEFAULT]
         return user.is_on and user.needs_no_password
 
     def find(self, name: bytes) -> User | None:
-        """Return a user."""
         return self.users.by_name.get(name)
 
     def name_of(self, number: int) -> bytes | None:
-        """Return the name of a user; None for one that is gone."""
+        """Return the name for a user number; None if the user was deleted."""
         return self._judges.name_of(number)
 
     def log_in(self, session: Session, name: bytes, number: int) -> None:
-        """Let a client be a user who has proved it, from now on."""
+        """Switch a session to an authenticated user."""
         session.user, session.user_number, session.is_logged_in = name, number, True
         self.admit(session)
 
     def admit(self, session: Session) -> bool:
-        """Give a client the rights that it has now; return whether its user is still there."""
+        """Update a session's permissions; return False if its user was deleted."""
         number = session.user_number
         if number == OPERATOR:
             return True

@@ -1,7 +1,7 @@
-"""What this node has refused to whom: the counters, and ACL LOG.
+"""ACL LOG and the counters of denied requests.
 
-Equal refusals of a minute are one entry with a count, and the oldest entry makes room for a new
-one, so that nobody can fill the log. No password gets here. Owner: the service.
+Identical denials within a minute share one entry with a count, and a new entry evicts the oldest,
+so the log stays bounded. Passwords are never recorded.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from raftkv.seams import Clock
 from raftkv.server.statistics import Statistics
 
 _ENTRIES_MAX: Final = 128
-_TOGETHER_MS: Final = 60_000
-# Limit: bytes that are shown of a key or a name.
+_MERGE_WINDOW_MS: Final = 60_000
+# Limit: bytes kept of a key or name.
 _SUBJECT_BYTES: Final = 1024
 _COUNTERS: Final = {
     AUTH: "denied_logins",
@@ -30,14 +30,13 @@ _COUNTERS: Final = {
 
 
 class DeniedError(CommandError):
-    """A request that its user may not send.
+    """The user is not allowed to send this request.
 
     Attributes:
-        refusal: Why.
+        refusal: The reason for the denial.
     """
 
     def __init__(self, refusal: Refusal) -> None:
-        """Take Redis' text for it."""
         super().__init__(refusal.message)
         self.refusal = refusal
 
@@ -49,11 +48,11 @@ class Denial:
     Attributes:
         reason: `auth`, `command`, `key`, `channel`, `session` or `lease`.
         context: `toplevel`, `multi` or `lua`.
-        subject: What was refused; of a login, the name of the user.
-        user: Who was refused it.
-        client: His line of CLIENT LIST, at the last time.
-        updated_ms: Clock time of that.
-        count: How often.
+        subject: The denied object; for a login, the user name.
+        user: The user who was denied.
+        client: The client's CLIENT LIST line at the latest occurrence.
+        updated_ms: Clock time of the latest occurrence.
+        count: Number of occurrences.
     """
 
     reason: str
@@ -66,10 +65,9 @@ class Denial:
 
 
 class Denials:
-    """The newest refusals, that of the last moment in front."""
+    """The most recent denials, newest first."""
 
     def __init__(self, clock: Clock, statistics: Statistics) -> None:
-        """Start without any."""
         self._clock = clock
         self._statistics = statistics
         self.entries: list[Denial] = []
@@ -82,13 +80,13 @@ class Denials:
         context: str,
         describe: Callable[[], bytes] = bytes,
     ) -> None:
-        """Count a refusal and note it.
+        """Count a denial and add it to the log.
 
         Args:
-            refusal: What for; with the reason `auth` and a name for a wrong password.
-            user: Who was refused.
+            refusal: What was denied; for a wrong password, the reason `auth` and the user name.
+            user: The user who was denied.
             context: See `Denial`.
-            describe: Returns the line of CLIENT LIST; of a script nobody knows it.
+            describe: Returns the client's CLIENT LIST line, which is unknown for a script.
         """
         counter = _COUNTERS[refusal.reason]
         setattr(self._statistics, counter, getattr(self._statistics, counter) + 1)
@@ -96,7 +94,7 @@ class Denials:
         subject = refusal.subject[:_SUBJECT_BYTES]
         fresh = Denial(refusal.reason, context, subject, user[:_SUBJECT_BYTES], b"", now_ms)
         for known in self.entries:
-            if _is_like(known, fresh) and now_ms - known.updated_ms <= _TOGETHER_MS:
+            if _is_same_denial(known, fresh) and now_ms - known.updated_ms <= _MERGE_WINDOW_MS:
                 fresh.count += known.count
                 self.entries.remove(known)
                 break
@@ -105,9 +103,9 @@ class Denials:
         del self.entries[_ENTRIES_MAX:]
 
     def add_from_store(self, refusal: Refusal, *, user: bytes, leads: bool) -> None:
-        """Note what a script was refused, or a command in the log.
+        """Record a denial inside a script, or of a logged command.
 
-        Every node applies the latter, also at each start, so only a leader notes it.
+        Every node applies logged commands, and again on restart, so only the leader records those.
         """
         if refusal.reason not in (SESSION, LEASE):
             self.add(refusal, user=user, context="lua")
@@ -115,11 +113,10 @@ class Denials:
             self.add(refusal, user=user, context="toplevel")
 
     def clear(self) -> None:
-        """Forget all entries."""
         self.entries.clear()
 
 
-def _is_like(first: Denial, second: Denial) -> bool:
+def _is_same_denial(first: Denial, second: Denial) -> bool:
     return (first.reason, first.context, first.subject, first.user) == (
         second.reason,
         second.context,

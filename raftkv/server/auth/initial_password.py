@@ -1,10 +1,10 @@
-"""The password with which a new cluster begins, from `security.password_file`.
+"""The initial password of a new cluster, read from `security.password_file`.
 
-It counts on this node from its start on, so that nobody gets in before the cluster has agreed on
-anything. The first leader that can puts it into the log. From then on the users of the cluster
-count, and so they do where `default` was ever changed by ACL SETUSER.
+The node enforces it from startup, so the cluster is protected before it has committed anything. The
+first leader that is able to writes it to the log. From then on, or once ACL SETUSER has changed
+`default`, only the replicated users count.
 
-Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from raftkv.server.ports import Replica
 
 
 def read_password_file(path: str) -> SecretFile:
-    """Read the file with the first password.
+    """Read the initial password file.
 
     Raises:
-        ConfigError: It holds no password, or others may read it.
+        ConfigError: The file contains no password, or other users can read it.
     """
     file = read_node_file("security.password_file", path)
     password_of(file)
@@ -41,7 +41,7 @@ def read_password_file(path: str) -> SecretFile:
 
 
 def first_password_warnings(file: SecretFile) -> list[str]:
-    """Say what may be wrong with the file, or with a cluster that an older version began by it."""
+    """Return warnings about the file, or about a cluster that 0.2.0 created from it."""
     warnings = password_warnings(file)
     lines = file.text.split(b"\n")
     if is_comment(lines[0]) and lines[0].rstrip(b"\r") != password_of(file):
@@ -55,14 +55,14 @@ def first_password_warnings(file: SecretFile) -> list[str]:
 
 
 def _passwords(file: SecretFile) -> list[bytes]:
-    """Return the password, and what clients of 0.2.0 send for the same file of one line."""
+    """Return the password and, for a one-line file, the form that 0.2.0 clients send."""
     password = password_of(file)
     is_one_line = file.text.rstrip(b"\r\n") == password
     return [password, *(older_passwords_of(file)[-1:] if is_one_line else ())]
 
 
 def open_address(config: Config) -> str:
-    """Return the address at which clients of other machines need no certificate; or nothing."""
+    """Return a non-loopback client address that needs no certificate; empty if there is none."""
     listen = config.listen
     encrypted = "" if config.tls.client_certificates == "required" else listen.client_tls
     for address in (listen.client, encrypted):
@@ -72,19 +72,19 @@ def open_address(config: Config) -> str:
 
 
 class FirstPassword:
-    """What `default` needs while no entry of the log has decided it; the slot of the proposal."""
+    """The password of `default` until the log sets one; also the completion of that proposal."""
 
     def __init__(self, path: str, replica: Replica, observer: Observer) -> None:
-        """Read the file; an empty path is for a cluster that begins open.
+        """Read the file; with an empty path, the cluster starts without a password.
 
         Raises:
-            ConfigError: As `read_password_file`.
+            ConfigError: See `read_password_file`.
         """
         self._replica = replica
         self._rules: tuple[bytes, ...] = ()
         self._users: Users | None = None
         self._before: Users | None = None
-        self._is_under_way = False
+        self._is_proposing = False
         if path:
             file = read_password_file(path)
             salt = secrets.token_bytes(SALT_BYTES)
@@ -93,7 +93,7 @@ class FirstPassword:
                 observer.event("secret_file_warning", reason=warning)
 
     def applied_to(self, users: Users) -> Users:
-        """Return the users that count on this node."""
+        """Return the users in effect on this node."""
         if not self._rules or users.is_decided:
             return users
         if users is not self._before or self._users is None:
@@ -101,22 +101,21 @@ class FirstPassword:
         return self._users
 
     def tick(self, *, leads: bool) -> None:
-        """Let the log have the password, once all members understand it."""
+        """Propose the password once all members support ACL users."""
         store = self._replica.store
         if (
             self._rules
             and leads
-            and not self._is_under_way
+            and not self._is_proposing
             and not store.users.is_decided
             and store.level >= cluster_version.SAID
         ):
-            self._is_under_way = True
+            self._is_proposing = True
             self._replica.propose(((int(Opcode.ACL_SETUSER), DEFAULT, *self._rules),), self)
 
     def resolve(self, _results: Sequence[object]) -> None:
-        """The log has it."""
-        self._is_under_way = False
+        self._is_proposing = False
 
     def fail(self, _failure: Failure) -> None:
-        """It may have it, or not: the next tick looks."""
-        self._is_under_way = False
+        """The proposal may or may not have committed; the next tick checks."""
+        self._is_proposing = False

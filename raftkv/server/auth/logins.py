@@ -1,15 +1,15 @@
-"""Logins: passwords are checked one at a time, in a thread, by the newest users there are.
+"""Password authentication: one check at a time, on a worker thread, against the latest users.
 
-A node asks the leader first how far the log is, so that no password passes that was taken away
-before the login began. Where there is none, the login waits for one as requests do. Then the node
-goes by what it knows, unless it has been cut off for ten seconds.
+A node first catches up to the leader's read index, so a password that was revoked before the login
+began is never accepted. Without a leader, the login waits for one like any request. After that wait
+the node uses its local state, unless that is more than ten seconds stale.
 
-A check takes tens of milliseconds on purpose. So a password that has passed on this node passes
-again without one, as long as the user has it: whoever comes back after a failure of the leader does
-not wait. Wrong ones cost their sender more and more time, by address, and never anybody else: the
-addresses take turns, nobody is refused unheard, and after a wrong one the thread rests.
+A check deliberately takes tens of milliseconds. A verified password is therefore cached for as long
+as the user has it, so clients reconnect quickly after a failover. Wrong passwords delay only their
+source address, increasingly: addresses are served round-robin, no attempt is rejected unchecked,
+and the worker pauses after each failure.
 
-Called only on the thread that owns the state; only the thread knows a password meanwhile.
+Runs only on the state thread, except for the hashing on the worker thread.
 """
 
 from __future__ import annotations
@@ -36,35 +36,35 @@ from raftkv.server.clients.flush_queue import Agenda
 from raftkv.server.ports import Replica
 
 WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
-_CUT_OFF: Final = "CLUSTERDOWN this node has heard of no leader for 10 s and takes no new logins"
-# How old the users may be that a node without a leader goes by.
+_CUT_OFF: Final = "CLUSTERDOWN logins are disabled: no contact with a leader for 10 s"
+# Maximum staleness of the users on a node that has no leader.
 _CUT_OFF_MS: Final = 10_000
-# Limits: passwords that are known to be right, and addresses with wrong ones.
-_KNOWN_MAX: Final = 10_000
+# Limits: cached valid passwords, and addresses with recent failures.
+_VERIFIED_MAX: Final = 10_000
 _ADDRESSES_MAX: Final = 10_000
-# Wrong passwords of an address within a minute that are answered at once; each one more doubles
-# the time that the next answer takes.
+# This many failures per address within a minute are answered without delay; each further one
+# doubles the delay.
 _FREE_FAILURES: Final = 4
 _FAILURES_MS: Final = 60_000
 _PAUSE_S: Final = 0.05
 _PAUSE_S_MAX: Final = 2.0
-# What the thread rests after a wrong password: about as long as a check takes.
+# The worker's pause after a wrong password, about as long as one check.
 _REST_S: Final = 0.05
-_WHO: Final = (int(Opcode.ACL_USERS),)
+_ANY_READ: Final = (int(Opcode.ACL_USERS),)
 
 T = TypeVar("T")
 
 
 @dataclass(slots=True)
 class Login:
-    """Somebody who wants to be a user.
+    """A login attempt.
 
     Attributes:
-        address: Of the client, without the port.
-        name: Of the user.
-        password: As the client has sent it.
-        answer: Takes the number of the user, or why he is not let in.
-        since_ms: Clock time of its beginning.
+        address: The client's address, without the port.
+        name: The user name.
+        password: The password as the client sent it.
+        answer: Called with the user's number, or with the error.
+        since_ms: Clock time at which the attempt started.
     """
 
     address: str
@@ -74,8 +74,8 @@ class Login:
     since_ms: int = 0
 
 
-class _Beginning:
-    """The slot of the question how far the log is."""
+class _ReadBarrier:
+    """Completion of the read barrier that precedes a login."""
 
     __slots__ = ("_login", "_logins")
 
@@ -90,15 +90,15 @@ class _Beginning:
         self._logins.hold(self._login)
 
 
-class _AtOnce:
-    """Stands for a thread where there is no event loop."""
+class _InlineWorker:
+    """Runs jobs inline when there is no event loop."""
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         done(job())
 
 
 class Logins:
-    """All logins of one node."""
+    """Processes the login attempts of one node."""
 
     def __init__(
         self,
@@ -109,7 +109,6 @@ class Logins:
         agenda: Agenda,
         leader_wait_ms: int,
     ) -> None:
-        """Start without any; they wait so long for a leader."""
         self._accounts = accounts
         self._replica = replica
         self._clock = clock
@@ -118,52 +117,52 @@ class Logins:
         self._held: list[Login] = []
         self._worker: Worker | None = None
         self._key = secrets.token_bytes(32)
-        # What has passed: user and password, as a hash that only this process can make.
-        self._known: OrderedDict[bytes, bytes] = OrderedDict()
+        # Verified credentials: a keyed per-process hash of user and password -> stored hash.
+        self._verified: OrderedDict[bytes, bytes] = OrderedDict()
         self._waiting: OrderedDict[str, deque[Login]] = OrderedDict()
         self._is_checking = False
-        # By address: how many wrong passwords, and the time of the last.
+        # Address -> number of failures and time of the last one.
         self._failures: OrderedDict[str, tuple[int, int]] = OrderedDict()
 
     @property
     def worker(self) -> Worker:
-        """What runs slow things beside the event loop; a thread from the first use on."""
+        """The worker that runs slow jobs off the event loop; its thread starts on first use."""
         if self._worker is None:
             try:
                 self._worker = ThreadWorker(asyncio.get_running_loop(), "raftkv-logins")
             except RuntimeError:
-                self._worker = _AtOnce()
+                self._worker = _InlineWorker()
         return self._worker
 
     def begin(self, login: Login) -> None:
-        """Find out whether somebody is who he says."""
+        """Start authenticating a login attempt."""
         login.since_ms = login.since_ms or self._clock.now_ms()
-        slot = _Beginning(self, login)
+        slot = _ReadBarrier(self, login)
         if self._replica.is_leader:
-            self._replica.read((_WHO,), slot)
+            self._replica.read((_ANY_READ,), slot)
         elif self._replica.can_read_by_index:
-            self._replica.read_by_index((_WHO,), slot)
+            self._replica.read_by_index((_ANY_READ,), slot)
         elif self._replica.status().level < cluster_version.SAID:
-            # An older leader cannot be asked, and there are no users yet.
+            # An older leader offers no read index, and there are no ACL users yet.
             self.look_up(login)
         else:
             self.hold(login)
 
     def hold(self, login: Login) -> None:
-        """Let somebody wait for a leader."""
+        """Hold a login until there is a leader."""
         self._held.append(login)
 
     def tick(self, now_ms: int) -> None:
-        """Let those who wait for a leader try again, or go on without; called every 50 ms."""
+        """Retry held logins, or fall back to the local state; called every 50 ms."""
         held, self._held = self._held, []
         for login in held:
             if now_ms < login.since_ms + self._leader_wait_ms:
                 self.begin(login)
             else:
-                self._look_up_old(login)
+                self._look_up_stale(login)
 
-    def _look_up_old(self, login: Login) -> None:
-        """Go by the users that this node knows, unless they are too old."""
+    def _look_up_stale(self, login: Login) -> None:
+        """Authenticate against the local users, unless they are too stale."""
         staleness_ms = self._replica.staleness_ms()
         if staleness_ms is None or staleness_ms > _CUT_OFF_MS:
             self._answer(login, CommandError(_CUT_OFF))
@@ -171,11 +170,11 @@ class Logins:
             self.look_up(login)
 
     def look_up(self, login: Login) -> None:
-        """Let those in who need no check; the others wait for theirs."""
+        """Accept a login that needs no hashing; queue any other for the worker."""
         self._accounts.follow()
         user = self._accounts.find(login.name)
         if user is not None and user.is_on:
-            known = self._known.get(self._digest(user, login.password))
+            known = self._verified.get(self._digest(user, login.password))
             if user.needs_no_password or known in user.passwords:
                 self._answer(login, user.number)
                 return
@@ -183,9 +182,9 @@ class Logins:
         self._check_next()
 
     def record_of(self, name: bytes, password: bytes) -> bytes | None:
-        """Return the record of a password that has passed here, and still does."""
+        """Return the stored hash of a password that was verified here and is still valid."""
         user = self._accounts.find(name)
-        record = None if user is None else self._known.get(self._digest(user, password))
+        record = None if user is None else self._verified.get(self._digest(user, password))
         return record if user is not None and record in user.passwords else None
 
     def _digest(self, user: User, password: bytes) -> bytes:
@@ -193,7 +192,7 @@ class Logins:
         return hashlib.blake2b(text, key=self._key, digest_size=32).digest()
 
     def _check_next(self) -> None:
-        """Check the next password, of the address whose turn it is."""
+        """Check the next password, taking addresses round-robin."""
         if self._is_checking or not self._waiting:
             return
         address, logins = self._waiting.popitem(last=False)
@@ -210,13 +209,13 @@ class Logins:
         user = self._accounts.find(login.name)
         if user is not None and user.is_on and record in user.passwords:
             assert isinstance(record, bytes)
-            self._known[self._digest(user, login.password)] = record
-            if len(self._known) > _KNOWN_MAX:
-                self._known.popitem(last=False)
+            self._verified[self._digest(user, login.password)] = record
+            if len(self._verified) > _VERIFIED_MAX:
+                self._verified.popitem(last=False)
             self._end_check()
             self._answer(login, user.number)
             return
-        # The next one is checked when the machine had some rest.
+        # Pause before the next check, to bound the CPU spent on wrong passwords.
         self._later(_REST_S, self._end_check)
         wrong = CommandError(WRONG_PASSWORD)
         self._later(self._pause_s(login.address), partial(self._answer, login, wrong))
@@ -226,7 +225,7 @@ class Logins:
         self._check_next()
 
     def _pause_s(self, address: str) -> float:
-        """Count a wrong password; return how long its answer has to wait."""
+        """Count a failure, and return the delay for its reply in seconds."""
         now_ms = self._clock.now_ms()
         count, last_ms = self._failures.pop(address, (0, now_ms))
         count = 1 if now_ms - last_ms > _FAILURES_MS else count + 1
@@ -246,7 +245,7 @@ class Logins:
 
 
 def _find(user: User | None, password: bytes) -> bytes | None:
-    """Return the record of a password; takes as long where there is no such user."""
+    """Return the matching stored hash; takes equally long if the user does not exist."""
     hashed = redis_hash(password)
     if user is None or not user.passwords:
         derive(hashed, bytes(SALT_BYTES))

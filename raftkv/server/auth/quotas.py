@@ -1,14 +1,14 @@
-"""What one user and one address may take of a node: connections, requests, bytes and buffers.
+"""Per-user and per-address limits on connections, requests, bytes and buffers.
 
-Whoever is a little above a rate is read later, so that he keeps to it without noticing more than
-that. Whoever is a second behind gets a definite error instead: what was read is never carried out
-so late that its client has given up. All that arrives in one read is counted at once.
+A client slightly above a rate is throttled by delaying reads from its socket. A client more than a
+second in debt gets a definite error instead, so a request is never executed long after its client
+has given up. Everything that arrives in one read is counted together.
 
-Clients without limits have no quota, and cost nothing here. Those with the same user or address
-share theirs, which outlives them until the time has made up for what they took. Requests that a
-node forwards count where their client is connected.
+Clients without limits have no quota and cost nothing here. Clients with the same user or address
+share a quota, which outlives them until its usage has drained. Forwarded requests count on the
+client's own node.
 
-Owner: the service. Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -26,22 +26,22 @@ from raftkv.server.auth.rate_limiter import RATES, Limited, Meter, Quota
 from raftkv.server.command_table import CommandTable, Kind, RefusedRequest
 from raftkv.server.statistics import Statistics
 
-# How far behind its rate a client may be before its requests are refused.
+# Maximum debt of a client before its requests are rejected.
 PATIENCE_MS: Final = 1000
-_TELL_MS: Final = 60_000
+_LOG_INTERVAL_MS: Final = 60_000
 _MS: Final = attrgetter("ms")
-# Clients whose buffers are added up in one tick, on average.
+# Average number of clients whose buffers are measured per tick.
 _TICK_CLIENTS: Final = 256
-# Of the server's own commands, those that make work for others. The rest only asks, or changes
-# the connection: a client must not go on as if it had not sent SELECT, MULTI or WATCH.
+# The local commands that can be rejected, because they create work for others. The rest only query
+# or change connection state, and a client must not lose a SELECT, MULTI or WATCH.
 _REFUSED: Final = frozenset(("publish", "spublish"))
 _NEVER_REFUSED: Final = (int(Kind.LOCAL), int(Kind.WATCH))
-# Position among the rates.
+# Index into `RATES`.
 _OUTPUT: Final = 2
 
 
 def caps_of(limits: Limits) -> dict[str, Caps]:
-    """Return what the config says of every user and every address."""
+    """Return the configured limits per user and per address."""
     return {
         "address": Caps(
             limits.address_clients_max,
@@ -60,8 +60,8 @@ def caps_of(limits: Limits) -> dict[str, Caps]:
     }
 
 
-class _Late(NamedTuple):
-    """How long it takes until one rate is kept."""
+class _Debt(NamedTuple):
+    """The debt of one meter, as the time until it is within its limit."""
 
     ms: float
     quota: Quota
@@ -69,7 +69,7 @@ class _Late(NamedTuple):
 
 
 class Quotas:
-    """Those of all clients of a node."""
+    """The quotas of all clients of a node."""
 
     def __init__(
         self,
@@ -80,7 +80,6 @@ class Quotas:
         statistics: Statistics,
         observer: Observer,
     ) -> None:
-        """Take the limits of the config."""
         self.of_all = caps_of(limits)
         self.exceptions = limits.user_exceptions
         self._of_users = exceptions_in(self.exceptions)
@@ -89,39 +88,39 @@ class Quotas:
         self._statistics = statistics
         self._observer = observer
         self._quotas: dict[Hashable, Quota] = {}
-        # Those without clients, until they are settled.
+        # Quotas without clients, kept until their usage has drained.
         self._left: dict[Hashable, Quota] = {}
         self._delayed: dict[Limited, float] = {}
         self._pause = 0
 
     def __bool__(self) -> bool:
-        """Whether there is any limit."""
+        """Whether any limit is configured."""
         return bool(self._of_users) or any(map(any, self.of_all.values()))
 
-    # ------------------------------------------------------------ who counts for what
+    # -------------------------------------------------------------- assigning clients
 
     def change(self, owner: str, name: str, value: int, clients: Iterable[Limited]) -> None:
-        """Let one limit have another value, also for those who are connected."""
+        """Change one limit, for connected clients too."""
         self.of_all[owner] = self.of_all[owner]._replace(**{name: value})
         for client in clients:
             self.place(client, always=True)
 
     def change_exceptions(self, text: str, clients: Iterable[Limited]) -> None:
-        """Let other users have limits of their own; the text is well-formed."""
+        """Replace the per-user overrides; `text` must already be validated."""
         self._of_users = exceptions_in(text)
         self.exceptions = text
         for client in clients:
             self.place(client, always=True)
 
     def place(self, client: Limited, *, always: bool = False) -> str:
-        """Let a client count for its address and its user.
+        """Assign a client to the quotas of its address and its user.
 
         Args:
-            client: It is new, or a user from now on.
-            always: It may stay, however many there are.
+            client: A new client, or one whose user has changed.
+            always: Ignore the connection limits.
 
         Returns:
-            Why there is no place for it, or nothing.
+            An error message if a connection limit is reached; otherwise an empty string.
         """
         if not self and not client.quotas:
             return ""
@@ -131,7 +130,7 @@ class Quotas:
             most = quota.caps.clients_max
             if not always and most and client not in quota.clients and len(quota.clients) >= most:
                 self._statistics.connections_limited += 1
-                self._tell(quota, "clients_max", now_ms)
+                self._log_limit(quota, "clients_max", now_ms)
                 return f"ERR max number of clients reached: {quota.shown('clients_max')}"
         for quota in client.quotas:
             if quota not in quotas:
@@ -143,7 +142,7 @@ class Quotas:
         return ""
 
     def _quotas_of(self, client: Limited) -> Iterator[Quota]:
-        """Find what a client counts for; whoever has not logged in only for its address."""
+        """Yield a client's quotas; an unauthenticated client has only that of its address."""
         session = client.session
         owners = {"address": client.client_address.rpartition(":")[0]}
         if session.judge is not STRANGER:
@@ -168,24 +167,24 @@ class Quotas:
             self._left[quota.owner, quota.name] = quota
 
     def forget(self, client: Limited) -> None:
-        """A client is gone."""
+        """Remove a disconnected client from its quotas."""
         for quota in client.quotas:
             self._leave(client, quota)
         client.quotas = ()
         self._delayed.pop(client, None)
 
-    # ------------------------------------------------------------ what they take
+    # ------------------------------------------------------------- rate limiting
 
     def admit(self, client: Limited, requests: list[Request], size: int) -> list[Request]:
-        """Count what a client has sent.
+        """Count a client's input against its rate limits.
 
         Args:
-            client: It has quotas.
-            requests: Those that are whole now.
-            size: Bytes that came.
+            client: A client with quotas.
+            requests: The requests that this read completed.
+            size: Number of bytes read.
 
         Returns:
-            The requests; those that are refused have others in their places, which say so.
+            The requests, with each rejected one replaced by a `RefusedRequest`.
         """
         taken = (len(requests), size, 0)
         is_over = False
@@ -193,41 +192,41 @@ class Quotas:
             for meter in quota.meters:
                 meter.used = used = meter.used + taken[meter.kind]
                 is_over |= used > meter.burst
-        # Time only makes it less: whoever is within the limit without it needs no clock.
+        # Draining only lowers usage, so a client within its burst needs no clock read.
         return self._hold_back(client, requests, taken) if is_over else requests
 
     def _hold_back(
         self, client: Limited, requests: list[Request], taken: tuple[int, ...]
     ) -> list[Request]:
-        """Look how far behind its rates a client is with what it has just taken."""
+        """Throttle a client, or reject its requests, depending on its debt."""
         now_ms = self._clock.now_ms()
-        late = [
-            _Late(meter.behind_ms(now_ms), quota, meter)
+        debts = [
+            _Debt(meter.behind_ms(now_ms), quota, meter)
             for quota in client.quotas
             for meter in quota.meters
         ]
-        after = max(late, key=_MS)
+        after = max(debts, key=_MS)
         if after.ms <= 0:
             return requests
         before = max(
-            (one._replace(ms=one.ms - one.meter.time_of(taken[one.meter.kind])) for one in late),
+            (one._replace(ms=one.ms - one.meter.time_of(taken[one.meter.kind])) for one in debts),
             key=_MS,
         )
         if before.ms <= PATIENCE_MS or not requests:
-            self._tell(after.quota, RATES[after.meter.kind], now_ms)
-            # Whoever waits for an answer hears soon; the rest of a request has time.
+            self._log_limit(after.quota, RATES[after.meter.kind], now_ms)
+            # Cap the delay if a reply is awaited; a partial request can wait for longer.
             self._delay(client, now_ms + (min(after.ms, PATIENCE_MS) if requests else after.ms))
             return requests
-        for one in late:
+        for one in debts:
             one.meter.give_back(taken[one.meter.kind])
         limit = RATES[before.meter.kind]
-        self._tell(before.quota, limit, now_ms)
+        self._log_limit(before.quota, limit, now_ms)
         self._delay(client, now_ms + PATIENCE_MS)
         reached = f"{before.quota.shown(limit)} is reached"
         return self._refuse(requests, f"{reached}, try again in {before.ms:.0f} ms")
 
     def sent(self, client: Limited, size: int) -> None:
-        """Count what is sent to a client; its next requests pay for it."""
+        """Count output sent to a client; any debt delays its next requests."""
         for quota in client.quotas:
             for meter in quota.meters:
                 if meter.kind == _OUTPUT:
@@ -252,21 +251,21 @@ class Quotas:
             client.set_delayed(True)
         self._delayed[client] = until_ms
 
-    def _tell(self, quota: Quota, limit: str, now_ms: int) -> None:
-        """Log that a user or an address has reached a limit, each once a minute."""
-        if now_ms - quota.told_ms.get(limit, -_TELL_MS) >= _TELL_MS:
-            quota.told_ms[limit] = now_ms
+    def _log_limit(self, quota: Quota, limit: str, now_ms: int) -> None:
+        """Log that a quota has reached a limit, at most once per minute and limit."""
+        if now_ms - quota.logged_ms.get(limit, -_LOG_INTERVAL_MS) >= _LOG_INTERVAL_MS:
+            quota.logged_ms[limit] = now_ms
             reached = {quota.owner: quota.name, "limit": f"limits.{quota.owner}_{limit}"}
             self._observer.event("limit_reached", **reached, value=getattr(quota.caps, limit))
 
-    # ------------------------------------------------------------ time
+    # ---------------------------------------------------------- timers
 
     def tick(self, now_ms: int, holders: Iterable[Any]) -> None:
-        """Read clients again, and look at what they hold; called every 50 ms.
+        """Resume throttled clients and enforce buffer limits; called every 50 ms.
 
         Args:
             now_ms: Clock time.
-            holders: Clients (`Limited`) that may hold more than a little.
+            holders: Clients (`Limited`) that may have large buffers.
         """
         for client, until_ms in [*self._delayed.items()] if self._delayed else ():
             if now_ms >= until_ms:
@@ -278,13 +277,13 @@ class Quotas:
                 self._check_buffers([*holders], now_ms)
 
     def second_passed(self, now_ms: int) -> None:
-        """Forget users and addresses that are gone, once nothing is left to be made up for."""
+        """Drop the quotas that have no clients and whose usage has drained."""
         for key, quota in [*self._left.items()]:
             if quota.is_settled(now_ms):
                 del self._left[key], self._quotas[key]
 
     def _check_buffers(self, holders: list[Limited], now_ms: int) -> None:
-        """Disconnect those that hold the most of a quota, until the rest fits."""
+        """Disconnect a quota's largest clients until the rest fit its buffer limit."""
         self._pause = len(holders) // _TICK_CLIENTS
         held: defaultdict[Quota, list[tuple[int, Limited]]] = defaultdict(list)
         for client in holders:
@@ -299,5 +298,5 @@ class Quotas:
                     break
                 total -= size
                 self._statistics.connections_evicted += 1
-                self._tell(quota, "buffer_bytes_max", now_ms)
+                self._log_limit(quota, "buffer_bytes_max", now_ms)
                 client.evict_for(f"limits.{quota.owner}_buffer_bytes_max")

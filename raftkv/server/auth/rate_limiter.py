@@ -1,9 +1,9 @@
-"""What one user or one address takes of a node, held against what it may.
+"""Usage counters and leaky-bucket rate limits for one user or address.
 
-A rate is a bucket that time empties: what is taken at once may be as much as in a second, and
-whatever is more has to be made up for. Owner: `quotas`, which decides what follows from it.
+A bucket drains at the configured rate and holds a burst of one second's worth. Usage beyond that is
+debt, which drains over time. `quotas` decides what happens to a client in debt.
 
-Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -13,45 +13,43 @@ from typing import Final, Protocol
 from raftkv.config.limits import Caps
 from raftkv.server.clients.session import Session
 
-# What may come at once after a rest.
+# The burst allowed after an idle period, as time at the full rate.
 BURST_MS: Final = 1000
 RATES: Final = Caps._fields[2:]
 
 
 class Meter:
-    """One rate: what was taken and time has not made up for yet.
+    """The leaky bucket of one rate limit.
 
     Attributes:
-        kind: Position among the rates.
-        rate: What may be taken in a second.
-        burst: What may be taken at once.
-        used: What was taken, and time had not made up for when somebody last looked.
+        kind: Index into `RATES`.
+        rate: Units allowed per second.
+        burst: Units allowed at once.
+        used: Fill level as of the last `behind_ms` call, plus usage since.
     """
 
     __slots__ = ("_settled_ms", "burst", "kind", "rate", "used")
 
     def __init__(self, kind: int, rate: int, now_ms: int) -> None:
-        """Begin with nothing taken."""
         self.kind = kind
         self.set_rate(rate)
         self.used = 0.0
         self._settled_ms = now_ms
 
     def set_rate(self, rate: int) -> None:
-        """Let more or less be taken from now on."""
         self.rate = rate
         self.burst = rate * BURST_MS / 1000
 
     def time_of(self, amount: float) -> float:
-        """Return how many milliseconds make up for something."""
+        """Return how many milliseconds `amount` takes to drain."""
         return amount * 1000 / self.rate
 
     def give_back(self, amount: int) -> None:
-        """Count something as not taken."""
+        """Refund usage."""
         self.used = max(0.0, self.used - amount)
 
     def behind_ms(self, now_ms: int) -> float:
-        """Return how long it takes until the rate is kept; below 0 if it is."""
+        """Drain the bucket, and return the time until it is within the limit; negative if it is."""
         used = self.used - self.rate * (now_ms - self._settled_ms) / 1000
         self._settled_ms = now_ms
         self.used = used if used > 0 else 0.0
@@ -59,30 +57,29 @@ class Meter:
 
 
 class Quota:
-    """What one user or one address takes.
+    """The limits and usage of one user or address.
 
     Attributes:
         owner: `user` or `address`.
-        name: Of the user, or the address.
-        caps: What it may take.
-        clients: Its connections.
-        meters: Its rates, as far as they have limits.
-        told_ms: By limit, clock time at which the log was last told that it was reached.
+        name: The user name or the address.
+        caps: The limits.
+        clients: The connections that count against this quota.
+        meters: One bucket per limited rate.
+        logged_ms: For each limit, the clock time at which reaching it was last logged.
     """
 
-    __slots__ = ("caps", "clients", "meters", "name", "owner", "told_ms")
+    __slots__ = ("caps", "clients", "logged_ms", "meters", "name", "owner")
 
     def __init__(self, owner: str, name: str) -> None:
-        """Begin without limits."""
         self.owner = owner
         self.name = name
         self.caps = Caps()
         self.clients: set[Limited] = set()
         self.meters: list[Meter] = []
-        self.told_ms: dict[str, int] = {}
+        self.logged_ms: dict[str, int] = {}
 
     def limit(self, caps: Caps, now_ms: int) -> None:
-        """Let other limits count; what was taken under the old ones stays taken."""
+        """Apply new limits, keeping the usage so far."""
         if caps == self.caps:
             return
         self.caps = caps
@@ -96,23 +93,23 @@ class Quota:
                 self.meters.append(meter)
 
     def is_settled(self, now_ms: int) -> bool:
-        """Whether it can be forgotten."""
+        """Whether the quota has no clients and no usage, so that it can be dropped."""
         return not self.clients and all(
             meter.behind_ms(now_ms) <= -BURST_MS for meter in self.meters
         )
 
     def shown(self, name: str) -> str:
-        """Name one of its limits as the config does, with the value for this one."""
+        """Format one limit as its setting name and the value that applies here."""
         return f"limits.{self.owner}_{name} ({getattr(self.caps, name)})"
 
 
 class Limited(Protocol):
-    """A connection, as far as it is limited.
+    """The connection interface that quotas need.
 
     Attributes:
-        session: Who it is.
-        client_address: Its `host:port`.
-        quotas: What it counts for.
+        session: Identifies the user.
+        client_address: The client's `host:port`.
+        quotas: The quotas that the connection counts against.
     """
 
     session: Session
@@ -120,13 +117,13 @@ class Limited(Protocol):
     quotas: tuple[Quota, ...]
 
     def set_delayed(self, delayed: bool) -> None:
-        """Read no more of its requests, or go on."""
+        """Stop or resume reading requests."""
         ...
 
     def held_bytes(self) -> int:
-        """Say what it takes in memory."""
+        """Return the connection's buffer size."""
         ...
 
     def evict_for(self, limit: str) -> None:
-        """Disconnect because more than a limit is held."""
+        """Disconnect because the named buffer limit is exceeded."""
         ...

@@ -1,17 +1,16 @@
-"""Blocking pops: clients that wait until there is something to pop.
+"""Blocking pops: clients that wait until a key has elements.
 
-A blocking pop is an ordinary command of the log that pops what there is. Where it finds
-nothing, or others wait for the same, its client waits on the leader, and the command is
-proposed again when an entry has put something at one of its keys: for as many clients as
-there are elements, those that have waited longest first. Nothing of a wait is in the log
-or known to other nodes: a leader that steps down sends its waiting clients on, which is a
-definite failure as long as no attempt is on its way.
+A blocking pop is logged as an ordinary non-blocking pop. If it finds nothing, or other clients
+already wait for the key, the client waits on the leader. When an entry adds elements to the key,
+the pop is proposed again for one client per element, longest wait first. Waits are not logged and
+not known to other nodes. A leader that steps down fails its waiting clients so that they are
+rerouted; that failure is definite unless an attempt is in flight.
 
-At most once: an element leaves the store only for a client that still waited when its
-pop was proposed; if the connection ends after that, the element is gone with it.
+Delivery is at most once: an element is removed only for a client that was still waiting when its
+pop was proposed. If the connection closes after that, the element is lost.
 
-`BlockedRun` is one client's slot, `BlockedClients` serves all of them; the order is kept
-by `waiting`. Called only on the thread that owns the state.
+`BlockedRun` is one client's wait, `BlockedClients` serves them all, and `wait_queues` keeps the
+order. Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -31,23 +30,23 @@ from raftkv.types import NoList
 
 _TYPE: Final = int(Opcode.TYPE)
 _SIZE_OPCODES: Final = {"list": int(Opcode.LLEN), "zset": int(Opcode.ZCARD)}
-# Behind these a wait makes no sense on this node.
+# After these failures, waiting on this node is pointless.
 _FINAL_REASONS: Final = frozenset((NOT_LEADER.reason, SHUTTING_DOWN.reason))
 
 
 class BlockedRun(Run):
-    """The slot of one blocking pop; implements `waiting.Waiter`.
+    """The run of one blocking pop; implements `wait_queues.Waiter`.
 
     Attributes:
-        ends_with: What is answered instead of waiting on, once that is decided.
-        size: Bytes of its words.
+        ends_with: If set, the result to reply with instead of waiting any longer.
+        size: Total size of the request's arguments.
     """
 
     def __init__(
         self, asker: Asker, request: list[bytes], pop: BlockingPop, clients: BlockedClients
     ) -> None:
-        """Stand for a request, whose timeout begins now."""
-        # Not for the others that came with it, which would be kept as long as it waits.
+        """Wrap a request; its timeout starts now."""
+        # Reference only this request, so that the wait does not keep its neighbors in memory.
         super().__init__(asker, [request], 0, 1)
         self.size = sum(map(len, request))
         self.pop = pop
@@ -62,54 +61,54 @@ class BlockedRun(Run):
             self.deadline_ms = asker.clock.now_ms() + pop.timeout_ms
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take what an attempt found; nothing means to wait on."""
+        """Handle an attempt's result; keep waiting if it is empty."""
         (result,) = results
         tried, self.tried = self.tried, None
         if result is None or isinstance(result, NoList) or self._lost(tried, result):
-            self._go_on()
+            self._keep_waiting()
         else:
             self.finish(result)
         if tried is not None:
             self._clients.look_again((tried,))
 
     def fail(self, failure: Failure) -> None:
-        """Take the reason why an attempt has no result."""
+        """Handle a failed attempt."""
         tried, self.tried = self.tried, None
         if failure.definite and (self.ends_with is not None or self.asker.quitting):
-            self._go_on()
+            self._keep_waiting()
         elif failure.definite and self.number and failure.reason not in _FINAL_REASONS:
-            # Refused for the moment: it waits anyway.
+            # A temporary rejection: keep waiting, and retry at the next tick.
             self._clients.look_later(tried)
         else:
             self._clients.forget(self)
             if failure.reason == NOT_LEADER.reason:
                 self.requests, self.first, self.end = [self._rest_of_request()], 0, 1
-                # What it waited on purpose does not count against its deadline.
+                # Time spent blocking does not count against the request timeout.
                 self.arrived_ms = self.asker.clock.now_ms()
             super().fail(failure)
 
     def relay(self, replies: list[bytes]) -> None:
-        """Take the reply that the leader sent; none where the wait was cancelled."""
+        """Handle the leader's reply, which is empty if the wait was cancelled."""
         if self.ends_with is not None and not any(replies):
             replies = [encode(self.ends_with, self.protocol)]
         super().relay(replies)
 
     def leave(self) -> None:
-        """The connection of the client is gone, or ends."""
+        """Cancel the wait because the connection is closing."""
         self._clients.leave(self)
 
     def finish(self, result: object) -> None:
-        """Answer, and wait no longer."""
+        """End the wait and reply with `result`."""
         self._clients.forget(self)
         super().resolve([result])
 
     def drop(self) -> None:
-        """End without an answer: nobody is there to take it."""
+        """End the wait without a reply, because the client is gone."""
         self._clients.forget(self)
         super().relay([])
 
-    def _go_on(self) -> None:
-        """Wait, or end in the way that has been decided meanwhile."""
+    def _keep_waiting(self) -> None:
+        """Keep waiting, unless the wait was ended while the attempt was in flight."""
         if self.asker.quitting:
             self.drop()
         elif self.ends_with is not None:
@@ -118,9 +117,9 @@ class BlockedRun(Run):
             self._clients.wait(self)
 
     def _lost(self, tried: bytes | None, result: object) -> bool:
-        """Whether a key has got another type since it was ready: as good as empty.
+        """Whether the key changed type after it became ready, which counts as empty.
 
-        An error of the target of a move is an answer.
+        A WRONGTYPE error about the destination of a move is a real result.
         """
         return (
             tried is not None
@@ -130,7 +129,7 @@ class BlockedRun(Run):
         )
 
     def _rest_of_request(self) -> list[bytes]:
-        """Return the request with what is left of its timeout, for another leader."""
+        """Return the request with its remaining timeout, for another leader."""
         words = list(self.requests[self.first])
         if self.deadline_ms:
             left_ms = max(self.deadline_ms - self.asker.clock.now_ms(), 1)
@@ -139,17 +138,17 @@ class BlockedRun(Run):
 
 
 class BlockedClients:
-    """Everybody who waits on this node, while it leads."""
+    """The clients that are blocked on this node while it is the leader."""
 
     def __init__(
         self, situation: Situation, limits: Limits, cancel: Callable[[BlockedRun], None]
     ) -> None:
-        """Start with nobody.
+        """Create an empty wait list.
 
         Args:
-            situation: Whether this node leads, and takes new work.
-            limits: Of keys and bytes.
-            cancel: Tells the leader that nobody waits any longer for what a run would pop.
+            situation: Leadership and drain state of this node.
+            limits: Bound the number of awaited keys and the size of waiting requests.
+            cancel: Cancels a forwarded blocking command on the leader.
         """
         self._situation = situation
         self._replica = situation.replica
@@ -157,42 +156,41 @@ class BlockedClients:
         self._waits: WaitList[BlockedRun] = WaitList(
             limits.blocked_keys_max, limits.uncommitted_bytes_max
         )
-        # Keys to look at before this turn ends, and at the next tick.
+        # Keys to check before this turn ends, and at the next tick.
         self._again: dict[bytes, None] = {}
         self._later: dict[bytes, None] = {}
         self._replica.await_keys(self._waits.keys)
 
     def __len__(self) -> int:
-        """Number of clients that wait."""
         return len(self._waits)
 
     def type_at(self, key: bytes) -> object:
-        """Return the type of what this node's store has at a key."""
+        """Return a key's type in the local store."""
         return self._replica.read_stale((_TYPE, key))
 
     # ------------------------------------------------------------ one wait
 
     def begin(self, run: BlockedRun, command: Command) -> None:
-        """Let a client pop what there is, or wait behind those who wait already.
+        """Attempt a pop, or queue the client after those that already wait.
 
         Args:
-            run: Its slot.
-            command: Pops from any of its keys.
+            run: The client's wait.
+            command: Pops from any of the keys.
         """
         is_reader = run.type_name == "stream"
         if not is_reader and self._waits.await_any(run.keys, run.type_name) and self._fits(run):
-            # Its attempt could come between an element and the pop of who waits for it.
+            # An immediate attempt could take an element meant for an earlier waiter.
             self.wait(run)
             self.serve()
         else:
             self._replica.propose([command], run)
 
     def _fits(self, run: BlockedRun) -> bool:
-        """Whether no key has a type that the attempt would have to refuse."""
+        """Whether every key is missing or has the expected type."""
         return all(self.type_at(key) in ("none", run.type_name) for key in run.keys)
 
     def wait(self, run: BlockedRun) -> None:
-        """Keep a client whose attempt has found nothing."""
+        """Block a client whose attempt found nothing."""
         if self._situation.draining:
             run.fail(SHUTTING_DOWN)
         elif not self._replica.is_leader:
@@ -200,15 +198,15 @@ class BlockedClients:
         elif not self._waits.add(run):
             run.fail(OVERLOADED)
         else:
-            # Something may have come after the attempt, in the same entry.
+            # A later command in the same entry may have added elements.
             self.look_again(run.keys)
 
     def forget(self, run: BlockedRun) -> None:
-        """A wait is over."""
+        """Remove a client from the wait list."""
         self._waits.remove(run)
 
     def end(self, run: BlockedRun, result: object) -> None:
-        """Let a client wait no longer; what is on its way to it still counts."""
+        """End a wait with `result`, unless an attempt in flight finds an element."""
         if run.forwarded:
             run.ends_with = result
             self._cancel(run)
@@ -218,25 +216,25 @@ class BlockedClients:
             run.ends_with = result
 
     def leave(self, run: BlockedRun) -> None:
-        """The connection of a client is gone, or ends."""
+        """Cancel the wait of a client whose connection is closing."""
         if run.forwarded:
             self._cancel(run)
         elif run.number and run.tried is None:
             run.drop()
 
-    # ------------------------------------------------------------ all of them
+    # -------------------------------------------------------------- all waits
 
     def look_again(self, keys: Sequence[bytes]) -> None:
-        """See before the turn ends what there is at these keys."""
+        """Check these keys for elements before the turn ends."""
         self._again.update(dict.fromkeys(keys))
 
     def look_later(self, key: bytes | None) -> None:
-        """See at the next tick what there is at this key."""
+        """Check this key for elements at the next tick."""
         if key is not None:
             self._later[key] = None
 
     def serve(self) -> None:
-        """Propose pops for those for whom there is something now; called once a turn."""
+        """Propose pops for the waiters whose keys have elements; called once per turn."""
         again, self._again = self._again, {}
         if not self._waits:
             return
@@ -257,9 +255,9 @@ class BlockedClients:
                 self._replica.propose([run.pop.command_for(key)], run)
 
     def _readers(self, key: bytes) -> list[BlockedRun]:
-        """Return who waits for entries of a stream that are there now.
+        """Return the waiters for which a stream now has entries.
 
-        Of the consumers of a group only as many as it has new entries.
+        From a consumer group, choose at most one waiter per new entry.
         """
         waiting = self._waits.first(key, "stream", len(self._waits))
         new: dict[bytes, int] = {}
@@ -277,16 +275,16 @@ class BlockedClients:
                 chosen.append(run)
         return chosen
 
-    def _count_new(self, key: bytes, group: bytes, most: int) -> int:
-        """Return how many entries a group has not got yet, up to a number.
+    def _count_new(self, key: bytes, group: bytes, limit: int) -> int:
+        """Return the number of entries not yet delivered to a group, up to `limit`.
 
-        Of a group that is gone, that number: its consumers have to be told.
+        For a deleted group, return `limit`, so that all its consumers get the error.
         """
-        found = self._replica.read_stale((int(Opcode.XINFO), int(InfoKind.NEWS), key, group, most))
-        return found if isinstance(found, int) else most
+        found = self._replica.read_stale((int(Opcode.XINFO), int(InfoKind.NEWS), key, group, limit))
+        return found if isinstance(found, int) else limit
 
     def tick(self, now_ms: int) -> None:
-        """Answer those whose time is over; called every 50 ms."""
+        """Time out overdue waits and retry rejected attempts; called every 50 ms."""
         for run in self._waits.due(now_ms):
             self.end(run, NoList())
         if self._later:
@@ -295,7 +293,7 @@ class BlockedClients:
             self.serve()
 
     def end_all(self, failure: Failure) -> None:
-        """Send everybody away: this node leads no longer, or stops."""
+        """Fail all waits, because this node has lost leadership or is shutting down."""
         for run in self._waits:
             if run.tried is None:
                 run.fail(failure)

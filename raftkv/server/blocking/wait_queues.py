@@ -1,11 +1,8 @@
-"""Who waits for which key, in the order in which they came.
+"""Per-key FIFO queues of blocked clients.
 
-`WaitList` owns the order and the deadlines, and nothing else: what there is at a key,
-and what a waiter does with it, is decided by `blocking`. A waiter keeps its place while
-an attempt of it is on its way, so that one which comes back with nothing is again in
-front of those that came later.
-
-Pure.
+`WaitList` owns only the order and the deadlines; `blocked_clients` inspects the keys and serves the
+waiters. A waiter keeps its position while its attempt is in flight, so after an empty attempt it is
+still ahead of later clients.
 """
 
 from __future__ import annotations
@@ -17,15 +14,15 @@ from sortedcontainers import SortedList
 
 
 class Waiter(Protocol):
-    """One client's wait for any of some keys.
+    """One client's wait for any of several keys.
 
     Attributes:
-        keys: What it waits for.
-        type_name: Of what has to be at one of them, as TYPE says it.
-        deadline_ms: Clock time at which it gives up; 0 for never.
-        number: Its place in the order; 0 while it is in no list.
-        tried: The key from which an attempt on its way pops.
-        size: Bytes that it holds.
+        keys: The awaited keys.
+        type_name: The awaited type, as TYPE reports it.
+        deadline_ms: Clock time at which the wait times out; 0 for never.
+        number: Position in arrival order; 0 while not in a list.
+        tried: The key that an attempt in flight pops from.
+        size: Memory held, in bytes.
     """
 
     keys: tuple[bytes, ...]
@@ -43,12 +40,7 @@ class WaitList(Generic[W]):
     """All waiters of one node."""
 
     def __init__(self, keys_max: int, bytes_max: int) -> None:
-        """Start empty.
-
-        Args:
-            keys_max: Limit of the keys of all waiters together.
-            bytes_max: Limit of what they hold.
-        """
+        """Set the limits on the total number of keys and the total size of all waiters."""
         self._keys_max = keys_max
         self._bytes_max = bytes_max
         self._key_count = 0
@@ -59,23 +51,22 @@ class WaitList(Generic[W]):
         self._deadlines: SortedList[tuple[int, int]] = SortedList()
 
     def __len__(self) -> int:
-        """Number of waiters."""
         return len(self._waiters)
 
     def __iter__(self) -> Iterator[W]:
-        """Waiters in the order in which they came; the list may change meanwhile."""
+        """Iterate in arrival order over a copy, so the list may change meanwhile."""
         return iter(list(self._waiters.values()))
 
     @property
     def keys(self) -> Container[bytes]:
-        """Keys that anybody waits for; stays up to date."""
+        """A live view of the awaited keys."""
         return self._by_key
 
     def add(self, waiter: W) -> bool:
-        """Put a waiter behind the others; one that is there keeps its place.
+        """Append a waiter; one that is already listed keeps its position.
 
         Returns:
-            False, with nothing done, where its keys would be too many or too long.
+            False, with nothing changed, if a limit would be exceeded.
         """
         if waiter.number:
             return True
@@ -96,7 +87,7 @@ class WaitList(Generic[W]):
         return True
 
     def remove(self, waiter: W) -> None:
-        """Forget a waiter; harmless where it is in no list."""
+        """Remove a waiter if it is listed."""
         number, waiter.number = waiter.number, 0
         if self._waiters.pop(number, None) is None:
             return
@@ -111,7 +102,7 @@ class WaitList(Generic[W]):
             self._deadlines.remove((waiter.deadline_ms, number))
 
     def await_any(self, keys: Iterable[bytes], type_name: str) -> bool:
-        """Whether anybody waits for one of the keys to have something of that type."""
+        """Whether any waiter awaits this type at one of the keys."""
         by_key = self._by_key
         return any(
             waiter.type_name == type_name
@@ -121,15 +112,15 @@ class WaitList(Generic[W]):
         )
 
     def first(self, key: bytes, type_name: str, count: int) -> list[W]:
-        """Return who may try now to get something from a key.
+        """Return the waiters that may attempt to pop from a key now.
 
         Args:
-            key: Has something.
-            type_name: What kind of thing.
-            count: How many elements; those that are on their way to get one count too.
+            key: A non-empty key.
+            type_name: The key's type.
+            count: Number of elements; each attempt in flight reserves one.
 
         Returns:
-            Waiters of whom no attempt is on its way, the longest wait first.
+            Waiters without an attempt in flight, longest wait first.
         """
         chosen: list[W] = []
         for waiter in self._by_key.get(key, {}).values():
@@ -143,7 +134,7 @@ class WaitList(Generic[W]):
         return chosen
 
     def due(self, now_ms: int) -> list[W]:
-        """Return whose deadlines have come, the earliest first."""
+        """Return the waiters whose deadline has passed, earliest first."""
         return [
             self._waiters[number] for _, number in self._deadlines.irange(None, (now_ms + 1, 0))
         ]

@@ -1,10 +1,10 @@
-"""Refuses what the user of a request may not do, and takes note of it.
+"""Checks requests against the user's ACL, and records denials in the ACL log.
 
-On a node that does not lead, a refusal could come from rights that have been extended meanwhile. So
-the node asks the leader how far the log is, and judges once more by what it has applied then. Where
-no leader answers, it goes by what it knows.
+A follower may deny a request only because it has not yet applied a grant. So before it reports a
+denial, it catches up to the leader's read index and checks again. If no leader responds, the local
+ACL state decides.
 
-Owner: the dispatcher. Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _ANY_READ: Final = (int(Opcode.ACL_USERS),)
 
 
 class _Confirmation:
-    """The slot of the question how far the log is."""
+    """Completion of the read-index request that precedes the second ACL check."""
 
     __slots__ = ("_run", "_stream")
 
@@ -37,7 +37,7 @@ class _Confirmation:
     def resolve(self, _results: Sequence[object]) -> None:
         self._stream.refresh_rights()
         self._stream.judged_again = self._run.requests[0]
-        # It was certainly not carried out: it is routed anew, in its place.
+        # The request was definitely not executed; NOT_LEADER reroutes it in order.
         self._run.fail(NOT_LEADER)
 
     def fail(self, _failure: Failure) -> None:
@@ -45,17 +45,16 @@ class _Confirmation:
 
 
 class Judgement:
-    """Of all requests of a node that are in no run."""
+    """ACL checks for the requests that the dispatcher handles, outside runs."""
 
     def __init__(self, context: Context) -> None:
-        """Take the surroundings of the streams."""
         self._context = context
 
     def check(self, session: Session, arguments: list[bytes]) -> None:
-        """Let pass what the user of a request may do.
+        """Check a request against the permissions of the session's user.
 
         Raises:
-            DeniedError: He may not.
+            DeniedError: The request is not allowed.
         """
         judge = session.judge
         if judge is not None and (refusal := judge.refusal(arguments)) is not None:
@@ -64,7 +63,7 @@ class Judgement:
     def begins_again(
         self, stream: RequestStream, error: CommandError, arguments: list[bytes]
     ) -> bool:
-        """Whether a refused request comes again, because this node may have been behind."""
+        """Retry a denied request if this node's ACL state may be stale; return whether it will."""
         replica = self._context.replica
         if (
             not isinstance(error, DeniedError)
@@ -82,9 +81,9 @@ class Judgement:
         return True
 
     def note(self, stream: RequestStream, error: CommandError, context: str) -> None:
-        """Take note of a refusal on the node of the client.
+        """Record a denial in the ACL log of the client's own node.
 
-        Not of those who have not logged in yet: every client begins so, and some just try.
+        Missing authentication is not recorded: every client starts that way, and some probe.
         """
         session = stream.session
         if not isinstance(error, DeniedError) or session.is_relayed:

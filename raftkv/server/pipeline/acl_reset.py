@@ -1,11 +1,11 @@
-"""RAFT RESETUSER: whoever knows the secret of the nodes gives a user a new password.
+"""RAFT RESETUSER: resets a user's password for a caller who knows the peer secret.
 
-The way back in for an owner who has locked himself out, by `raftkv acl reset` on the machine of a
-node. The proof is made for one connection and one password, so that nobody who listens can use it
-for anything else. What comes of it is an ACL SETUSER like any other: proposed, or forwarded to the
-leader, with an audit line. It has rights of its own, and nothing else of its connection has them.
+This is the recovery path for a locked-out operator, who runs `raftkv acl reset` on a node's
+machine. The proof is bound to one connection and one password, so an eavesdropper cannot reuse it.
+The reset becomes an ordinary ACL SETUSER: proposed or forwarded to the leader, and audited. Only
+that request runs with operator permissions; the connection gains none.
 
-Owner: the service. Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from raftkv.server.ports import PeerLinks
 from raftkv.transport.peer_secret import text_of_reset
 
 _WRONG_PROOF: Final = (
-    "WRONGPASS the proof does not fit: it needs the peer secret of this node, and the challenge of "
-    "this connection"
+    "WRONGPASS invalid proof: it must be made from this node's peer secret and this connection's "
+    "challenge"
 )
-# What the user has from then on, besides the password.
+# The user's rules after a reset, besides the password.
 _RULES: Final = (b"reset", b"on", b"~*", b"&*", b"+@all")
-# In the log, where no user can have this name.
+# The name shown in logs; no real user can have it.
 _NAME: Final = b"(peer secret)"
 
 
 class Resets:
-    """All of one node."""
+    """Verifies and executes the password resets of one node."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class Resets:
         open_stream: Callable[[Client, Session], RequestStream],
         answered: Callable[[], None],
     ) -> None:
-        """Make the key of this process for its challenges; `answered` lets answers be written."""
+        """Generate this process' challenge key; `answered` triggers the flush of replies."""
         self._config = config
         self._links = links
         self._denials = denials
@@ -59,34 +59,34 @@ class Resets:
         self._key = secrets.token_bytes(32)
 
     def challenge(self, number: int) -> bytes:
-        """Return what the proof for the connection of that number has to contain."""
+        """Return the challenge that a proof from connection `number` must cover."""
         text = b"%d" % number
         return hashlib.blake2b(text, key=self._key, digest_size=32).hexdigest().encode()
 
     def check(self, number: int, name: bytes, record: bytes, proof: bytes) -> None:
-        """Let pass who knows the secret.
+        """Verify that the caller knows the peer secret.
 
         Raises:
-            CommandError: He does not, or the record is none.
+            CommandError: The proof is wrong, or `record` is not a password hash.
         """
         if not is_record(record):
             raise CommandError(
-                "ERR the password has to be a record, as `raftkv acl reset` makes it"
+                "ERR the password must be a hash in the format that `raftkv acl reset` sends"
             )
         text = text_of_reset(self.challenge(number), name, record)
         if not self._links.has_signed(text, proof):
-            # Under one name, so that nobody can fill ACL LOG this way.
+            # Always the same name, so that failed attempts cannot flood ACL LOG.
             self._denials.add(Refusal(AUTH, _NAME), user=_NAME, context="toplevel")
             raise CommandError(_WRONG_PROOF)
 
     def begin(self, name: bytes, record: bytes, origin: str, run: Run) -> None:
-        """Let the log have a user with this password who may do everything.
+        """Submit an ACL SETUSER that gives a user this password and all permissions.
 
         Args:
-            name: Of the user, who is made if he is not there.
-            record: Of the password.
-            origin: Address of the client, for the log.
-            run: Takes the answer.
+            name: User name; the user is created if necessary.
+            record: The password hash.
+            origin: The client's address, for the audit log.
+            run: Receives the reply.
         """
         session = Session(self._config)
         session.proxied = session.is_logged_in = True
@@ -99,7 +99,7 @@ class Resets:
 
 
 class _Operator:
-    """Stands for a client with one request; implements `client.Client`."""
+    """Internal client that sends the one ACL SETUSER request; implements `reply_sink.Client`."""
 
     __slots__ = ("_answered", "_parts", "_run", "origin", "writable")
 
@@ -127,7 +127,7 @@ class _Operator:
         self._answered()
 
     def messages_taken(self) -> None:
-        """Nothing is published to it."""
+        """Do nothing: this client receives no push messages."""
 
     def intake_changed(self) -> None:
-        """It has sent everything already."""
+        """Do nothing: this client has sent its only request."""

@@ -1,10 +1,10 @@
-"""ACL SETUSER: the rules are checked, and the request goes on without passwords.
+"""ACL SETUSER: validates the rules and replaces passwords with salted hashes.
 
-Each password becomes a salted hash, in the thread that checks logins. What comes of it is a request
-like any other: proposed, redirected or forwarded. So no password leaves the node of the client, or
-gets into the log. The leader checks the rules once more, by the newest users.
+Hashing runs on the login thread. The rewritten request is then routed like any other: proposed,
+redirected or forwarded. No password therefore leaves the client's node or reaches the log. The
+leader validates the rules again against the latest users.
 
-Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -30,16 +30,15 @@ _RULES_AT = 3
 
 
 class ChangesOfUsers:
-    """All of one node that are being prepared."""
+    """Prepares the ACL SETUSER requests of one node."""
 
     def __init__(self, accounts: Accounts, logins: Logins, agenda: Agenda) -> None:
-        """Start without any."""
         self._accounts = accounts
         self._logins = logins
         self._agenda = agenda
 
     def prepare(self, stream: RequestStream, words: list[bytes]) -> None:
-        """Let a request find its way once there is no password in it; what follows it waits."""
+        """Hash the request's passwords, then reroute it; later requests wait."""
         note = note_for(stream.context.observer, stream, words)
         run = AuditedRun(stream, [words], 0, note)
         stream.begin_alone(run)
@@ -59,7 +58,7 @@ class ChangesOfUsers:
             raise outcome
         else:
             run.requests = [PreparedRequest((*run.requests[0][:_RULES_AT], *outcome))]
-            # It was certainly not proposed: it is routed anew, in its place.
+            # The request was definitely not proposed; NOT_LEADER reroutes it in order.
             run.fail(NOT_LEADER)
         self._agenda.flush_soon()
 

@@ -1,10 +1,9 @@
-"""The audit trail: who changed members, users or settings, emptied the store, and the like.
+"""The audit trail of administrative commands: changes of members, users or settings, flushes.
 
-Each such request of a client of this node becomes one line of the log, with what came of it. The
-catalogue says which they are (`audited`); they are in no run, so that others cost nothing. What a
-script did is noted by the leader, which alone knows it. No password gets here.
-
-Owner: the dispatcher.
+Each such request from a client of this node produces one log event with its outcome. The command
+catalog marks them as `audited`; they never join a run, so other requests pay nothing. Commands
+called by a script are logged by the leader, the only node that knows them. Passwords are never
+logged.
 """
 
 from __future__ import annotations
@@ -30,21 +29,21 @@ from raftkv.server.clients.runs import Run
 from raftkv.server.pipeline.request_pipeline import RequestStream
 from raftkv.types import NoList
 
-_WORDS_MAX: Final = 64
-# What EXEC answers where a watched key has changed, in both versions of the protocol.
+_ARGUMENTS_MAX: Final = 64
+# Outcome of a command in the branch of KV TXN that was not taken.
 _OTHER_BRANCH: Final = "not executed: the compares decided for the other branch"
-# How the reply to KV TXN begins, for either branch.
+# Start of the KV TXN reply for each branch.
 _BRANCHES: Final = (b"*3\r\n:0\r\n", b"*3\r\n:1\r\n")
 _QUOTED: Final = re.compile(r"'(.*)'", re.DOTALL)
 _NULLS: Final = (b"*-1\r\n", b"_\r\n")
 
-# Takes what came of a request.
+# Called with a request's result.
 Note = Callable[[object], None]
 
 
 def shown(words: Sequence[bytes]) -> str:
-    """Return a request for the log, cut, and without what may be a secret."""
-    words = inside(list(words[:_WORDS_MAX]))
+    """Format a request for the log, truncated and with secrets redacted."""
+    words = inside(list(words[:_ARGUMENTS_MAX]))
     if [word.upper() for word in words[:2]] == [b"ACL", b"SETUSER"]:
         words = rules_without_secrets(words)
     else:
@@ -53,33 +52,35 @@ def shown(words: Sequence[bytes]) -> str:
 
 
 def note_for(observer: Observer, stream: RequestStream, words: Request) -> Note:
-    """Return what writes the line for a request, once it is known what came of it."""
+    """Return a callback that logs a request once its result is known."""
     session = stream.session
     if isinstance(words, AuditedRequest):
         acts = [ActInside(inner, None) for inner in words.noted]
     else:
         acts = acts_inside(inside(words)) or [ActInside(words, None)]
     actions = [(shown(act.words), act.branch) for act in acts]
-    who = _who(stream)
+    client_fields = _client_fields(stream)
 
     def note(result: object) -> None:
         if session.is_relayed:
-            return  # The node of the client does it.
+            return  # The client's own node logs it.
         for action, branch in actions:
             is_taken = branch is None or _branch_of(result) in (None, branch)
             outcome = _outcome(result) if is_taken else _OTHER_BRANCH
-            observer.event("audit", **who, action=action, result=_as_private_as(action, outcome))
+            observer.event(
+                "audit", **client_fields, action=action, result=_redact_outcome(action, outcome)
+            )
 
     return note
 
 
 def note_script(observer: Observer, act: ScriptAct) -> None:
-    """Write the line for what a script did that has taken effect."""
-    who = _who(act.asker) if isinstance(act.asker, RequestStream) else {}
-    observer.event("audit", **who, action=f"{shown(act)} (by a script)", result="OK")
+    """Log an audited command that a script executed and that has taken effect."""
+    client_fields = _client_fields(act.asker) if isinstance(act.asker, RequestStream) else {}
+    observer.event("audit", **client_fields, action=f"{shown(act)} (by a script)", result="OK")
 
 
-def _who(stream: RequestStream) -> dict[str, str]:
+def _client_fields(stream: RequestStream) -> dict[str, str]:
     session = stream.session
     return {
         "user": session.user.decode("utf-8", "backslashreplace"),
@@ -88,8 +89,8 @@ def _who(stream: RequestStream) -> dict[str, str]:
     }
 
 
-def _as_private_as(action: str, outcome: str) -> str:
-    """Keep an error from quoting a word that the action hides."""
+def _redact_outcome(action: str, outcome: str) -> str:
+    """Redact quoted arguments in an error that are redacted in the action."""
     hidden = HIDDEN.decode()
     if hidden not in action:
         return outcome
@@ -97,7 +98,7 @@ def _as_private_as(action: str, outcome: str) -> str:
 
 
 def _branch_of(result: object) -> int | None:
-    """Return which branch of KV TXN was carried out; None if neither was."""
+    """Return the branch of KV TXN that was executed; None if neither was."""
     if isinstance(result, list) and result:
         return int(result[0])
     if isinstance(result, bytes) and result.startswith(_BRANCHES):
@@ -106,7 +107,7 @@ def _branch_of(result: object) -> int | None:
 
 
 def _outcome(result: object) -> str:
-    """Return the error that a request ended with, or `OK`."""
+    """Return a request's error message, or `OK`."""
     if isinstance(result, CommandError | ErrorReply):
         return result.message
     if isinstance(result, bytes) and result.startswith(b"-"):
@@ -117,25 +118,22 @@ def _outcome(result: object) -> str:
 
 
 class AuditedRun(Run):
-    """The run of one request whose result is noted."""
+    """The run of a single request whose result goes to the audit log."""
 
     def __init__(self, stream: RequestStream, requests: list[Request], at: int, note: Note) -> None:
-        """Wait for the answer to `requests[at]`."""
         super().__init__(stream, requests, at, at + 1)
         self._note = note
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take the result."""
         self._note(results[0])
         super().resolve(results)
 
     def relay(self, replies: list[bytes]) -> None:
-        """Take the reply of another node."""
         self._note(b"".join(replies))
         super().relay(replies)
 
     def fail(self, failure: Failure) -> None:
-        """Take the reason why there is no result; a request that finds another way comes again."""
+        """Log the failure, unless the request will be rerouted."""
         if failure.reason != NOT_LEADER.reason:
             code = "NOTAPPLIED" if failure.definite else "UNKNOWN"
             self._note(CommandError(f"{code} {failure.reason}"))

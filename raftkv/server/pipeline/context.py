@@ -1,7 +1,7 @@
-"""What every stream of requests needs of its node, whoever its client is.
+"""The node-wide objects that every request pipeline needs.
 
-Plain references, made once by the service. It knows no connection, no other client and
-nothing that is built on streams: those parts get it, and are not in it.
+The service creates the context once. It refers to no connection and to nothing built on pipelines:
+those components receive the context and are not part of it.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from raftkv.server.statistics import Statistics
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """The surroundings of a stream.
+    """Dependencies shared by all pipelines of a node.
 
     Attributes:
-        replica: The store.
-        config: Settings of the node.
-        clock: Its time.
-        observer: Hears of rare events.
-        table: All commands.
-        statistics: Counters of the front-end.
-        situation: Who leads, and whether the node is about to stop.
-        agenda: Lets streams write at the end of a turn, or soon.
-        holding: Tries requests again that wait for a leader.
-        accounts: Who the clients are.
-        denials: What was refused to them.
+        replica: The replicated store.
+        config: The node's settings.
+        clock: The node's clock.
+        observer: Receives log events.
+        table: The command table.
+        statistics: The server's counters.
+        situation: Leadership and drain state of this node.
+        agenda: Schedules the flushing of replies.
+        holding: Retries requests that wait for a leader.
+        accounts: Users and their permissions.
+        denials: The ACL log.
     """
 
     replica: Replica

@@ -1,13 +1,12 @@
-"""Carries out requests that are in no run, each the way that the router chose.
+"""Executes the requests that do not join a run, along the route that `router` chose.
 
-`router` decides and this does it: asks the replica, hands a request to those who forward or
-wait, or answers. It keeps nothing: what a stream waits for is in the stream. Requests between
-MULTI and EXEC end here, too, until EXEC makes one of them.
+The dispatcher calls the replica, forwards, blocks or holds the request, or replies itself. It keeps
+no per-client state: that is in the pipeline. It also queues the requests between MULTI and EXEC.
 
-Every refusal here is definite: nothing was proposed or forwarded. What happens after a
-forward has left is decided in `forwarding`.
+Every rejection here is definite: nothing was proposed or forwarded. `forwarding` handles everything
+after a forward has been sent.
 
-Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -59,19 +58,19 @@ _SLICED = int(Kind.SLICED)
 _ALONE = int(Kind.ALONE)
 _WATCH = int(Kind.WATCH)
 _BLOCKING = int(Kind.BLOCKING)
-# What decides about everything after it is forwarded alone.
+# Commands whose result affects all later requests are forwarded alone.
 _FORWARDED_ALONE = (_WATCH, _BLOCKING)
-_NEVER_BEHIND = (_LOCAL, *_FORWARDED_ALONE)
+_NEVER_APPENDED = (_LOCAL, *_FORWARDED_ALONE)
 
 SHUTTING_DOWN_REPLY = encode_error("NOTAPPLIED shutting down")
 OVERLOADED_REPLY = encode_error(OVERLOADED)
 _QUEUED: Final = b"+QUEUED\r\n"
-_NOTHING: Final = b"*0\r\n"
-_SELECT_INSIDE: Final = "ERR SELECT inside MULTI takes only the database that is in use"
-# Carried out inside MULTI instead of being queued.
-_AT_ONCE: Final = frozenset(("multi", "discard", "watch", "quit", "reset"))
-# What a connection in RESP2 may send while it has subscriptions.
-_ALLOWED: Final = frozenset(
+_EMPTY_ARRAY: Final = b"*0\r\n"
+_SELECT_INSIDE: Final = "ERR SELECT inside MULTI must name the current database"
+# Executed immediately inside MULTI instead of being queued.
+_NOT_QUEUED: Final = frozenset(("multi", "discard", "watch", "quit", "reset"))
+# Commands that a RESP2 connection may send while it has subscriptions.
+_SUBSCRIBER_COMMANDS: Final = frozenset(
     (
         "subscribe",
         "unsubscribe",
@@ -87,8 +86,8 @@ _ALLOWED: Final = frozenset(
         "kv|progress",
     )
 )
-# One request: those that came with it, its position there, its row in the table, and what its
-# parser made of it, which is empty for a command of the server's own.
+# One request: the list it arrived in, its position there, its command spec, and the parsed command
+# (empty for a local command).
 Single = tuple[list[list[bytes]], int, CommandSpec, Command]
 
 
@@ -96,12 +95,12 @@ class Forwards(Protocol):
     """Sends requests to the leader."""
 
     def forward(self, run: Run, node: NodeId) -> bool:
-        """Send a run; False, with nothing sent, where the link takes no more."""
+        """Forward a run; return False, having sent nothing, if the link is down or full."""
         ...
 
 
 class RequestDispatcher:
-    """One for all streams of a node; implements `stream.Dispatcher`."""
+    """The dispatcher that all pipelines of a node share; implements `Dispatcher`."""
 
     def __init__(
         self,
@@ -114,15 +113,15 @@ class RequestDispatcher:
         changes_of_users: ChangesOfUsers,
         command_context: Callable[[Client], object],
     ) -> None:
-        """Know who carries out what this does not.
+        """Connect the dispatcher to the components that it delegates to.
 
         Args:
-            context: What all streams share.
-            forwards: Takes what the leader has to carry out.
-            blocked: Takes what waits for a key.
-            parting: Hears who was redirected.
-            publish: Takes the words of a PUBLISH from a transaction.
-            changes_of_users: Takes requests with passwords in them.
+            context: Dependencies shared by all pipelines.
+            forwards: Sends requests to the leader.
+            blocked: Manages clients that block on keys.
+            parting: Closes redirected clients after a leader change.
+            publish: Executes a PUBLISH that was queued in a transaction.
+            changes_of_users: Hashes the passwords in ACL SETUSER requests.
             command_context: Returns the context that a command handler receives for a client.
         """
         self._context = context
@@ -137,11 +136,11 @@ class RequestDispatcher:
         self._changes_of_users = changes_of_users
         self._command_context = command_context
         self._judgement = Judgement(context)
-        self._carriers: dict[int, Callable[[RequestStream, Single], int]] = {
-            Way.HERE: self._answer_here,
+        self._route_handlers: dict[int, Callable[[RequestStream, Single], int]] = {
+            Way.HERE: self._execute_local,
             Way.PROPOSE: self._propose,
             Way.READ: self._read,
-            Way.LOOK: self._look,
+            Way.LOOK: self._read_local,
             Way.READ_BY_INDEX: self._read_by_index,
             Way.FORWARD: self._forward,
             Way.REDIRECT: self._redirect,
@@ -155,16 +154,16 @@ class RequestDispatcher:
         }
 
     def carry_out(self, stream: RequestStream, requests: list[list[bytes]], position: int) -> int:
-        """Carry out the request at `position`; return how many are done, 0 when it waits."""
+        """Execute the request at `position`; return the number consumed, or 0 to stop."""
         if stream.replies.is_full:
             stream.wait(requests, position)
             return 0
         transaction = stream.transaction
         if transaction is not None and transaction.queue is not None:
-            return self._take_inside(stream, transaction, requests, position)
+            return self._handle_in_multi(stream, transaction, requests, position)
         arguments = requests[position]
         try:
-            spec, command = self._understand(stream, arguments)
+            spec, command = self._parse(stream, arguments)
         except UnpreparedError:
             self._changes_of_users.prepare(stream, arguments)
             stream.wait(requests, position + 1)
@@ -175,23 +174,25 @@ class RequestDispatcher:
                 return 0
             self._judgement.note(stream, error, "toplevel")
             return int(stream.refuse(error, arguments))
-        carrier = self._carriers[route(spec, stream, self._situation)]
-        return carrier(stream, (requests, position, spec, command))
+        handler = self._route_handlers[route(spec, stream, self._situation)]
+        return handler(stream, (requests, position, spec, command))
 
-    def _understand(
-        self, stream: RequestStream, arguments: list[bytes]
-    ) -> tuple[CommandSpec, Command]:
-        """Look up and parse a request; an empty command for those of the server's own.
+    def _parse(self, stream: RequestStream, arguments: list[bytes]) -> tuple[CommandSpec, Command]:
+        """Look up, authorize and parse a request; the command is empty for a local command.
 
         Raises:
-            CommandError: Redis' text for what is wrong with it.
+            CommandError: The request is invalid or not allowed.
         """
         spec = self._table.by_word.get(arguments[0])
         if spec is None or not spec.low <= len(arguments) <= spec.high:
             spec = self._table.resolve(arguments)
         session = stream.session
         self._judgement.check(session, arguments)
-        if session.is_subscribed and session.is_restricted and spec.name not in _ALLOWED:
+        if (
+            session.is_subscribed
+            and session.is_restricted
+            and spec.name not in _SUBSCRIBER_COMMANDS
+        ):
             raise CommandError(
                 f"ERR Can't execute '{spec.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / "
                 "PING / QUIT / RESET are allowed in this context"
@@ -208,10 +209,10 @@ class RequestDispatcher:
             command = as_user(command, session.user_number)
         return spec, command
 
-    # ------------------------------------------------------------ here
+    # ---------------------------------------------------- on this node
 
-    def _answer_here(self, stream: RequestStream, single: Single) -> int:
-        """Let a command of the server's own answer, and maybe change the session."""
+    def _execute_local(self, stream: RequestStream, single: Single) -> int:
+        """Run the handler of a local command, which may change the session."""
         requests, position, spec, _ = single
         arguments = requests[position]
         needs_databases = spec.name == "select" and arguments[1] != b"0"
@@ -230,7 +231,7 @@ class RequestDispatcher:
             return int(not stream.quitting)
         stream.choose_words()
         if selected is None and stream.session.selected is not None:
-            # They were read before it was known that their keys have other names.
+            # These requests were read before the key translator existed.
             requests[position + 1 :] = stream.session.selected.rename(requests[position + 1 :])
         if isinstance(value, Later):
             run = Run(stream, [arguments], 0, 1)
@@ -247,7 +248,7 @@ class RequestDispatcher:
         return int(not stream.quitting)
 
     def _propose(self, stream: RequestStream, single: Single) -> int:
-        """Let a blocking pop try, and wait if it has to; other writes are in runs."""
+        """Propose a write that cannot join a run, such as a blocking pop."""
         requests, position, spec, command = single
         spec.calls += 1
         if spec.kind == _BLOCKING:
@@ -267,7 +268,7 @@ class RequestDispatcher:
         return 1
 
     def _read(self, stream: RequestStream, single: Single) -> int:
-        """Read linearizably on the leader; nothing after it begins before the answer."""
+        """Read linearizably on the leader; later requests wait for the result."""
         requests, position, spec, command = single
         spec.calls += 1
         if spec.kind == _SLICED:
@@ -277,8 +278,8 @@ class RequestDispatcher:
             stream.wait(requests, position + 1)
         return 0
 
-    def _look(self, stream: RequestStream, single: Single) -> int:
-        """Read this node's store as it is, unless it is too old for the client."""
+    def _read_local(self, stream: RequestStream, single: Single) -> int:
+        """Read the local store, unless it is staler than the client allows."""
         requests, position, spec, command = single
         spec.calls += 1
         session, replica = stream.session, self._replica
@@ -315,16 +316,16 @@ class RequestDispatcher:
         stream.replies.add(encode_error(f"ERR '{spec.name}' cannot be proxied"))
         return 1
 
-    # ------------------------------------------------------------ elsewhere
+    # --------------------------------------------------- through the leader
 
     def _redirect(self, stream: RequestStream, single: Single) -> int:
         requests, position, _, _ = single
         leader = self._replica.leader
         assert leader is not None
-        self._answer_moved(stream, requests[position], leader)
+        self._reply_moved(stream, requests[position], leader)
         return 1
 
-    def _answer_moved(self, stream: RequestStream, arguments: list[bytes], leader: Member) -> None:
+    def _reply_moved(self, stream: RequestStream, arguments: list[bytes], leader: Member) -> None:
         places = key_places(arguments)
         slot = key_slot(client_name(arguments[places[0]])) if places else 0
         address = self._situation.addresses.of(leader, tls=stream.session.is_tls)
@@ -333,12 +334,12 @@ class RequestDispatcher:
             self._parting.redirected(stream)
 
     def _read_by_index(self, stream: RequestStream, single: Single) -> int:
-        """Let this node's store answer a stretch of reads once the leader says how far."""
+        """Serve consecutive reads locally once the leader's read index is applied."""
         requests, position, _, _ = single
         commands: list[Command] = []
         for arguments in requests[position : position + FORWARD_COMMANDS_MAX]:
             try:
-                spec, command = self._understand(stream, arguments)
+                spec, command = self._parse(stream, arguments)
             except CommandError:
                 break
             if spec.kind != _READ:
@@ -351,7 +352,7 @@ class RequestDispatcher:
         return len(commands)
 
     def _forward(self, stream: RequestStream, single: Single) -> int:
-        """Send a stretch of requests to the leader; one forward at a time keeps the order."""
+        """Forward consecutive requests to the leader; one forward at a time preserves order."""
         leader = self._replica.leader
         assert leader is not None
         requests, position, spec, command = single
@@ -369,8 +370,7 @@ class RequestDispatcher:
             stream.was_forwarded = True
             if spec.kind not in _FORWARDED_ALONE:
                 return run.end - position
-            # What a WATCH finds decides what becomes of a later EXEC, and
-            # nothing overtakes a client that waits.
+            # The result of a WATCH decides a later EXEC, and no request may overtake a blocked one.
             stream.let_nothing_pass(run)
             stream.wait(requests, position + 1)
             return 0
@@ -383,7 +383,7 @@ class RequestDispatcher:
         return 0
 
     def _forward_end(self, stream: RequestStream, requests: list[list[bytes]], first: int) -> int:
-        """Return the end of the stretch that one forward may carry."""
+        """Return the end of the consecutive requests that fit in one forward."""
         size_max = min(FORWARD_BYTES_MAX, self._limits.peer_frame_bytes_max - OVERHEAD_BYTES)
         size = 0
         position = first
@@ -393,12 +393,12 @@ class RequestDispatcher:
                 if size > size_max:
                     break
                 try:
-                    spec, _ = self._understand(stream, arguments)
+                    spec, _ = self._parse(stream, arguments)
                 except CommandError:
                     break
                 if (
                     _is_audited(spec, arguments)
-                    or spec.kind in _NEVER_BEHIND
+                    or spec.kind in _NEVER_APPENDED
                     or looks(spec, stream, leads=False)
                 ):
                     break
@@ -418,7 +418,7 @@ class RequestDispatcher:
     def _blocked_run(
         self, stream: RequestStream, arguments: list[bytes], command: Command
     ) -> BlockedRun | None:
-        """Return the slot of a request that may wait; none where it does not want to."""
+        """Return the run for a blocking request; None if this request does not block."""
         pop = blocking_pop(arguments, command)
         if pop is None:
             return None
@@ -427,27 +427,27 @@ class RequestDispatcher:
         return run
 
     def _last_id(self, key: bytes) -> bytes:
-        """Return the last id of a stream, of which this node's store knows all that was told."""
+        """Return a stream's last id; the local store has every acknowledged entry."""
         found = self._replica.read_stale((int(Opcode.XINFO), int(InfoKind.LAST), key, None, None))
         return found if isinstance(found, bytes) else b"0-0"
 
     # ------------------------------------------------------------ between MULTI and EXEC
 
-    def _take_inside(
+    def _handle_in_multi(
         self,
         stream: RequestStream,
         transaction: Transaction,
         requests: list[list[bytes]],
         position: int,
     ) -> int:
-        """Carry out a request after MULTI; count as `carry_out`."""
+        """Queue or execute a request inside MULTI; the result is that of `carry_out`."""
         arguments = requests[position]
         try:
             spec = self._table.resolve(arguments)
             self._judgement.check(stream.session, arguments)
             if spec.name == "exec":
                 return self._execute(stream, transaction, requests, position)
-            if spec.name not in _AT_ONCE:
+            if spec.name not in _NOT_QUEUED:
                 self._enqueue(stream, transaction, spec, arguments)
                 return 1
         except CommandError as error:
@@ -466,7 +466,7 @@ class RequestDispatcher:
         if spec.kind == _WATCH:
             stream.reply_error(CommandError("ERR WATCH inside MULTI is not allowed"))
             return 1
-        return self._answer_here(stream, (requests, position, spec, ()))
+        return self._execute_local(stream, (requests, position, spec, ()))
 
     def _enqueue(
         self,
@@ -475,21 +475,21 @@ class RequestDispatcher:
         spec: CommandSpec,
         arguments: list[bytes],
     ) -> None:
-        """Queue one command, unless it is clear already that EXEC will not run here.
+        """Queue one command, unless EXEC is already known to be redirected.
 
         Raises:
-            CommandError: It may not be inside a transaction, or does not fit.
+            CommandError: The command is not allowed in a transaction, or exceeds a limit.
         """
         transaction.check(spec)
         if spec.name == "select" and arguments[1] != b"%d" % stream.session.database:
-            # Whether EXEC will run is not known, so neither where the next requests belong.
+            # EXEC may or may not run, so the database of later requests would be unknown.
             stream.quit()
             raise CommandError(_SELECT_INSIDE)
         if spec.grows and self._situation.leads and self._situation.is_full:
             raise CommandError(OUT_OF_MEMORY)
         if spec.kind != _LOCAL and (leader := self._redirects_to(stream)) is not None:
             transaction.has_failed = True
-            self._answer_moved(stream, arguments, leader)
+            self._reply_moved(stream, arguments, leader)
             return
         transaction.enqueue(arguments)
         stream.replies.add(_QUEUED)
@@ -501,22 +501,22 @@ class RequestDispatcher:
         requests: list[list[bytes]],
         position: int,
     ) -> int:
-        """Make one request of the transaction and carry that out; count as `carry_out`."""
+        """Submit the transaction as one request; the result is that of `carry_out`."""
         queue, watched, has_failed = transaction.take()
         stream.choose_words()
         self._table.by_word[b"exec"].calls += 1
         if has_failed:
             stream.reply_error(CommandError(ABORTED))
         elif not queue and not watched:
-            stream.replies.add(_NOTHING)
+            stream.replies.add(_EMPTY_ARRAY)
         elif (leader := self._redirects_to(stream)) is not None:
             first = queue[0] if queue else [b"WATCH", *watched]
-            self._answer_moved(stream, first, leader)
+            self._reply_moved(stream, first, leader)
         else:
             self._table.count(queue)
             noted = [words for words in queue if self._table.resolve(words).is_audited]
             for words in filter(publishes, queue):
-                # The others are judged again as one request.
+                # The other commands are checked again as part of the combined request.
                 self._judgement.check(stream.session, words)
             if any(map(publishes, queue)):
                 if stream.announcements is None:
@@ -531,7 +531,7 @@ class RequestDispatcher:
         return 1
 
     def _redirects_to(self, stream: RequestStream) -> Member | None:
-        """Return the leader to which a request would be redirected, if there is one."""
+        """Return the leader that a request would be redirected to, if any."""
         situation = self._situation
         return None if stream.session.proxied or situation.leads else situation.leader
 
@@ -541,7 +541,7 @@ def _is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:
 
 
 def _run_of(stream: RequestStream, single: Single) -> Run:
-    """Return the slot for one request; WATCH wants to see the result itself."""
+    """Return the run for a single request; audited commands and WATCH inspect the result."""
     requests, position, spec, _ = single
     if _is_audited(spec, requests[position]):
         note = note_for(stream.context.observer, stream, requests[position])
@@ -552,7 +552,7 @@ def _run_of(stream: RequestStream, single: Single) -> Run:
 
 
 def _refuse_with(reply: bytes) -> Callable[[RequestStream, Single], int]:
-    """Return what answers a request with an error that is always the same."""
+    """Return a route handler that replies with a fixed error."""
 
     def refuse(stream: RequestStream, _: Single) -> int:
         stream.replies.add(reply)

@@ -1,13 +1,12 @@
-"""What became of forwards whose replies will not come, as this node's own log says it.
+"""Recovers the outcome of forwards whose replies were lost, from this node's own log.
 
-The leader puts a mark in front of what it carries out for another node
-(`kv.apply.forward_markers`). So when it dies, its last entries tell the other node whether they
-were committed: it applies them, and has the results; or it applies one of a later leader first, and
-they never will be. In the first case the client gets its replies, in the second its requests find
-their way anew.
+The leader logs a marker before the commands that it executes for another node
+(`kv.apply.forward_markers`). If the leader then fails, the forwarding node learns the outcome from
+the log. Either it applies the marked commands and replies with their results, or it first applies
+an entry of a later term, in which case they will never commit and are rerouted.
 
-Without an answer by the deadline, or where a snapshot came instead of the log, the outcome stays
-unknown. Owner: `forwarding`. Tests: tests/unit/server/pipeline/test_forwarding.py.
+The outcome stays unknown if the deadline passes first, or if a snapshot replaced that part of the
+log.
 """
 
 from __future__ import annotations
@@ -23,37 +22,35 @@ from raftkv.types import Term
 
 
 class MarkedSlot:
-    """The slot of commands behind a mark, on the node that leads."""
+    """The leader's completion for marked commands; strips the marker's result."""
 
     __slots__ = ("_slot", "asker")
 
     def __init__(self, slot: Slot) -> None:
-        """Stand for the slot of the commands."""
         self._slot = slot
         self.asker = getattr(slot, "asker", slot)
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take one result a command, and that of the mark."""
         self._slot.resolve(results[1:])
 
     def fail(self, failure: Failure) -> None:
-        """Take the reason why there are none."""
         self._slot.fail(failure)
 
 
 def propose_marked(
     replica: Replica, term: int, mark: bytes, count: int, commands: Sequence[Command], slot: Slot
 ) -> None:
-    """Propose commands behind a mark.
+    """Propose commands, preceded by a forward marker.
 
     Args:
-        replica: Of this node.
-        term: In which the sender expects them. Once it has seen a later one, it sends them anew.
-        mark: Names the forward.
-        count: How many requests it has. The log has no results of those that are refused here, by
-            the rights of their user for example; the mark says so.
-        commands: What to propose.
-        slot: Takes their results.
+        replica: This node's replica.
+        term: The only term in which they may be proposed. The sender resends them once it has seen
+            a later one.
+        mark: Identifies the forward.
+        count: Number of requests in the forward. Requests rejected here, for example by the ACL
+            check, have no result in the log; the marker then flags the forward as partial.
+        commands: The commands to propose.
+        slot: Receives their results.
     """
     if replica.term != term:
         slot.fail(DISCARDED)
@@ -64,44 +61,38 @@ def propose_marked(
 
 
 class Sent:
-    """One forward, as the log knows it.
+    """A forward whose marker may appear in the log.
 
     Attributes:
-        number: Of the forward.
+        number: The forward's number.
         run: Its requests.
-        term: That in which the leader carries them out, or nobody.
-        results: What the log says; None before it does.
+        term: The only term in which the leader may execute them.
+        results: The results found in the log; None until the marker is applied.
     """
 
     __slots__ = ("_store", "number", "results", "run", "term")
 
     def __init__(self, replica: Replica, number: int, run: Run) -> None:
-        """Remember when it was sent."""
         self.number = number
         self.run = run
         self.term: Term = replica.term
         self.results: Sequence[object] | None = None
-        # A snapshot makes another one; what is in it was not applied one by one.
+        # Installing a snapshot replaces the store, and skips the entries that it covers.
         self._store = replica.store
 
     def is_seen_by(self, replica: Replica) -> bool:
-        """Whether the node has applied everything since then."""
+        """Whether the node has applied every entry itself since the forward was sent."""
         return replica.store is self._store
 
 
 class LostForwards:
-    """Those that wait for the log."""
+    """Forwards that wait for the log to reveal their outcome."""
 
     def __init__(self, replica: Replica, give_up: Callable[[Run], None]) -> None:
-        """Wait for none.
-
-        Args:
-            replica: Of this node.
-            give_up: Answers a run whose outcome stays unknown.
-        """
+        """Keep `give_up`, which replies to a run whose outcome stays unknown."""
         self._replica = replica
         self._give_up = give_up
-        # Also those whose replies may still come.
+        # Includes forwards whose replies may still arrive.
         self._sent: dict[bytes, Sent] = {}
         self._lost: dict[bytes, Sent] = {}
 
@@ -109,16 +100,16 @@ class LostForwards:
         return bool(self._lost)
 
     def expect(self, number: int, run: Run) -> None:
-        """Begin to look for the mark of a forward that leaves."""
+        """Start watching for the marker of an outgoing forward."""
         name = name_of(self._replica.node_id, number)
         self._sent[name] = Sent(self._replica, number, run)
 
     def answered(self, number: int) -> None:
-        """Its replies have come."""
+        """Stop watching for a forward's marker."""
         self._sent.pop(name_of(self._replica.node_id, number), None)
 
     def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Take what an entry says of the forwards of all nodes."""
+        """Record the results of this node's forwards among an applied entry's markers."""
         for name in marks:
             sent = self._sent.get(name.removesuffix(PART))
             if sent is None:
@@ -126,12 +117,12 @@ class LostForwards:
             if name.endswith(PART):
                 sent.results = ()
             else:
-                # The very object: a client may have stored the same bytes.
+                # Compare by identity: a client may have stored the same bytes.
                 first = next(place for place, one in enumerate(results, 1) if one is name)
                 sent.results = results[first : first + sent.run.end - sent.run.first]
 
     def lose(self, number: int) -> bool:
-        """Wait for the log to say what became of a forward; False where it cannot."""
+        """Leave a forward's outcome to the log; return False if the forward has no marker."""
         name = name_of(self._replica.node_id, number)
         sent = self._sent.get(name)
         if sent is None:
@@ -140,7 +131,7 @@ class LostForwards:
         return True
 
     def settle(self, now_ms: int, timeout_ms: int) -> None:
-        """Answer those of which the log has said enough."""
+        """Complete the lost forwards whose outcome is now known, or whose deadline has passed."""
         for name, sent in list(self._lost.items()):
             run = sent.run
             is_late = now_ms >= run.arrived_ms + timeout_ms
@@ -154,18 +145,18 @@ class LostForwards:
                 else:
                     self._give_up(run)
             elif is_over and sent.is_seen_by(self._replica):
-                # Who leads is known, so that nobody has to wait for news.
+                # The new leader is known, so reroute at once instead of holding the run.
                 run.forwarded = False
                 run.fail(NOT_LEADER)
             else:
                 self._give_up(run)
 
     def _are_whole(self, sent: Sent) -> bool:
-        """Whether the client can be given these results as they are."""
+        """Whether the results in the log are complete enough to send to the client."""
         run, results = sent.run, sent.results
         assert results is not None
         if len(results) < run.end - run.first:
-            return False  # They were in several entries, or are not in the log.
+            return False  # They span several entries, or some are not in the log.
         return not any(
             type(one) is ErrorReply and one.message == NOT_KEPT.message for one in results
         )

@@ -1,18 +1,20 @@
-"""Forwards: requests of a client of one node, carried out by the leader.
+"""Forwarding: the leader executes requests on behalf of another node's client.
 
-`Forwarder` sends stretches of requests over the peer link (frame kinds 16 and
-17), once, over one hop, and relays the leader's encoded replies. On the leader they run
-through a stream like those of its own clients, whose client is a `RelayedClient`.
+A forward is a group of consecutive requests. `Forwarder` sends it over the peer link (frame kinds
+16 and 17), once and over one hop, and relays the leader's encoded replies. The leader runs the
+requests through an ordinary pipeline whose client is a `RelayedClient`.
 
-What waits for a key waits on the leader, until the client's node cancels it with a
-forward of the same number and without requests, or the link is lost.
+A blocking command waits on the leader until the link is lost or the client's node cancels it, by
+sending an empty forward with the same number.
 
-A forward ends in exactly one way: replies; refused by a node that does not lead
-(definite, routed again); or lost with the link or its deadline, which is
-`UNKNOWN` for its writes and definite for its reads. It is never sent again once
-its outcome is uncertain. Bodies: docs/reference/forwards.md.
+A forward ends in exactly one of three ways:
+* It is answered.
+* It is rejected by a node that is not the leader. That is definite, and it is rerouted.
+* It is lost with the link or times out. That is `UNKNOWN` for writes and definite for reads.
 
-Called only on the thread that owns the state.
+A forward is never resent once its outcome is uncertain. Frame bodies: docs/reference/forwards.md.
+
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -47,29 +49,29 @@ PEER_FORWARD_REPLY = 17
 # Body of a forward: version, RESP version of the replies, the client's database or 0
 # (see `_head`), a zero byte, forward number; then the requests as RESP arrays of bulk strings.
 _FORWARD = struct.Struct("<BBBxQ")
-# In front of the requests in version 2: the number of their user, or `_NOBODY` where none has
-# logged in, and the term in which they may be carried out.
+# Precedes the requests in version 2: the user's number (`_ANONYMOUS` if the client has not logged
+# in) and the only term in which they may be executed.
 _ORIGIN = struct.Struct("<QQ")
-_NOBODY = (1 << 64) - 1
-# Body of a reply: version, outcome, 1 when more frames of it follow, a zero byte,
-# forward number; then a piece of the replies.
+_ANONYMOUS = (1 << 64) - 1
+# Body of a reply: version, outcome, 1 if more frames follow, a zero byte, forward number; then a
+# piece of the replies.
 _REPLY = struct.Struct("<BBBxQ")
 _VERSION = 1
 _WITH_ORIGIN = 2
 
 _ANSWERED = 0
-_REFUSED = 1  # nothing was carried out: that node does not lead
-_ANSWERED_UNKNOWN = 2  # as _ANSWERED, and one of the replies is UNKNOWN
-_TOO_LARGE = 3  # carried out, but the replies exceed REPLIES_BYTES_MAX
+_REFUSED = 1  # nothing was executed: the receiver is not the leader
+_ANSWERED_UNKNOWN = 2  # like _ANSWERED, but one of the replies is UNKNOWN
+_TOO_LARGE = 3  # executed, but the replies exceed REPLIES_BYTES_MAX
 
-# Limit: one forward of several requests carries at most this much, so that the peer
-# link, which the log needs too, is never held up by one client.
+# Limits for a forward of several requests, so that one client cannot hold up the peer link, which
+# also carries the log.
 FORWARD_COMMANDS_MAX = 64
 FORWARD_BYTES_MAX = 1024 * 1024
 REPLY_PIECE_BYTES = 1024 * 1024
 REPLIES_BYTES_MAX = 16 * 1024 * 1024
-# Limit: requests on their way to one node; a quarter of the peer queue, so that
-# forwards never close the link that the log needs.
+# Limit: forwards in flight to one node use at most a quarter of the peer queue, so that they never
+# overflow it and close the link.
 _QUEUE_SHARE = 4
 _WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
 _TOO_LARGE_REASON = "reply too large to be proxied"
@@ -80,17 +82,17 @@ _TOO_MANY_ARGUMENTS = Failure(
     definite=True,
 )
 _LINK_LOST = "link to the leader lost"
-# What a leader answers that has stepped down with the commands on their way.
+# The reply of a leader that stepped down while the commands were in flight.
 _DEPOSED = encode_error(f"UNKNOWN {LEADERSHIP_LOST.reason}")
 
 
 def forward_bytes(request: Sequence[bytes]) -> int:
-    """Return how much of a forward a request takes, at most."""
+    """Return an upper bound on a request's size in a forward."""
     return sum(map(len, request)) + ARGUMENT_OVERHEAD_BYTES * len(request)
 
 
 class _Forward:
-    """One forward whose replies are awaited."""
+    """A forward that awaits its replies."""
 
     __slots__ = ("deadline_ms", "node", "pieces", "run", "size")
 
@@ -103,10 +105,10 @@ class _Forward:
 
 
 class Forwarder:
-    """Both ends of forwarding on one node.
+    """Sends forwards to the leader, and executes those of other nodes.
 
     Attributes:
-        pending_bytes: Forwards on their way, by node.
+        pending_bytes: Size of the forwards in flight, by destination node.
     """
 
     def __init__(
@@ -115,36 +117,35 @@ class Forwarder:
         network: Network,
         open_stream: Callable[[Client, Session], RequestStream],
     ) -> None:
-        """Start with no forward on its way; links count as up until reported down.
+        """Create the forwarder; links count as up until they are reported down.
 
         Args:
-            context: What all streams share.
+            context: Dependencies shared by all pipelines.
             network: Carries the frames.
-            open_stream: Makes a stream for the requests of another node's client.
+            open_stream: Creates a pipeline for the requests of another node's client.
         """
         self._context = context
         self._network = network
         self._open_stream = open_stream
-        # Above all numbers of earlier processes on this node.
+        # Greater than any number used by an earlier process on this node.
         self._number = context.clock.wall_ms() << 20
         self._forwards: dict[int, _Forward] = {}
-        # What is being carried out here for other nodes, by node and number.
+        # Forwards that this node is executing, by origin node and number.
         self._relayed: dict[tuple[NodeId, int], RelayedClient] = {}
-        # Forwards that came before this node, which leads, had applied its log.
+        # Forwards received after this node became leader, but before it had applied its log.
         self._early: list[tuple[NodeId, bytes]] = []
         self._busy_ms = 0
         self._down: set[NodeId] = set()
         self.pending_bytes: dict[NodeId, int] = {}
         self.lost = LostForwards(context.replica, lambda run: self._give_up(run, _LINK_LOST))
 
-    # ------------------------------------------------------------ origin
+    # ----------------------------------------------------------- sending
 
     def forward(self, run: Run, node: NodeId) -> bool:
         """Send a run to the leader.
 
         Returns:
-            False, with nothing sent, when the link is down or already carries
-            as much as it may.
+            False, with nothing sent, if the link is down or full.
         """
         context = self._context
         size = sum(map(forward_bytes, run.requests[run.first : run.end]))
@@ -172,7 +173,7 @@ class Forwarder:
         return True
 
     def _is_too_long_for_older(self, run: Run) -> bool:
-        """Whether a request has more arguments than a leader of 0.2.0 takes by default."""
+        """Whether a request has more arguments than a 0.2.0 leader accepts by default."""
         context = self._context
         return (
             context.replica.store.level < cluster_version.VERSION_4
@@ -181,36 +182,36 @@ class Forwarder:
         )
 
     def _head(self, run: Run) -> list[bytes]:
-        """Return what stands in front of the requests of a run.
+        """Return the header of a run's forward.
 
-        Members of versions that know no users take the first form only. While there are some,
-        there is one user, and the node of the client alone judges him.
+        Members that predate ACL users accept only version 1. While such members may exist there is
+        only one user, and only the client's node checks permissions.
 
-        From level 4 on, the leader is told the database, and removes prefixes from the results.
-        Before that it may be unable to, so this node does.
+        From cluster version 4 on, the header names the database, and the leader removes key
+        prefixes from the results. An older leader may be unable to, so this node does it instead.
         """
         if self._has_older():
             return [_FORWARD.pack(_VERSION, run.protocol, 0, self._number)]
         session = run.asker.session
-        user = session.user_number if session.is_logged_in else _NOBODY
+        user = session.user_number if session.is_logged_in else _ANONYMOUS
         run.has_stored_names = self._context.replica.store.level < cluster_version.VERSION_4
         database = 0 if run.has_stored_names else run.database
         head = _FORWARD.pack(_WITH_ORIGIN, run.protocol, database, self._number)
         return [head, _ORIGIN.pack(user, self._context.replica.term)]
 
     def _has_older(self) -> bool:
-        """Whether there may be members of versions before 0.2.0."""
+        """Whether some members may be older than 0.2.0."""
         return self._context.replica.store.level < cluster_version.SAID
 
     def _deadline_ms(self, run: Run) -> int:
-        """Return when a forward is given up; 0 for one that waits until its link is lost."""
+        """Return a forward's deadline; 0 if it waits until the link is lost."""
         end_ms = run.arrived_ms + self._context.config.timing.request_timeout_ms
         if not isinstance(run, BlockedRun):
             return end_ms
         return end_ms + run.pop.timeout_ms if run.pop.timeout_ms else 0
 
     def cancel(self, run: Run) -> None:
-        """Tell the leader that nobody waits any longer for what a run would pop."""
+        """Cancel a forwarded blocking command on the leader."""
         for number, forward in self._forwards.items():
             if forward.run is run:
                 body = _FORWARD.pack(_VERSION, run.protocol, 0, number)
@@ -219,11 +220,11 @@ class Forwarder:
                 break
 
     def peer_up(self, node: NodeId) -> None:
-        """Forwards to a node may be sent."""
+        """Allow forwards to a node."""
         self._down.discard(node)
 
     def peer_down(self, node: NodeId) -> None:
-        """The link is gone: what was on its way may or may not have been carried out."""
+        """Handle a lost link: forwards in flight may or may not have been executed."""
         self._down.add(node)
         for number, forward in list(self._forwards.items()):
             if forward.node == node:
@@ -235,10 +236,10 @@ class Forwarder:
         self._context.agenda.end_turn()
 
     def expire(self, now_ms: int) -> None:
-        """Give up forwards whose deadline has come; the time of long commands does not count."""
+        """Time out overdue forwards; time spent in long commands does not count."""
         busy_ms = self._context.replica.busy_ms
         paused_ms, self._busy_ms = busy_ms - self._busy_ms, busy_ms
-        # In no order of their deadlines: what has waited for a leader has less time left.
+        # Deadlines are not in order: a forward that waited for a leader has less time left.
         for number, forward in list(self._forwards.items()):
             if forward.deadline_ms:
                 forward.deadline_ms += paused_ms
@@ -253,16 +254,16 @@ class Forwarder:
         return forward
 
     def settle(self) -> None:
-        """Answer lost forwards of which the log has said what became of them."""
+        """Complete the lost forwards whose outcome the log has revealed."""
         context = self._context
         self.lost.settle(context.clock.now_ms(), context.config.timing.request_timeout_ms)
 
     def _lose(self, number: int, reason: str) -> None:
-        """Answer a forward whose replies will not come."""
+        """Handle a forward whose replies will not arrive."""
         run = self._finish(number).run
         if isinstance(run, BlockedRun) and reason != _TOO_LARGE_REASON:
-            # As when the one Redis dies that a client waits at: it may have lost an element,
-            # and its library connects again. An error reply would end most workers.
+            # Disconnect, as if a single Redis server had crashed: the client may have lost an
+            # element, and its library reconnects. An error reply would terminate most workers.
             run.drop()
             run.asker.quit()
             return
@@ -272,7 +273,7 @@ class Forwarder:
         self._give_up(run, reason)
 
     def _give_up(self, run: Run, reason: str) -> None:
-        """Say that nobody knows what became of the writes of a run."""
+        """Reply UNKNOWN to a run's writes and NOTAPPLIED to its reads."""
         replies: list[bytes] = []
         for request in run.requests[run.first : run.end]:
             spec = self._context.table.find(request)
@@ -283,10 +284,10 @@ class Forwarder:
                 replies.append(encode_error(f"NOTAPPLIED {reason}"))
         run.relay(replies)
 
-    # ------------------------------------------------------------ both
+    # ------------------------------------------------------- receiving
 
     def received(self, node: NodeId, kind: int, body: bytes | memoryview) -> None:
-        """Take a frame of kind 16 or 17 from a peer; malformed ones are reported and dropped."""
+        """Handle a peer's frame of kind 16 or 17; a malformed one is logged and dropped."""
         try:
             if kind == PEER_FORWARD:
                 self._carry_out(node, bytes(body))
@@ -298,10 +299,10 @@ class Forwarder:
     def _take_reply(self, node: NodeId, body: bytes) -> None:
         version, outcome, more, number = _REPLY.unpack_from(body)
         if version != _VERSION:
-            raise ValueError(f"version {version} of a forward's reply")
+            raise ValueError(f"unsupported forward reply version {version}")
         forward = self._forwards.get(number)
         if forward is None or forward.node != node:
-            return  # Its deadline was earlier.
+            return  # The forward has already timed out.
         forward.pieces.append(body[_REPLY.size :])
         if more:
             return
@@ -315,7 +316,7 @@ class Forwarder:
             and any(_DEPOSED in piece for piece in forward.pieces)
             and self.lost.lose(number)
         ):
-            # A leader that was deposed does not know; the log will.
+            # A deposed leader does not know the outcome, but the log will show it.
             self._finish(number)
         else:
             self.lost.answered(number)
@@ -325,10 +326,10 @@ class Forwarder:
             run.relay(forward.pieces)
         self._context.agenda.end_turn()
 
-    # ------------------------------------------------------------ leader
+    # ------------------------------------------- executing on the leader
 
     def take_early(self) -> None:
-        """Carry out what came before this node was ready to lead, or refuse it."""
+        """Execute or reject the forwards that arrived while this node was catching up."""
         early, self._early = self._early, []
         for node, body in early:
             self.received(node, PEER_FORWARD, body)
@@ -339,9 +340,9 @@ class Forwarder:
             return
         version, protocol, database, number = _FORWARD.unpack_from(body)
         if version not in (_VERSION, _WITH_ORIGIN) or protocol not in (2, 3):
-            raise ValueError(f"version {version} of a forward, protocol {protocol}")
+            raise ValueError(f"unsupported forward version {version} or RESP version {protocol}")
         if database >= DATABASES:
-            raise ValueError(f"database {database} in a forward")
+            raise ValueError(f"forward database must be below {DATABASES}, got {database}")
         if len(body) == _FORWARD.size:
             self._cancelled(node, number)
             return
@@ -350,19 +351,19 @@ class Forwarder:
         session = relayed_session(config, protocol)
         session.database = database
         accounts = self._context.accounts
-        user_number, term, mark = _NOBODY, 0, b""
+        user_number, term, mark = _ANONYMOUS, 0, b""
         if version == _WITH_ORIGIN:
             user_number, term = _ORIGIN.unpack_from(body, start)
             start += _ORIGIN.size
             mark = name_of(node, number)
-        if user_number != _NOBODY:
+        if user_number != _ANONYMOUS:
             accounts.log_in(session, accounts.name_of(user_number) or b"", user_number)
         elif self._context.replica.store.level < cluster_version.SAID:
             accounts.log_in(session, DEFAULT, 0)
         elif accounts.is_open:
             accounts.admit(session)
         else:
-            # The node that sends it has not heard yet that a password is needed.
+            # The sender does not know yet that a password is required.
             self.reply(node, number, _REFUSED, ())
             return
         limits = config.limits
@@ -372,10 +373,11 @@ class Forwarder:
         )
         requests = parser.parse(body[start:])
         if parser.error is not None or not requests:
-            raise ValueError(parser.error or "a forward without requests")
+            raise ValueError(parser.error or "forward contains no complete request")
         self._context.statistics.forwards_received += 1
         if not self._context.situation.leads or (mark and term != self._context.replica.term):
-            # Once the sender has applied an entry of a later term, nothing of this one may follow.
+            # The sender reroutes a forward once it applies an entry of a later term, so the forward
+            # must not execute in any other term.
             self.reply(node, number, _REFUSED, ())
             return
         client = RelayedClient(self, node, number, len(requests))
@@ -394,7 +396,7 @@ class Forwarder:
             self._context.agenda.end_turn()
 
     def forget(self, node: NodeId, number: int) -> None:
-        """Nothing is carried out here any more for a forward of another node."""
+        """Stop tracking another node's forward."""
         self._relayed.pop((node, number), None)
 
     def reply(self, node: NodeId, number: int, outcome: int, parts: Sequence[bytes]) -> None:
@@ -415,10 +417,10 @@ class Forwarder:
 
 
 class RelayedClient:
-    """A client of another node, on the node that leads; implements `client.Client`.
+    """The leader's stand-in for another node's client; implements `reply_sink.Client`.
 
     Attributes:
-        writable: It always takes its replies.
+        writable: Always true.
     """
 
     __slots__ = (
@@ -433,7 +435,7 @@ class RelayedClient:
     )
 
     def __init__(self, forwarder: Forwarder, node: NodeId, number: int, count: int) -> None:
-        """Reply to `node` under `number`, once `count` requests are answered."""
+        """Collect the replies to the `count` requests of forward `number` from `node`."""
         self.writable = True
         self._forwarder = forwarder
         self._node = node
@@ -441,11 +443,11 @@ class RelayedClient:
         self._count = count
         self._parts: list[bytes] = []
         self._size = 0
-        # Until the end; after that the two must not keep each other in memory.
+        # Cleared at the end, to break the reference cycle with the pipeline.
         self._stream: RequestStream | None = None
 
     def carry_out(self, stream: RequestStream, requests: list[list[bytes]]) -> None:
-        """Run the requests; the reply leaves when the last one is answered."""
+        """Execute the requests; the replies are sent when the last one finishes."""
         self._stream = stream
         stream.ending = True
         stream.take(requests)
@@ -453,21 +455,21 @@ class RelayedClient:
             stream.flush()
 
     def stop_waiting(self) -> None:
-        """Nobody is there any more for what a blocking pop may still find."""
+        """Cancel a pending blocking command, because its client is gone."""
         if self._stream is not None and self._stream.blocked is not None:
             self._stream.quit()
 
     @property
     def origin(self) -> str:
-        """Name of the node that forwarded, for the log."""
+        """Name of the forwarding node, for the log."""
         return self._node
 
     def describe(self) -> bytes:
-        """The node that it is connected to knows it."""
+        """Return the forwarding node's name; only that node knows the client."""
         return self._node.encode()
 
     def send(self, parts: Sequence[bytes]) -> None:
-        """Collect replies, unless they are too much for one forward."""
+        """Collect replies, or discard them if they exceed `REPLIES_BYTES_MAX`."""
         self._size += sum(map(len, parts))
         if self._size > REPLIES_BYTES_MAX:
             self._parts = []
@@ -482,24 +484,24 @@ class RelayedClient:
         if self._size > REPLIES_BYTES_MAX:
             outcome = _TOO_LARGE
         elif self._is_refused():
-            # Nothing was carried out: that node may find another way for all of it.
+            # Nothing was executed, so the sender may reroute the whole forward.
             outcome, self._parts = _REFUSED, []
         else:
             outcome = _ANSWERED_UNKNOWN if stream.replies.has_unknown else _ANSWERED
         self._forwarder.reply(self._node, self._number, outcome, self._parts)
 
     def _is_refused(self) -> bool:
-        """Whether every single reply says that this node does not lead."""
+        """Whether every reply says that this node is not the leader."""
         refusals = NOT_LEADER_REPLY * self._count
         return self._size == len(refusals) and b"".join(self._parts) == refusals
 
     def fail(self) -> None:
-        """Let the other node wait in vain: what became of the requests is unknown."""
+        """Send no reply, so that the sender times out: the outcome is unknown."""
         self._stream = None
         self._forwarder.forget(self._node, self._number)
 
     def messages_taken(self) -> None:
-        """Nothing is published to it."""
+        """Do nothing: this client receives no push messages."""
 
     def intake_changed(self) -> None:
-        """It has sent everything already."""
+        """Do nothing: this client has sent all its requests."""

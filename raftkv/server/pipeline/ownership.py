@@ -1,10 +1,8 @@
-"""Adds the user to commands whose permission depends on the state at their place in the log.
+"""Adds the user to commands whose permission depends on the state at their log position.
 
-A session belongs to the user who opened it, and revoking a lease needs write permission on the
-keys that it has at that moment. The store decides both, from level 4 on; the leader only says who
-asks. The layouts are in `kv.apply.exactly_once` and `kv.commands.leases`.
-
-Pure. Caller: `stream`. Tests: tests/unit/server/pipeline/test_ownership.py.
+A session belongs to the user who opened it, and revoking a lease requires write permission on the
+keys attached to it at that moment. From cluster version 4 on, the store checks both; the leader
+only names the user. The layouts are in `kv.apply.exactly_once` and `kv.commands.leases`.
 """
 
 from __future__ import annotations
@@ -24,12 +22,12 @@ _REVOKE: Final = int(Opcode.LEASE_REVOKE)
 _FOR_THE_OWNER: Final = frozenset(
     map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_KEEPALIVE, Opcode.SESSION_CLOSE))
 )
-# Fields of each condition of a transaction.
+# Number of fields per condition, by transaction opcode.
 _CONDITION_FIELDS: Final = {int(Opcode.EXEC): 2, int(Opcode.TXN): 4}
 
 
 def on_behalf_of(session: Session, command: Command) -> Command:
-    """Return a client's command as it goes into the log."""
+    """Return a client's command in the form in which it is logged."""
     opcode, user = command[0], session.user_number
     if opcode == _OPEN:
         return (*command, user)

@@ -1,9 +1,7 @@
-"""Removes database prefixes from the keys in the answers to a run.
+"""Removes database prefixes from the keys in a run's results.
 
-Results are converted before they are encoded, by the node that encodes them. Only during an
-upgrade to level 4 does a leader send encoded replies with prefixes, which are taken apart here.
-
-Pure. Caller: `stream`. Tests: tests/unit/server/clients/test_database_isolation.py.
+The node that encodes the results converts them first. Only during an upgrade to cluster version 4
+does a leader send encoded replies with prefixes; those are decoded and converted here.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from raftkv.server.clients.runs import Run
 
 
 def remove_prefixes(run: Run, level: int) -> None:
-    """Convert the results or replies of a finished run of database 1 to 15, at this level."""
+    """Convert the results or replies of a finished run in database 1 to 15."""
     if run.results is not None:
         if may_hold_keys(run.results):
             run.results = [
@@ -48,19 +46,19 @@ def _converted(words: list[bytes], result: Any, database: int, level: int) -> An
 
 
 class _Aggregate(list[Any]):
-    """A decoded array, set or map, with the byte that says which."""
+    """A decoded array, set or map, with its RESP type byte."""
 
     kind = b"*"
 
 
 class _Encoded(bytes):
-    """A value that is left as it was encoded."""
+    """A value that is kept in its encoded form."""
 
     __slots__ = ()
 
 
 def _decoded(data: bytes, position: int) -> tuple[Any, int]:
-    """Decode a value such that `_encoded` gives its bytes again; return it and its end."""
+    """Decode a value so that `_encoded` restores its bytes; return it and its end position."""
     end = data.index(b"\r\n", position)
     kind, line = data[position : position + 1], data[position + 1 : end]
     end += 2

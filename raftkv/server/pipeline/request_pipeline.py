@@ -1,19 +1,19 @@
-"""One stream of requests and its replies, in order: the hot path of the server.
+"""One client's request pipeline: the hot path of the server.
 
-Whole requests go in; replies come out in the same order, although some are
-answered at once, some by the replica later, and some by another node. Nothing
-exists per command but its tuple: consecutive reads, and consecutive writes with
-the reads among them, form one `Run`, which is one call of the replica and one
-slot. A request that is in no run is for `dispatch`. What must wait (for an earlier
-read, for a leader, for room) stays in the backlog, in order.
+Complete requests go in, and replies come out in the same order, whether they are produced
+immediately, later by the replica, or by another node. The only per-command object is the command
+tuple. Consecutive reads, or consecutive writes with the reads among them, form one `Run`, which
+needs one replica call and one completion. All other requests go to `dispatch`. Requests that must
+wait (for an earlier read, a leader or buffer space) stay in the backlog, in order.
 
-Invariants: commands take effect in the order sent. A write is proposed only
-when no read of this stream is unanswered; a read after an unapplied write goes
-through the log with it. Every request gets exactly one reply, or the stream
-ends. After an UNKNOWN reply nothing more is executed, and the stream ends.
+Invariants:
+* Commands take effect in the order sent. A write is proposed only when no read of this pipeline is
+  pending; a read after an unapplied write goes through the log with it.
+* Every request gets exactly one reply, or the pipeline ends.
+* After an UNKNOWN reply nothing more is executed, and the pipeline ends.
 
-Knows no socket: its `Client` is a connection, or a node that sent the requests of a
-client of its own. Called only on the thread that owns the state.
+The pipeline does no I/O: its `Client` is a connection, or a node that forwarded the requests. Runs
+only on the state thread.
 """
 
 from __future__ import annotations
@@ -38,63 +38,62 @@ from raftkv.server.pipeline.context import Context
 from raftkv.server.pipeline.ownership import on_behalf_of
 from raftkv.server.pipeline.reply_keys import remove_prefixes
 
-# A page in a browser can send requests to this port, each line of which would be carried out
-# as a command. Redis ends such a connection here, too.
-_OF_HTTP = (b"post", b"host:")
+# A web page can send an HTTP request to this port, and each line would be executed as a command.
+# Like Redis, close the connection on these names.
+_HTTP_NAMES = (b"post", b"host:")
 _READ = int(Kind.READ)
 _WRITE = int(Kind.WRITE)
-# The words of a stream of which no request may be in a run.
-_NO_WORDS: Final[dict[bytes, CommandSpec]] = {}
+# The lookup table of a pipeline whose requests may not join runs.
+_NO_SPECS: Final[dict[bytes, CommandSpec]] = {}
 
-# The groups of the KV commands, some of which need their user in the log.
+# Command groups in which some commands need their user recorded in the log.
 _KV_GROUPS: Final = frozenset(("kv", "sessions"))
-_HOLDERS: Final = frozenset(("kv|exec", "kv|once", "kv|eval", "kv|eval_ro"))
+_SCRIPT_CONTAINERS: Final = frozenset(("kv|exec", "kv|once", "kv|eval", "kv|eval_ro"))
 
-# Reads in front of a write that arrived in the same chunk go through the log
-# with it instead of holding it up for a round; more of them are worth the round.
+# Up to this many reads before a write in the same input go through the log with it, instead of
+# delaying it by a read round. For more reads, the round is cheaper.
 _READS_LOGGED_MAX = 64
 
 EARLIER_UNKNOWN_REPLY = encode_error("NOTAPPLIED earlier command unknown")
 
 
 def _holds_scripts(spec: CommandSpec) -> bool:
-    """Whether a request may be or hold a script, which has to know its user."""
-    return spec.group == "scripting" or spec.name in _HOLDERS
+    """Whether a request may be or contain a script, which needs to know its user."""
+    return spec.group == "scripting" or spec.name in _SCRIPT_CONTAINERS
 
 
 class Dispatcher(Protocol):
-    """Carries out what is in no run; `dispatch` has the real one."""
+    """Executes the requests that do not join a run; implemented in `dispatch`."""
 
     def carry_out(self, stream: RequestStream, requests: list[list[bytes]], position: int) -> int:
-        """Carry out the request at `position`; return how many are done, 0 when it waits."""
+        """Execute the request at `position`; return the number consumed, or 0 to stop."""
         ...
 
 
 class RequestStream:
-    """Requests of one client in, their replies out, in order.
+    """Executes one client's requests and writes their replies in order.
 
     Attributes:
-        client: Gets the replies.
-        session: What the client has set.
-        transaction: What it has queued and watches; None where another node knows.
-        replies: Those that are not written yet.
-        context: What all streams of this node share.
-        clock: The node's.
-        ending: No more input is read; ends when all that was read is answered.
-        quitting: Requests not yet carried out are dropped; ends when the others
-            are answered.
-        farewell: Reply that comes after those to all requests taken so far, before the end.
-        is_stopped: The backlog waits for an answer of this stream, or for a leader.
-        is_held: The backlog waits for a leader; `holding` tries again.
-        is_patient: It may do so; else what has no way is refused.
-        waiting_since_ms: Clock time from which the deadline of requests in the backlog
-            counts that have been on their way before; 0 when there are none.
-        blocked: The blocking pop that everything after it waits for.
-        was_forwarded: Another node has answered something of this stream.
-        announcements: What transactions on their way publish; None without any.
-        dirty: It is on the list of those that will write.
-        propose: Asks that commands take effect through the log.
-        judged_again: A request whose refusal stands, because this node was not behind.
+        client: Receives the replies.
+        session: The client's connection settings.
+        transaction: The client's MULTI state; None for another node's client.
+        replies: Replies that have not been written yet.
+        context: Dependencies shared by all pipelines.
+        clock: The node's clock.
+        ending: No more input is read; the pipeline ends when every request has its reply.
+        quitting: Like `ending`, but requests that have not started are dropped.
+        farewell: A final reply, sent after all others just before the pipeline ends.
+        is_stopped: The backlog waits for an earlier request or for a leader.
+        is_held: The backlog waits for a leader; `Context.holding` retries it.
+        is_patient: Requests may wait for a leader; otherwise those without a route are rejected.
+        waiting_since_ms: Start of the timeout for held or rerouted requests in the backlog; 0 if
+            there are none.
+        blocked: The blocking command that all later requests wait for.
+        was_forwarded: Some request of this pipeline was forwarded to another node.
+        announcements: PUBLISH commands of in-flight transactions; None until there are any.
+        dirty: The pipeline is in the flush queue.
+        propose: Proposes commands to the log.
+        judged_again: A denied request that is being rechecked; a second denial is final.
     """
 
     __slots__ = (
@@ -106,7 +105,7 @@ class RequestStream:
         "_replica",
         "_rerouting",
         "_situation",
-        "_words",
+        "_specs",
         "announcements",
         "blocked",
         "client",
@@ -136,7 +135,6 @@ class RequestStream:
         session: Session,
         transaction: Transaction | None = None,
     ) -> None:
-        """Start without requests."""
         self.context = context
         self.client = client
         self.session = session
@@ -156,28 +154,28 @@ class RequestStream:
         self._replica = context.replica
         self.propose = context.replica.propose
         self._situation = context.situation
-        # What may be in a run, by first word.
-        self._words = context.table.in_runs
+        # Commands that may join a run, by name.
+        self._specs = context.table.in_runs
         self._limits = context.config.limits
         self._pipeline_max = self._limits.pipeline_commands_max
         report = partial(_report_reply, context.observer)
         self.replies = Replies(self._pipeline_max, self._limits.output_buffer_bytes_max, report)
         self._backlog: list[list[bytes]] = []
-        self._exclusive = False  # a run that holds up everything after it
-        self._rerouting = False  # such a run is routed again once those before it are answered
+        self._exclusive = False  # a pending run blocks all later requests
+        self._rerouting = False  # that run is rerouted once the earlier ones finish
 
     def choose_words(self) -> None:
-        """Let commands be in runs exactly when every command is taken, and carried out."""
+        """Allow runs, except inside MULTI and for a RESP2 subscriber."""
         transaction = self.transaction
         is_plain = not self.session.is_restricted and (
             transaction is None or transaction.queue is None
         )
-        self._words = self.context.table.in_runs if is_plain else _NO_WORDS
+        self._specs = self.context.table.in_runs if is_plain else _NO_SPECS
 
-    # ------------------------------------------------------------ requests in
+    # ------------------------------------------------------ incoming requests
 
     def take(self, requests: list[list[bytes]]) -> None:
-        """Carry out requests, or keep them in order after those that wait."""
+        """Execute requests, or append them to the backlog."""
         if self.quitting:
             return
         if self._backlog or self.is_stopped:
@@ -193,23 +191,23 @@ class RequestStream:
             self._take_rest(requests, 0, leads=False)
 
     def _take_rest(self, requests: list[list[bytes]], position: int, *, leads: bool) -> None:
-        """Go on with a request that is in no run."""
+        """Process the remaining requests, starting with one that does not join a run."""
         count = len(requests)
         while position < count:
             done = self._dispatcher.carry_out(self, requests, position)
             if not done:
                 return
             position += done
-            if leads and position < count and self._words:
+            if leads and position < count and self._specs:
                 position = self._gather(requests, position)
 
     def _gather(self, requests: list[list[bytes]], first: int) -> int:
-        """Hand the longest possible run that begins at `first` to the replica.
+        """Submit the longest possible run that starts at `first` to the replica.
 
         Returns:
-            Position after it; `first` when that request is for the dispatcher.
+            The position after the run; `first` if that request needs the dispatcher.
         """
-        words = self._words
+        specs = self._specs
         limits = self._limits
         replies = self.replies
         session = self.session
@@ -223,7 +221,7 @@ class RequestStream:
         append = commands.append
         while position < end:
             arguments = requests[position]
-            spec = words.get(arguments[0])
+            spec = specs.get(arguments[0])
             if spec is None or not spec.low <= len(arguments) <= spec.high:
                 spec = self._find_unusual(arguments)
                 # The log does not name user 0 in KV ONCE, the most common of these commands.
@@ -236,7 +234,7 @@ class RequestStream:
                     if replies.reads_pending or len(commands) > _READS_LOGGED_MAX:
                         break
                     if spec.grows and not commands and self._replica.dataset_is_full:
-                        # Surely refused: no write before it can make room.
+                        # Certain to be rejected: no earlier write can free memory.
                         break
                     logged = True
             elif kind != _READ or (session.stale_reads and not commands and not replies.queue):
@@ -264,7 +262,7 @@ class RequestStream:
             replies.expect(run)
             self.propose(self.for_log(commands) if needs_user else commands, slot)
         elif session.lease_reads and not replies.reads_pending:
-            # One that waits for its round must not be overtaken.
+            # A lease read must not overtake a read that waits for its round.
             replies.expect(run)
             self._replica.read_leased(commands, slot)
         else:
@@ -275,9 +273,9 @@ class RequestStream:
     def _end_of_allowed(
         self, judge: Judge, requests: list[list[bytes]], first: int, end: int
     ) -> int:
-        """Return the position of the first request that is not for a run, or `end`.
+        """Return the position of the first request that may not join a run, or `end`.
 
-        That is one that its user may not send, or whose scripts need to know him.
+        That is a request which the ACL denies, or which has a script that needs to know the user.
         """
         beginnings = judge.beginnings
         for position in range(first, end):
@@ -285,7 +283,7 @@ class RequestStream:
             allowed = beginnings.get(arguments[0])
             if allowed and len(arguments) > 1 and arguments[1].startswith(allowed):
                 continue
-            spec = self._words.get(arguments[0])
+            spec = self._specs.get(arguments[0])
             if spec is None or not spec.low <= len(arguments) <= spec.high:
                 spec = self._find_unusual(arguments)
             if spec is WRONG or _holds_scripts(spec) or judge.refusal(arguments) is not None:
@@ -293,12 +291,12 @@ class RequestStream:
         return end
 
     def _find_unusual(self, arguments: list[bytes]) -> CommandSpec:
-        """Look up a name in mixed case or with a subcommand.
+        """Look up a command with a mixed-case name or a subcommand.
 
         Returns:
-            `WRONG` for a bad request, and for one that is in no run.
+            `WRONG` if the request is invalid or may not join a run.
         """
-        if not self._words:
+        if not self._specs:
             return WRONG
         try:
             spec = self.context.table.resolve(arguments)
@@ -309,45 +307,45 @@ class RequestStream:
     # ------------------------------------------------------------ for the dispatcher
 
     def for_log(self, commands: list[Command]) -> list[Command]:
-        """Return commands with their user, where the store has to know it."""
+        """Add the user to those commands for which the store needs it."""
         if self._replica.store.level < cluster_version.VERSION_4:
             return commands
         return [on_behalf_of(self.session, command) for command in commands]
 
     def begin(self, run: Run) -> Slot:
-        """Keep the place of a run among the replies; return the slot for the replica."""
+        """Reserve a run's position in the reply order; return its completion for the replica."""
         self.replies.expect(run)
         return self.timed(run)
 
     def begin_alone(self, run: Run) -> Slot:
-        """Do the same for one that holds up everything after it."""
+        """Like `begin`, for a run that blocks all later requests."""
         self.let_nothing_pass(run)
         return self.begin(run)
 
     def let_nothing_pass(self, run: Run) -> None:
-        """Hold up everything after a run that has begun."""
+        """Block all later requests until a started run finishes."""
         run.exclusive = self._exclusive = True
 
     def timed(self, run: Run) -> Slot:
-        """Return the slot in which the replica is to answer a run by its deadline."""
+        """Return a completion that enforces the run's remaining timeout."""
         return self.context.holding.timed(run) if self.waiting_since_ms else run
 
     def wait(self, requests: list[list[bytes]], position: int) -> None:
-        """Keep what begins at `position` until an answer of this stream comes."""
+        """Move the requests from `position` on to the backlog until an earlier one finishes."""
         if not self.quitting:
             self._backlog = requests[position:]
             self.is_stopped = True
             self.client.intake_changed()
 
     def wait_last(self, requests: list[list[bytes]]) -> None:
-        """Keep more requests after those that wait already."""
+        """Append requests to the backlog."""
         self._backlog += requests
 
     def refuse(self, error: CommandError, arguments: list[bytes]) -> bool:
-        """Answer a request whose words are wrong; False when nothing after it counts."""
-        if arguments[0].lower() in _OF_HTTP:
+        """Reply with an error to an invalid request; return False if that ends the pipeline."""
+        if arguments[0].lower() in _HTTP_NAMES:
             self.context.observer.event("http_on_client_port", client=self.client.origin)
-            self.reply_error(CommandError("ERR this port speaks no HTTP, but Redis' protocol"))
+            self.reply_error(CommandError("ERR this port expects the Redis protocol, not HTTP"))
             self.quit()
             return False
         spec = self.context.table.find(arguments)
@@ -361,43 +359,43 @@ class RequestStream:
         return True
 
     def reply_error(self, error: CommandError) -> None:
-        """Answer the next request in order with an error of this node's own."""
+        """Queue a locally generated error as the next reply."""
         self.context.statistics.error_replies += 1
         self.replies.add(encode_error(error.message))
 
     @property
     def backlog(self) -> list[list[bytes]]:
-        """Requests that were read and wait to be carried out."""
+        """Requests that were read but have not started."""
         return self._backlog
 
     # ------------------------------------------------------------ for the router
 
     @property
     def has_watched(self) -> bool:
-        """Whether WATCH was sent since the last EXEC."""
+        """Whether keys are watched for the next EXEC."""
         return self.transaction is not None and bool(self.transaction.watched)
 
     @property
     def awaits_answers(self) -> bool:
-        """Whether anything is unanswered."""
+        """Whether any request is pending."""
         return bool(self.replies.queue)
 
     @property
     def awaits_writes(self) -> bool:
-        """Whether anything of it goes through the log."""
+        """Whether any pending request goes through the log."""
         return self.replies.writes_pending > 0
 
     @property
     def is_late(self) -> bool:
-        """Whether every node that was asked until the deadline of requests did not lead."""
+        """Whether the requests timed out while being rerouted in search of the leader."""
         since_ms = self.waiting_since_ms
         timeout_ms = self.context.config.timing.request_timeout_ms
         return since_ms > 0 and self.clock.now_ms() >= since_ms + timeout_ms
 
-    # ------------------------------------------------------------ holding
+    # ----------------------------------------------- waiting for a leader
 
     def hold(self, requests: list[list[bytes]], position: int) -> None:
-        """Keep what begins at `position` until there is a leader."""
+        """Move the requests from `position` on to the backlog until there is a leader."""
         self.wait(requests, position)
         if not self.waiting_since_ms:
             self.waiting_since_ms = self.clock.now_ms()
@@ -410,16 +408,16 @@ class RequestStream:
 
     @property
     def held_until_ms(self) -> int:
-        """Clock time at which held requests are refused."""
+        """Clock time at which held requests are rejected."""
         return self.waiting_since_ms + self.context.config.timing.leader_wait_ms
 
     @property
     def gives_up(self) -> bool:
-        """Whether what has waited for a leader may wait no longer."""
+        """Whether held requests may no longer wait for a leader."""
         return self.is_late or (not self.is_patient and self.context.situation.leader is None)
 
     def try_again(self, *, expired: bool = False) -> None:
-        """Route held requests anew; those without a way are refused if `expired`."""
+        """Reroute the held requests; if `expired`, reject those that still have no route."""
         self.release()
         self.is_patient = not expired
         self.flush()
@@ -428,14 +426,14 @@ class RequestStream:
             self.waiting_since_ms = 0
 
     def release(self) -> None:
-        """Hold no longer."""
+        """Stop waiting for a leader."""
         self.is_held = False
         self.context.holding.streams.discard(self)
 
-    # ------------------------------------------------------------ answers
+    # ------------------------------------------------------------ replies
 
     def run_finished(self, run: Run) -> None:
-        """Take note that a run has its results or a failure; `flush` writes them."""
+        """Record that a run has its results or has failed; `flush` writes the replies."""
         if run.database:
             remove_prefixes(run, self._replica.store.level)
         if self.announcements is not None:
@@ -457,20 +455,20 @@ class RequestStream:
             self.context.agenda.dirty.append(self)
 
     def refresh_rights(self) -> None:
-        """Let the rights of its client be those that this node has applied."""
+        """Update the client's permissions to the ACL state that this node has applied."""
         self.context.accounts.follow()
 
     def poison(self) -> None:
-        """The outcome of something in this stream is unknown: carry out nothing more."""
+        """Execute no further requests, because the outcome of an earlier one is unknown."""
         self.replies.has_unknown = True
 
     def push(self, parts: list[bytes]) -> None:
-        """Send a message that answers nothing between two replies."""
+        """Send a push message between two replies."""
         self.replies.add_message(parts)
         self.flush_soon()
 
     def flush_soon(self) -> None:
-        """Flush once others had their turn."""
+        """Flush in the next event loop iteration."""
         agenda = self.context.agenda
         if not self.dirty:
             self.dirty = True
@@ -478,7 +476,7 @@ class RequestStream:
         agenda.flush_soon()
 
     def flush(self) -> None:
-        """Write every reply that is due, at once, and go on with what waited for it."""
+        """Write all replies that are ready, and resume the backlog if possible."""
         self.dirty = False
         replies = self.replies
         try:
@@ -498,14 +496,14 @@ class RequestStream:
             self.break_off(error)
 
     def _write(self) -> None:
-        """Write the replies in front of the first unanswered run, as fast as they are taken."""
+        """Write the replies before the first unfinished run while the client accepts them."""
         while self._write_piece() and self.client.writable:
             pass
         if self.replies.has_messages:
             self._write_messages()
 
     def _write_piece(self) -> bool:
-        """Write the next of them; whether there may be more."""
+        """Write one bounded piece of the replies; return whether there may be more."""
         replies, client = self.replies, self.client
         if client.writable:
             ready = replies.take()
@@ -521,7 +519,7 @@ class RequestStream:
         return replies.goes_on
 
     def _write_messages(self) -> None:
-        """Write the messages that waited for the replies before them."""
+        """Write the push messages that waited for earlier replies."""
         replies, client = self.replies, self.client
         messages = replies.take_messages()
         if messages:
@@ -531,22 +529,22 @@ class RequestStream:
             replies.has_messages = False
 
     def _route_again(self) -> None:
-        """Let requests find their way anew, before the backlog: they were not proposed."""
+        """Put requests that were not proposed back at the front of the backlog."""
         assert self.replies.returned is not None
         (run, requests), self.replies.returned = self.replies.returned, None
         if self.quitting:
             return
         self._backlog = requests + self._backlog
         self.is_stopped = True
-        # Nothing in the backlog is older: what was on its way came before it.
+        # The returned run is older than anything else in the backlog.
         self.waiting_since_ms = run.arrived_ms
         if run.forwarded:
-            # The node asked does not lead, whatever this one believes: wait for
-            # news instead of asking it again at once.
+            # The node we believed to be the leader is not. Wait for a leadership update instead of
+            # asking it again immediately.
             self._begin_hold()
 
     def _resume_all(self) -> None:
-        """Carry out what can be of the backlog."""
+        """Execute as much of the backlog as possible."""
         while self.is_stopped and self._may_resume():
             self._resume()
             enough = self.replies.is_much
@@ -557,7 +555,7 @@ class RequestStream:
                 break
 
     def _may_resume(self) -> bool:
-        """Whether the backlog may be tried again."""
+        """Whether the backlog may be retried."""
         if self._rerouting:
             if self.replies.queue:
                 return False
@@ -565,7 +563,7 @@ class RequestStream:
         return self.client.writable and not self._exclusive and not self.is_held
 
     def _resume(self) -> None:
-        """Try again to carry out the backlog."""
+        """Retry the backlog once."""
         requests, self._backlog = self._backlog, []
         self.is_stopped = False
         if requests:
@@ -574,32 +572,32 @@ class RequestStream:
         if not self.is_held:
             self.waiting_since_ms = 0
 
-    # ------------------------------------------------------------ the end
+    # ------------------------------------------------------------ closing
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing waits for an answer or to be carried out."""
+        """Whether there are no pending requests and no unwritten replies."""
         return not self.replies.queue and not self._backlog and not self.replies.ready
 
     @property
     def waits_long(self) -> bool:
-        """Whether it may take long until the backlog is carried out."""
+        """Whether the backlog waits for a leader or a blocking command, which may take long."""
         return self.is_held or self.blocked is not None
 
     def finish(self) -> None:
-        """Take no more; end once everything that was read is answered."""
+        """Stop accepting requests; end once every request has its reply."""
         self.ending = True
         self.client.intake_changed()
         self.flush()
 
     def finish_soon(self) -> None:
-        """Do the same once others had their turn."""
+        """Like `finish`, but flush in the next event loop iteration."""
         self.ending = True
         self.client.intake_changed()
         self.flush_soon()
 
     def quit(self) -> None:
-        """Answer what was carried out, drop the rest, end."""
+        """Drop the backlog, and end once the started requests have their replies."""
         self.quitting = self.ending = True
         self._backlog = []
         self.is_stopped = False
@@ -607,14 +605,14 @@ class RequestStream:
             self.blocked.leave()
 
     def part(self) -> None:
-        """Forget a client that is gone; the two must not keep each other in memory.
+        """Detach from a closed connection, to break the reference cycle with it.
 
-        The garbage collector does not look at what is older than a moment (ADR 22).
+        The garbage collector only examines very young objects (ADR 22).
         """
         self.client = GoneClient(self.client.origin)
 
     def break_off(self, error: Exception) -> None:
-        """End at once because of a defect, which must not disturb other streams."""
+        """Log an internal error and disconnect, without affecting other pipelines."""
         self.context.observer.event(
             "connection_failed",
             client=self.client.origin,
@@ -624,7 +622,7 @@ class RequestStream:
         self.disconnect()
 
     def disconnect(self) -> None:
-        """Close the connection at once, without the replies that it is owed."""
+        """Close the connection immediately, discarding pending replies."""
         client = self.client
         self.quit()
         self.replies.forget()

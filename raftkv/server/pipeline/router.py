@@ -1,11 +1,8 @@
-"""Which way a request goes: a pure decision, and the only place where it is made.
+"""Chooses the route of a request. This is the only place where that decision is made.
 
-`route` looks at what the request is, at what its client has set, at what the stream still
-waits for, and at how things are with this node. It changes nothing; `dispatch` carries out
-what it says. Consecutive reads and writes of a node that leads never come here: the stream
-makes runs of them.
-
-Tests: tests/unit/server/pipeline/test_router.py, a table of the decisions.
+`route` is a pure function of the command, the client's settings, the pipeline's pending requests
+and the node's leadership state. `dispatch` acts on the result. Consecutive reads and writes on the
+leader bypass the router: the pipeline groups them into runs.
 """
 
 from __future__ import annotations
@@ -19,99 +16,99 @@ from raftkv.types import Member
 
 _LOCAL = int(Kind.LOCAL)
 _READ = int(Kind.READ)
-# Those whose answer may be as old as the client allows.
+# Commands whose result may be as stale as the client allows.
 _READS = (_READ, int(Kind.ALONE), int(Kind.SLICED))
 _WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
 
 
 class Way(enum.IntEnum):
-    """What becomes of a request."""
+    """The route of a request."""
 
-    HERE = 0  # this node answers by itself
-    PROPOSE = 1  # it goes through the log
-    READ = 2  # this node's store answers, linearizably
-    LOOK = 3  # this node's store answers as it is
-    READ_BY_INDEX = 4  # the same, once the leader has said how far it has to be
-    FORWARD = 5  # the leader carries it out, and this node passes the reply on
-    REDIRECT = 6  # the client is told who leads
-    WAIT = 7  # it waits for earlier answers of its stream
-    HOLD = 8  # it waits for a leader
-    REFUSE_GROWTH = 9  # the dataset is as large as it may be
+    HERE = 0  # run a local command handler
+    PROPOSE = 1  # propose through the log
+    READ = 2  # read linearizably on the leader
+    LOOK = 3  # read the local store, which may be stale
+    READ_BY_INDEX = 4  # read the local store once the leader's read index is applied
+    FORWARD = 5  # forward to the leader and relay its reply
+    REDIRECT = 6  # reply MOVED with the leader's address
+    WAIT = 7  # wait for the pipeline's earlier requests
+    HOLD = 8  # wait for a leader
+    REFUSE_GROWTH = 9  # the dataset has reached maxmemory
     REFUSE_LEADERLESS = 10  # there has been no leader for too long
-    REFUSE_DRAINING = 11  # this node is about to stop
-    REFUSE_RELAYED = 12  # another node sent it here, and this one does not lead
-    REFUSE_LOCAL = 13  # another node sent it here, and can only answer it by itself
+    REFUSE_DRAINING = 11  # this node is shutting down
+    REFUSE_RELAYED = 12  # forwarded here, but this node is not the leader
+    REFUSE_LOCAL = 13  # forwarded here, but only the client's own node can execute it
 
 
 class Node(Protocol):
-    """How things are with this node."""
+    """Leadership and drain state of this node."""
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads."""
+        """Whether this node is the leader."""
         ...
 
     @property
     def leader(self) -> Member | None:
-        """Another node that is believed to lead."""
+        """The other node that is believed to be the leader, if any."""
         ...
 
     def leader_address(self, *, tls: bool) -> str:
-        """Return where a client with or without TLS reaches it; empty if it cannot."""
+        """Return the leader's address for a TLS or plain client; empty if it has none."""
         ...
 
     @property
     def is_full(self) -> bool:
-        """Whether commands that may make the dataset larger would be refused."""
+        """Whether commands that may grow the dataset would be rejected."""
         ...
 
     @property
     def can_read_by_index(self) -> bool:
-        """Whether a linearizable read may be answered without leading."""
+        """Whether this node can serve linearizable reads as a follower."""
         ...
 
     @property
     def draining(self) -> bool:
-        """Whether the node is about to stop."""
+        """Whether the node is shutting down."""
         ...
 
 
 class Stream(Protocol):
-    """What a stream of requests waits for."""
+    """The pipeline state that routing depends on."""
 
     @property
     def session(self) -> Session:
-        """What its client has set."""
+        """The client's connection settings."""
         ...
 
     @property
     def has_watched(self) -> bool:
-        """Whether WATCH was sent: a stale read could be older than what it found."""
+        """Whether keys are watched; a stale read could then be older than the WATCH."""
         ...
 
     @property
     def awaits_answers(self) -> bool:
-        """Whether anything before this request is unanswered."""
+        """Whether an earlier request is still pending."""
         ...
 
     @property
     def awaits_writes(self) -> bool:
-        """Whether that goes through the log, and may make room there."""
+        """Whether an earlier write is pending, which may free memory."""
         ...
 
     @property
     def is_patient(self) -> bool:
-        """Whether its requests may wait for a leader to be elected."""
+        """Whether requests may wait for a leader to be elected."""
         ...
 
     @property
     def is_late(self) -> bool:
-        """Whether every node that was asked until their deadline did not lead."""
+        """Whether the requests timed out while being rerouted in search of the leader."""
         ...
 
 
 def route(spec: CommandSpec, stream: Stream, node: Node) -> Way:
-    """Decide which way a request goes."""
+    """Choose the route of a request."""
     kind, session = spec.kind, stream.session
     if kind == _LOCAL:
         if session.is_relayed:
@@ -130,7 +127,7 @@ def route(spec: CommandSpec, stream: Stream, node: Node) -> Way:
 
 
 def looks(spec: CommandSpec, stream: Stream, *, leads: bool) -> bool:
-    """Whether this node's store answers a request at once, as it is."""
+    """Whether a request is served directly from the local, possibly stale, store."""
     session = stream.session
     return (
         spec.kind in _READS
@@ -140,7 +137,7 @@ def looks(spec: CommandSpec, stream: Stream, *, leads: bool) -> bool:
 
 
 def _route_to_leader(kind: int, stream: Stream, node: Node) -> Way:
-    """Decide about a request that needs the leader, on a node that does not lead."""
+    """Route a request that needs the leader, on a node that is not the leader."""
     session = stream.session
     if session.is_relayed:
         return Way.REFUSE_RELAYED
@@ -153,6 +150,6 @@ def _route_to_leader(kind: int, stream: Stream, node: Node) -> Way:
     if stream.is_late:
         return Way.REFUSE_LEADERLESS
     if stream.awaits_answers:
-        # One at a time: what was sent before has taken effect.
+        # One at a time, so that earlier requests have taken effect.
         return Way.WAIT
     return Way.READ_BY_INDEX if kind == _READ and node.can_read_by_index else Way.FORWARD

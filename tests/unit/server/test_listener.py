@@ -359,7 +359,7 @@ class TestBadInput:
         with Raw(proxied.ports[node]) as client:
             client.send(f"{first}\r\nContent-Length: 20\r\n\r\nSET of-a-page 1\r\n".encode())
             replies = [str(reply) for reply in iter(client.read, EOFError)]
-            assert replies.pop() == "ERR this port speaks no HTTP, but Redis' protocol"
+            assert replies.pop() == "ERR this port expects the Redis protocol, not HTTP"
             assert all(reply.startswith("ERR unknown command 'PUT'") for reply in replies)
         with Raw(proxied.ports[0]) as client:
             client.send(encode("EXISTS", "of-a-page"))
@@ -369,7 +369,7 @@ class TestBadInput:
         with Raw(cluster.ports[0]) as client:
             client.send(b"MULTI\r\nPOST / HTTP/1.1\r\nEXEC\r\nSET of-a-page 1\r\n")
             replies = [str(reply) for reply in iter(client.read, EOFError)]
-            assert replies[1:] == ["ERR this port speaks no HTTP, but Redis' protocol"]
+            assert replies[1:] == ["ERR this port expects the Redis protocol, not HTTP"]
 
     def test_truncated_requests_leave_nothing_behind(self, cluster: LiveCluster) -> None:
         service = cluster.listeners["n1"].service

@@ -66,10 +66,10 @@ def test_a_proof_is_good_for_its_connection_secret_and_user_only(cluster: Cluste
     node = cluster["n1"]
     client, other = node.client(), node.client()
     request = proven(client)
-    assert other.ask(request).startswith("WRONGPASS the proof does not fit")
+    assert other.ask(request).startswith("WRONGPASS invalid proof")
     assert client.ask(request.replace(b"default", b"another")).startswith("WRONGPASS")
     assert client.ask(proven(client, secret=b"t" * 32)).startswith("WRONGPASS")
-    assert client.ask("RAFT RESETUSER default on proof").startswith("ERR the password has to be")
+    assert client.ask("RAFT RESETUSER default on proof").startswith("ERR the password must be")
     assert client.ask("RAFT RESETUSER default").startswith("ERR wrong number")
     assert node.service.statistics.denied_logins == 3
     assert [(one.subject, one.count) for one in node.service.denials.entries] == [
