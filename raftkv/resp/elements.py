@@ -1,7 +1,6 @@
-"""Encoded values and the elements of encoded arrays, as they are.
+"""Splits and joins encoded RESP values without decoding them.
 
-For replies that another node has encoded and that are only to be completed here. Pure.
-Caller: server.transactions.
+This lets a node edit replies that another node has encoded.
 """
 
 from __future__ import annotations
@@ -14,10 +13,10 @@ _ARRAYS = b"*~>"
 
 
 def split_values(data: bytes) -> list[bytes]:
-    """Return the encoded values that follow each other in whole replies of RESP2 or RESP3.
+    """Split a sequence of complete RESP2 or RESP3 replies into encoded values.
 
     Raises:
-        ProtocolError: They are none.
+        ProtocolError: The data is malformed or truncated.
     """
     values = []
     position = 0
@@ -25,38 +24,38 @@ def split_values(data: bytes) -> list[bytes]:
         start, position = position, _end_of(data, position)
         values.append(data[start:position])
     if position != len(data):
-        raise ProtocolError("a value that is cut off")
+        raise ProtocolError("truncated RESP value")
     return values
 
 
 def split_array(data: bytes) -> list[bytes]:
-    """Return the encoded elements of one array, which may not be null.
+    """Split one non-null array into its encoded elements.
 
     Raises:
-        ProtocolError: It is none.
+        ProtocolError: The data is not exactly one array.
     """
     end = data.find(b"\r\n")
     if data[:1] != b"*" or end < 0:
-        raise ProtocolError("not an array")
+        raise ProtocolError("expected a RESP array")
     elements = split_values(data[end + 2 :])
     if len(elements) != _number(data[1:end]):
-        raise ProtocolError("an array of another length")
+        raise ProtocolError("RESP array does not have its declared length")
     return elements
 
 
 def join_array(elements: list[bytes]) -> bytes:
-    """Return the array of encoded elements."""
+    """Build an array from encoded elements."""
     return b"*%d\r\n%b" % (len(elements), b"".join(elements))
 
 
 def _end_of(data: bytes, position: int) -> int:
-    """Return the position behind the value that begins at `position`."""
+    """Return the position after the value that starts at `position`."""
     left = 1
     while left:
         kind = data[position : position + 1]
         end = data.find(b"\r\n", position)
         if not kind or end < 0:
-            raise ProtocolError("an array that is cut off")
+            raise ProtocolError("truncated RESP array")
         size = b"" if kind in _LINES else data[position + 1 : end]
         position = end + 2
         left -= 1
@@ -68,11 +67,11 @@ def _end_of(data: bytes, position: int) -> int:
         elif kind == b"%":
             left += 2 * _number(size)
         elif kind not in _LINES:
-            raise ProtocolError("a value of an unknown kind")
+            raise ProtocolError(f"unknown RESP type {kind!r}")
     return position
 
 
 def _number(text: bytes) -> int:
     if not text.removeprefix(b"-").isdigit():
-        raise ProtocolError("a size that is no number")
+        raise ProtocolError("RESP length must be an integer")
     return int(text)

@@ -1,15 +1,13 @@
-"""Values -> bytes of RESP2 and RESP3.
+"""Encodes Python values as RESP2 or RESP3.
 
-The values are those of the store and of the server's own commands: None, int,
-bytes (bulk string), str (simple string, one line), float, bool, list or tuple,
-the kinds of list in `types`, dict, set or frozenset, `Verbatim`, `Push`, `Series`,
-`NULL_ARRAY`, and anything with a `message` attribute (an error, whole text with
-its code word). RESP2 has no word for most of them; they degrade as in Redis (a
-map becomes a flat array, ...).
+The values are the results of the store and of local commands: None, int, bytes (bulk string), str
+(simple string, one line), float, bool, list or tuple, the list subclasses in `types`, dict, set or
+frozenset, `Verbatim`, `Push`, `Series`, `NULL_ARRAY`, and any object with a `message` attribute (an
+error, including its code). Types that RESP2 lacks degrade as in Redis; for example, a map becomes a
+flat array.
 
-A large bulk string is appended as it is, between its header and its line end,
-so that it is not copied here; small replies of a run become one piece. Pure.
-Callers: server.replies, client.protocol.
+A large bulk string is appended as its own part, between its header and its line end, so it is not
+copied. The small replies of a run are joined into one part.
 """
 
 from __future__ import annotations
@@ -20,11 +18,11 @@ from typing import Any
 
 from raftkv.types import Couples, Decimals, Members, NoList, Pairs, Table
 
-# From here on a bulk string is passed on without a copy. Low enough that a request
-# which repeats one key as often as it may (MGET) cannot make gigabytes of copies.
+# Bulk strings of at least this size are not copied. The threshold is low enough that an MGET which
+# repeats one key as often as allowed cannot cause gigabytes of copies.
 LARGE_BYTES = 2 * 1024
 _ENDLESS = 1 << 62
-# What `encode_slices` encodes at once.
+# Number of elements that `encode_slices` encodes at a time.
 SLICE_ELEMENTS = 2048
 
 _LINE_END = b"\r\n"
@@ -36,7 +34,7 @@ NULL_3 = b"_\r\n"
 
 
 class Verbatim(bytes):
-    """Text for people: verbatim string `txt` in RESP3, bulk string in RESP2."""
+    """Human-readable text: a verbatim `txt` string in RESP3, a bulk string in RESP2."""
 
     __slots__ = ()
 
@@ -48,13 +46,13 @@ class Push(list[object]):
 
 
 class Series(list[object]):
-    """Several values one after the other: what SUBSCRIBE is answered with."""
+    """Several consecutive replies to one request, as for SUBSCRIBE."""
 
     __slots__ = ()
 
 
 class _NullArray:
-    """What RESP2 calls a null array; a plain null in RESP3."""
+    """A null array in RESP2, a plain null in RESP3."""
 
     __slots__ = ()
 
@@ -63,13 +61,13 @@ NULL_ARRAY = _NullArray()
 
 
 class ReplyTooLargeError(Exception):
-    """Encoding a reply would copy more than its client may be sent."""
+    """Encoding a reply would copy more bytes than the client's output limit allows."""
 
 
 def copied_bytes(value: object) -> int:
-    """Return the bytes of the strings in a reply that encoding it copies.
+    """Return the number of string bytes that encoding a reply would copy.
 
-    A reply may hold one string a million times, so this can be far more than the store holds.
+    A reply may repeat one string a million times, so this can far exceed the size of the store.
     """
     size = 0
     if isinstance(value, list):
@@ -83,14 +81,13 @@ def copied_bytes(value: object) -> int:
 
 
 def encode_error(message: str) -> bytes:
-    """Return an error reply; line ends inside the text become spaces."""
+    """Encode an error reply; line breaks in the message become spaces."""
     if "\r" in message or "\n" in message:
         message = message.replace("\r", " ").replace("\n", " ")
     return b"-%b\r\n" % message.encode("utf-8", "surrogateescape")
 
 
 def encode_bulk(value: bytes) -> bytes:
-    """Return one bulk string."""
     return b"$%d\r\n%b\r\n" % (len(value), value)
 
 
@@ -101,18 +98,18 @@ def encode_results(
     room: int = _ENDLESS,
     bytes_max: int = _ENDLESS,
 ) -> tuple[int, int]:
-    """Append the replies to the commands of one run, until they are large.
+    """Encode the results of one run into `parts`, stopping when `room` is used up.
 
     Args:
-        results: One for each command.
-        protocol: 2 or 3.
-        parts: Receives the bytes; their concatenation is what goes to the client.
-        room: Bytes of large values and of collections, at least one reply of them,
-            behind which to stop. What is small does not count.
-        bytes_max: Limit of `copied_bytes` of one reply.
+        results: One result per command.
+        protocol: RESP version, 2 or 3.
+        parts: Receives the bytes; the client is sent their concatenation.
+        room: Byte budget for large values and collections; small replies do not count. Encoding
+            stops after the reply that exhausts it.
+        bytes_max: Limit on `copied_bytes` for one reply.
 
     Returns:
-        How many results were encoded, and the room that is left.
+        The number of results encoded, and the remaining room.
 
     Raises:
         ReplyTooLargeError: A reply exceeds `bytes_max`.
@@ -123,12 +120,12 @@ def encode_results(
     if len(results) == 1 and results[0].__class__ is bytes and len(results[0]) < LARGE_BYTES:
         parts.append(b"$%d\r\n%b\r\n" % (len(results[0]), results[0]))
         return 1, room
-    small: list[bytes] = []  # of replies that are not yet in `parts`
+    small: list[bytes] = []  # pieces of replies that are not yet in `parts`
     append = small.append
     null = NULL_2 if protocol == 2 else NULL_3
     remaining = iter(results)
     for value in remaining:
-        # The frequent ones are told by exact type, without a call.
+        # Frequent types are tested by exact class, which avoids a call.
         if value.__class__ is bytes:
             size = len(value)
             if size < LARGE_BYTES:
@@ -163,17 +160,17 @@ def encode_results(
 
 
 def _join_into(small: list[bytes], parts: list[bytes]) -> None:
-    """Move pieces of replies behind the others as one."""
+    """Join the pieces in `small` and move them to the end of `parts`."""
     if small:
         parts.append(b"".join(small))
         small.clear()
 
 
 def encode_into(value: object, protocol: int, parts: list[bytes]) -> None:
-    """Append one value of any type.
+    """Encode one value of any type into `parts`.
 
     Raises:
-        TypeError: The value is of a type that has no encoding.
+        TypeError: The value's type has no encoding.
     """
     if value.__class__ is bytes:
         _encode_bulk_into(value, parts)
@@ -192,10 +189,10 @@ def encode_into(value: object, protocol: int, parts: list[bytes]) -> None:
 def encode_slices(
     elements: list[object], protocol: int, convert: Callable[[Any], object] | None = None
 ) -> Iterator[bytes]:
-    """Yield an array in pieces, of about a millisecond's work each.
+    """Yield an encoded array in slices of about 1 ms of work each.
 
-    Takes the list apart on the way: letting go of a million elements at once would
-    take as long as ten pieces. `convert` is applied to each element first.
+    The list is emptied along the way, because freeing a million elements at once would take as long
+    as ten slices. `convert` is applied to each element first.
     """
     yield b"*%d\r\n" % len(elements)
     elements.reverse()
@@ -209,7 +206,7 @@ def encode_slices(
 
 
 def encode(value: object, protocol: int) -> bytes:
-    """Return one encoded value."""
+    """Encode one value in the given RESP version."""
     parts: list[bytes] = []
     encode_into(value, protocol, parts)
     return b"".join(parts)
@@ -221,7 +218,7 @@ def _encode_elements(
     append = parts.append
     append(header)
     for element in elements:
-        # The elements of large collections are told without a call.
+        # Small bulk strings are encoded inline, which avoids a call per element.
         if element.__class__ is bytes and len(element) < LARGE_BYTES:
             append(b"$%d\r\n%b\r\n" % (len(element), element))
         else:
@@ -268,7 +265,7 @@ def _encode_rare_into(value: object, protocol: int, parts: list[bytes]) -> None:
 
 
 def _encode_list_into(value: Sequence[object], resp3: bool, parts: list[bytes]) -> None:
-    """Append a list of a kind that RESP3 tells apart."""
+    """Encode a list subclass that has its own RESP3 representation."""
     protocol, size = (3 if resp3 else 2), len(value)
     if isinstance(value, NoList):
         parts.append(NULL_3 if resp3 else b"*-1\r\n")
@@ -294,7 +291,7 @@ def _encode_list_into(value: Sequence[object], resp3: bool, parts: list[bytes]) 
 
 
 def _format_float(value: float) -> bytes:
-    """All digits that a double has, as Redis 7 writes it."""
+    """Format a double with 17 significant digits, as Redis 7 does."""
     if value != value:
         return b"nan"
     if value in (float("inf"), float("-inf")):

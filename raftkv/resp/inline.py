@@ -1,8 +1,7 @@
-"""Inline commands: one line of words, with the quoting rules of redis-cli.
+"""Parses inline commands, as typed into `nc` or telnet, with the quoting rules of redis-cli.
 
-Double quotes know the escapes \\n \\r \\t \\b \\a \\xhh and \\<any>; single
-quotes know \\' only; a closing quote must be followed by a space or the end.
-Pure. Caller: resp.parser, for people who type into `nc` or telnet.
+Double quotes support the escapes \\n \\r \\t \\b \\a \\xhh and \\<any>; single quotes support only
+\\'. A closing quote must be followed by whitespace or the end of the line.
 
 Source: sdssplitargs() of Redis 7.
 """
@@ -18,17 +17,17 @@ _BACKSLASH = 0x5C
 
 
 class UnbalancedQuotesError(ValueError):
-    """A quote is not closed, or something touches a closing quote."""
+    """A quote is not closed, or a closing quote is not followed by whitespace."""
 
 
 def split_inline(line: bytes) -> list[bytes]:
-    """Split a line into its words.
+    """Split a line into arguments.
 
     Args:
-        line: Without the line feed; a carriage return counts as a space.
+        line: The line without its line feed; a carriage return counts as whitespace.
 
     Raises:
-        UnbalancedQuotesError: See the class.
+        UnbalancedQuotesError: The quoting is invalid.
     """
     if _DOUBLE not in line and _SINGLE not in line:
         return line.replace(b"\x00", b" ").split()
@@ -39,11 +38,11 @@ def split_inline(line: bytes) -> list[bytes]:
             position += 1
         if position == len(line):
             return words
-        word, position = _read_word(line, position)
+        word, position = _read_argument(line, position)
         words.append(word)
 
 
-def _read_word(line: bytes, position: int) -> tuple[bytes, int]:
+def _read_argument(line: bytes, position: int) -> tuple[bytes, int]:
     word = bytearray()
     while position < len(line) and line[position] not in _SPACES:
         byte = line[position]
@@ -58,7 +57,7 @@ def _read_word(line: bytes, position: int) -> tuple[bytes, int]:
 
 
 def _end_quote(line: bytes, position: int) -> int:
-    """Return the position behind a closing quote, which must end the word."""
+    """Return the position after a closing quote, which must end the argument."""
     if position + 1 < len(line) and line[position + 1] not in _SPACES:
         raise UnbalancedQuotesError
     return position + 1

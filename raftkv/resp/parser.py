@@ -1,18 +1,16 @@
-"""Bytes of a client -> requests, incrementally, within declared limits.
+"""Incremental parser of client requests, with size limits.
 
-A request is a list of byte strings: an array of bulk strings, or an inline
-command (what `nc` and telnet send). The state machine in this file is the
-definition: it knows Redis' limits and error texts and refuses a declared length
-before anything of that size is kept. hiredis is an accelerator in front of it:
-a chunk which is nothing but whole, plain requests takes that path, and any
-doubt (a rest behind the last request, large counts, nesting, other types)
-hands the chunk, unconsumed, to the state machine. The one leniency: in such a chunk
-hiredis takes simple strings for words and sets for arrays, which Redis refuses.
+A request is a list of byte strings, sent as an array of bulk strings or as an inline command (from
+`nc` or telnet). The state machine in this file defines the behavior: it follows Redis' limits and
+error texts, and rejects an excessive declared length before buffering anything.
 
-After a protocol error the parser yields nothing more; `error` holds the text
-and the caller closes the connection behind the requests returned before it.
+hiredis is a fast path for input that consists only of complete, plain requests. In any doubtful
+case (trailing bytes, large counts, nesting, other types) the state machine gets the input instead.
+The fast path is more lenient in one respect: it accepts simple strings as arguments and sets as
+arrays, which Redis rejects.
 
-Pure: no I/O. Caller: server.connection, one parser a connection.
+After a protocol error the parser returns nothing more. `error` holds the message, and the caller
+closes the connection after the requests returned before it.
 """
 
 from __future__ import annotations
@@ -26,32 +24,31 @@ from raftkv.resp.inline import UnbalancedQuotesError, split_inline
 
 Request = list[bytes]
 
-# Limit: Redis' PROTO_INLINE_MAX_SIZE; a line without an end is refused beyond it.
+# Limit: Redis' PROTO_INLINE_MAX_SIZE; a longer unterminated line is rejected.
 LINE_BYTES_MAX = 64 * 1024
 
-# What an argument takes in memory besides its bytes.
+# Memory overhead per argument.
 _ARGUMENT_BYTES = 41
 _ASTERISK = 0x2A
 _DOLLAR = 0x24
-# An empty request, which the scan below keeps out of the data: seeing it come
-# out of the reader proves that the chunk ended where a request ended.
+# A sentinel appended to the input; the scan below keeps empty arrays out of the input itself. If
+# the reader returns it, the input ended on a request boundary.
 _END = b"*0\r\n"
-# What every connection with TLS begins with, and no request does.
+# The first bytes of every TLS handshake, and of no valid request.
 _TLS_RECORD = b"\x16\x03"
-TLS_PROBLEM = "this port speaks no TLS"
+TLS_PROBLEM = "this port does not accept TLS"
 _INTEGER = re.compile(rb"-?(?:0|[1-9][0-9]{0,18})\Z")
 _join = b"".join
 
 
-def _scan_for_doubt(arguments_max: int) -> re.Pattern[bytes]:
-    """Match array headers which hiredis must not see: huge, empty, or not of bulk strings.
+def _slow_path_pattern(arguments_max: int) -> re.Pattern[bytes]:
+    """Match array headers that hiredis must not see: huge, empty, or not of bulk strings.
 
-    hiredis allocates a list of the declared size at once, and a header with as
-    many digits as the limit might exceed it, so these are looked for everywhere: it
-    does not look at the two bytes behind a bulk string. The others are refused by
-    the state machine, and looked for where a line begins, because a value of random
-    bytes has something like them every few kilobytes. The same bytes inside a value
-    match as well; they only cost the slower path.
+    hiredis allocates a list of the declared size immediately, and a count with as many digits as
+    the limit might exceed it. Such counts are searched for everywhere, because hiredis does not
+    check the two bytes after a bulk string. The other cases are left to the state machine and
+    searched for only at the start of a line, because random binary values contain something similar
+    every few kilobytes. A match inside a value is harmless: it only selects the slow path.
     """
     digits = len(str(arguments_max))
     return re.compile(
@@ -64,8 +61,8 @@ class RequestParser:
     """Incremental parser of one connection's input.
 
     Attributes:
-        error: Text of the protocol error behind which nothing is taken.
-        carried: A part of a request waits for the rest, or there was an error.
+        error: Message of the protocol error that stopped the parser, if any.
+        carried: A partial request is buffered, or there was an error.
     """
 
     __slots__ = (
@@ -73,8 +70,8 @@ class RequestParser:
         "_arguments_max",
         "_bytes_left",
         "_bytes_max",
-        "_doubt",
         "_missing",
+        "_needs_slow_path",
         "_reader",
         "_skip",
         "_tail",
@@ -84,29 +81,29 @@ class RequestParser:
     )
 
     def __init__(self, *, request_bytes_max: int, request_arguments_max: int) -> None:
-        """Start at the beginning of a request.
+        """Create a parser with the given limits.
 
         Args:
-            request_bytes_max: Limit of one bulk string, and of all of a request together.
-            request_arguments_max: Limit of the declared number of arguments.
+            request_bytes_max: Limit on one bulk string, and on the total size of a request.
+            request_arguments_max: Limit on the declared number of arguments.
         """
         self._bytes_max = request_bytes_max
         self._arguments_max = request_arguments_max
-        self._doubt = _scan_for_doubt(request_arguments_max).search
+        self._needs_slow_path = _slow_path_pattern(request_arguments_max).search
         self._reader = hiredis.Reader()
         self.error: str | None = None
-        # The request that is only partly here.
+        # State of the partial request.
         self.carried = False
         self._arguments: Request = []
         self._missing = 0  # arguments still to come
-        self._bytes_left = 0  # of the size limit
-        self._value: GrowingBytes | None = None  # a bulk string that is partly here
-        self._skip = 0  # of the line end behind a bulk string
-        self._tail = b""  # a line without its end
+        self._bytes_left = 0  # remaining size budget
+        self._value: GrowingBytes | None = None  # a partly received bulk string
+        self._skip = 0  # bytes of CRLF still to skip after a bulk string
+        self._tail = b""  # an unterminated line
 
     @property
     def held_bytes(self) -> int:
-        """What the request that is only partly here takes in memory."""
+        """Memory used by the partial request."""
         size = len(self._tail)
         if self._missing:
             size += self._bytes_max - self._bytes_left
@@ -115,20 +112,25 @@ class RequestParser:
         return size
 
     def forget(self) -> None:
-        """Let go of that request; nothing may be parsed any more."""
+        """Free the partial request; the parser must not be used afterwards."""
         self._arguments, self._value, self._tail = [], None, b""
         self._missing = 0
 
     def parse(self, data: bytes) -> list[Request]:
-        """Take what arrived and return every request that is now whole.
+        """Consume input and return the requests that it completes.
 
         Args:
-            data: Not empty.
+            data: The bytes received; must not be empty.
 
         Returns:
-            In order; none after `error` was set.
+            The requests in order; none once `error` is set.
         """
-        if self.carried or data[0] != _ASTERISK or self._doubt(data) or len(data) > self._bytes_max:
+        if (
+            self.carried
+            or data[0] != _ASTERISK
+            or self._needs_slow_path(data)
+            or len(data) > self._bytes_max
+        ):
             return self._parse_slowly(data)
         reader = self._reader
         reader.feed(data + _END)
@@ -150,9 +152,9 @@ class RequestParser:
         return self._parse_slowly(data)
 
     def _keep_whole(self, requests: list[Request], data: bytes) -> list[Request]:
-        """Separate the requests that end inside `data` from the part behind them.
+        """Keep the requests that end within `data`, and pass the rest to the slow path.
 
-        The reader was fed more than the data, so the last request may be made up.
+        The reader was also fed the sentinel, which may have completed a bogus last request.
         """
         end = 0
         for count, request in enumerate(requests):
@@ -182,7 +184,7 @@ class RequestParser:
         while position < size and self.error is None:
             if self._missing == 0:
                 if carried and requests and data[position] == _ASTERISK:
-                    # The request that was cut is whole; what follows may be plain again.
+                    # The partial request is complete; the rest may take the fast path.
                     requests += self.parse(data[position:])
                     return requests
                 position = self._start_request(data, position, requests)
@@ -191,7 +193,7 @@ class RequestParser:
             if position < 0:
                 break
             self._take_finished(requests)
-        # After an error everything takes the slow path, which takes nothing.
+        # After an error, all input takes the slow path, which ignores it.
         self.carried = bool(self._missing or self._tail or self.error)
         return requests
 
@@ -201,7 +203,7 @@ class RequestParser:
             self._arguments = []
 
     def _continue_value(self, data: bytes) -> int:
-        """Feed a bulk string that was cut; return where it ends, or -1 if it does not."""
+        """Continue a partial bulk string; return its end position, or -1 if it is incomplete."""
         if self._value is not None:
             take = self._value.missing
             if len(data) < take:
@@ -224,7 +226,7 @@ class RequestParser:
         return position
 
     def _start_request(self, data: bytes, position: int, requests: list[Request]) -> int:
-        """Read an array header or an inline command; return the position behind, or -1."""
+        """Read an array header or an inline command; return the next position, or -1."""
         if data[position] != _ASTERISK:
             return self._read_inline(data, position, requests)
         count, position = self._read_length(data, position, "mbulk count")
@@ -262,7 +264,7 @@ class RequestParser:
         return -1
 
     def _read_length(self, data: bytes, position: int, what: str) -> tuple[int | None, int]:
-        """Return the number of a header line (None: not one) and the position behind it."""
+        """Return a header line's number (None if invalid) and the position after the line."""
         end = data.find(b"\r", position, position + LINE_BYTES_MAX + 1)
         if end < 0:
             if len(data) - position > LINE_BYTES_MAX:

@@ -1,7 +1,7 @@
-"""What a connection goes on to be told, asked for once: is it still allowed?
+"""Rechecks a connection's subscriptions, watches, MONITOR and tracking after an ACL change.
 
-Looked at whenever the rights of its user change. A connection that would be told something it may
-not know any more is closed, as Redis closes subscribers.
+A connection that would receive something its user may no longer see is closed, as Redis closes
+subscribers.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from raftkv.server.push.tracked_client import TrackedClient
 
 
 class Listening(Protocol):
-    """A connection, as far as its rights are concerned."""
+    """The connection interface that the recheck needs."""
 
     session: Session
     mailbox: Mailbox
@@ -25,12 +25,12 @@ class Listening(Protocol):
 def first_refusal(
     client: Listening, *, monitors: bool, tracked: TrackedClient | None
 ) -> Refusal | None:
-    """Return why a connection may not go on as it is; None if it may.
+    """Return the first denial among a connection's subscriptions; None if all are allowed.
 
     Args:
-        client: With rights that have just changed.
-        monitors: It is told all requests.
-        tracked: What it is told to forget; None without.
+        client: A connection whose permissions have just changed.
+        monitors: Whether the connection is in MONITOR mode.
+        tracked: Its CLIENT TRACKING state; None if tracking is off.
     """
     judge = client.session.judge
     if judge is None:
@@ -48,7 +48,7 @@ def first_refusal(
 
 
 def _requests_of(mailbox: Mailbox) -> Iterator[list[bytes]]:
-    """Yield the requests that would ask for the same again."""
+    """Yield the requests that would recreate the mailbox's subscriptions and watches."""
     for name, listened in (
         (b"SUBSCRIBE", mailbox.channels),
         (b"PSUBSCRIBE", mailbox.patterns),

@@ -1,16 +1,16 @@
-"""CLIENT TRACKING: who is told to forget which key.
+"""CLIENT TRACKING: sends invalidations for client-side caching.
 
-A client that keeps what it has read is told when that may have changed. The changes come from the
-history, in their order, like those of watches, so every node can tell them. Too much is told rather
-than too little:
+A client is notified when a key that it has read may have changed. As for watches, changes come from
+the history in order, so every node can send them. In doubt, too much is invalidated rather than too
+little:
 
-* A key is registered when its read arrives, before it is carried out, and stays so until a change
-  is told at a moment when nothing of that client is unanswered.
-* Everything is to be forgotten when changes may be missing: when the history was cut, and again and
-  again while this node has no leader, or its store is older than an election may take.
-* When the registered keys take too much memory, the oldest are told as if they had changed.
+* A key is registered when its read arrives, before it executes. It stays registered until it is
+  invalidated while the client has no pending request.
+* All keys are invalidated when changes may have been missed: once after a gap in the history, and
+  repeatedly while this node has no leader or is staler than an election may take.
+* When the registered keys use too much memory, the oldest are invalidated.
 
-Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -32,22 +32,22 @@ from raftkv.server.push.monitor import Line
 from raftkv.server.push.tracked_client import Connection, Modes, TrackedClient
 from raftkv.server.push.watch_index import Watch, WatchIndex
 
-# Limit: what registered keys may take, as counted with the next two.
+# Limit: memory for registered keys, estimated with the next two constants.
 BYTES_MAX: Final = 64 * 1024 * 1024
 _KEY_BYTES: Final = 400
 _READER_BYTES: Final = 100
-# Limit: clients told in one turn, before others get theirs.
-_TOLD_A_TURN: Final = 64
-# Limit: keys looked at in one turn while there are too many.
-_FORGOTTEN_A_TURN: Final = 256
+# Limit: clients notified per turn.
+_CLIENTS_PER_TURN: Final = 64
+# Limit: keys evicted per turn while over the memory limit.
+_EVICTIONS_PER_TURN: Final = 256
 
 
 class Tracking:
-    """All clients of one node with tracking on; true while there are any.
+    """The tracking table of one node; true while any client has tracking on.
 
     Attributes:
-        clients: By their connections.
-        bytes_max: What registered keys may take.
+        clients: Tracking state by connection.
+        bytes_max: Memory limit for registered keys.
     """
 
     def __init__(
@@ -60,15 +60,15 @@ class Tracking:
         wake: Callable[[], None],
         used: Callable[[], None],
     ) -> None:
-        """Start without clients.
+        """Create an empty tracking table.
 
         Args:
-            table: Says which words are keys.
-            replica: Says how far this node may be behind.
-            connections: All of this node, by CLIENT ID.
-            behind_ms: How old its store may be.
-            wake: Asks for a call of `turn` soon.
-            used: Hears that there are clients, or none any more.
+            table: Identifies the keys in a request.
+            replica: Reports how stale this node may be.
+            connections: All connections of this node, by CLIENT ID.
+            behind_ms: Staleness above which all keys are invalidated.
+            wake: Schedules a call of `turn`.
+            used: Called when a client turns tracking on or off.
         """
         self.bytes_max = BYTES_MAX
         self._table = table
@@ -84,27 +84,27 @@ class Tracking:
         self._broadcasts: dict[Watch, TrackedClient] = {}
         self._starting: list[tuple[TrackedClient, Slot]] = []
         self._due: dict[TrackedClient, None] = {}
-        # Those that may read a key which is registered no more: they forget everything until they
-        # have been told so at a moment when nothing was unanswered.
+        # Clients that may be reading an evicted key. All their keys are invalidated repeatedly,
+        # until that happens while they have no pending request.
         self._unsure: dict[TrackedClient, None] = {}
-        # What goes to another connection once the replies in front of a mark are written.
+        # Redirected invalidations that wait until the replies before their marker are written.
         self._late: list[tuple[Interjection, TrackedClient]] = []
 
     def __len__(self) -> int:
         return len(self.clients)
 
     def of(self, connection: Connection) -> TrackedClient | None:
-        """Return what is known of a client; None if tracking is off."""
+        """Return a connection's tracking state; None if tracking is off."""
         return self.clients.get(connection)
 
-    # ------------------------------------------------------------ clients come and go
+    # --------------------------------------------------------- enabling and disabling
 
     def begin(
         self, connection: Connection, modes: Modes, prefixes: list[bytes], slot: Slot
     ) -> None:
-        """Turn tracking on, or change its modes; the slot is resolved when that is so.
+        """Turn tracking on or change its modes, and resolve `slot` once that is in effect.
 
-        What the client has sent behind this request has been read already, and is looked at then.
+        Requests pipelined after this one have already been read; they are inspected at that point.
         """
         client = self.clients.get(connection)
         if client is None:
@@ -124,7 +124,7 @@ class Tracking:
         self._wake()
 
     def end(self, connection: Connection) -> None:
-        """Turn tracking off; the keys it has read are forgotten when they change."""
+        """Turn tracking off; the client's registered keys are dropped when they next change."""
         client = self.clients.pop(connection, None)
         if client is None:
             return
@@ -147,15 +147,15 @@ class Tracking:
             self._bytes += _READER_BYTES
 
     def make_room(self) -> None:
-        """Let the oldest keys go if all take too much; called once replies are written."""
+        """Evict the oldest keys while over the memory limit; called after replies are written."""
         if self._bytes <= self.bytes_max:
             return
-        for _ in range(_FORGOTTEN_A_TURN):
+        for _ in range(_EVICTIONS_PER_TURN):
             key, readers = self._readers.popitem(last=False)
             self._bytes -= len(key) + _KEY_BYTES + _READER_BYTES * len(readers)
             for client in readers:
                 if not client.has_ended:
-                    self._note(client, key)
+                    self._invalidate(client, key)
                     if not client.is_settled:
                         self._unsure[client] = None
             if self._bytes <= self.bytes_max or not self._readers:
@@ -163,35 +163,35 @@ class Tracking:
         self._wake()
 
     def changed(self, change: Change) -> None:
-        """Let everybody forget a key who may know it."""
+        """Invalidate a changed key for every client that may have cached it."""
         key = change[2]
         if key in self._readers:
-            self._tell_readers(key)
+            self._invalidate_readers(key)
         if self._broadcasts:
             for watch in self._prefixes.matching(client_name(key)):
                 client = self._broadcasts[watch]
                 if client.has_selected(key):
-                    self._note(client, key)
+                    self._invalidate(client, key)
 
-    def _tell_readers(self, key: bytes) -> None:
+    def _invalidate_readers(self, key: bytes) -> None:
         readers = self._readers[key]
         for client in list(readers):
             if not client.has_ended:
-                self._note(client, key)
+                self._invalidate(client, key)
                 if not client.is_settled:
-                    continue  # It may be about to read what was there before, or is there now.
+                    continue  # A pending read may return the old or the new value.
             del readers[client]
             self._bytes -= _READER_BYTES
         if not readers:
             del self._readers[key]
             self._bytes -= len(key) + _KEY_BYTES
 
-    def _note(self, client: TrackedClient, key: bytes) -> None:
+    def _invalidate(self, client: TrackedClient, key: bytes) -> None:
         client.note(key)
         self._due[client] = None
 
     def changes_missed(self) -> None:
-        """Let everybody forget everything."""
+        """Invalidate all keys for all clients."""
         for client in self.clients.values():
             if client.has_read:
                 client.note_all()
@@ -199,10 +199,10 @@ class Tracking:
         if self._due:
             self._wake()
 
-    # ------------------------------------------------------------ telling
+    # ------------------------------------------------------------ sending
 
     def turn(self) -> None:
-        """Tell some of those who are to forget something, and let others begin."""
+        """Send a bounded number of invalidations, and complete pending CLIENT TRACKING ON."""
         late, self._late = self._late, []
         for mark, client in late:
             if client.has_ended:
@@ -216,14 +216,14 @@ class Tracking:
             if not client.has_ended:
                 client.see(client.connection.stream.backlog)
                 slot.resolve(["OK"])
-        for client in list(self._due)[:_TOLD_A_TURN]:
+        for client in list(self._due)[:_CLIENTS_PER_TURN]:
             del self._due[client]
             if not client.has_ended:
-                self._tell(client)
+                self._notify(client)
         if self._due:
             self._wake()
 
-    def _tell(self, client: TrackedClient) -> None:
+    def _notify(self, client: TrackedClient) -> None:
         due = client.take_due()
         if not client.modes.redirect:
             client.tell(due)
@@ -233,7 +233,7 @@ class Tracking:
             self._redirect(client, due)
 
     def _redirect(self, client: TrackedClient, due: Invalidation) -> None:
-        """Tell the connection that a client has named, if it is still there and listens."""
+        """Send an invalidation to the REDIRECT connection, if it exists and can receive it."""
         number = client.modes.redirect
         target = self._connections.get(number)
         if target is not None:
@@ -242,11 +242,11 @@ class Tracking:
         elif not client.is_redirect_broken and not client.has_ended:
             client.is_redirect_broken = True
             if client.connection.session.protocol == 3:
-                words = Push([b"tracking-redir-broken", number])
-                client.connection.mailbox.push(Line(encode(words, 3)))
+                message = Push([b"tracking-redir-broken", number])
+                client.connection.mailbox.push(Line(encode(message, 3)))
 
     def tick(self) -> None:
-        """Let those forget everything who may have missed something, or will."""
+        """Invalidate all keys for clients that may have missed a change, or may yet miss one."""
         if self.clients and self._is_behind():
             self.changes_missed()
         for client in list(self._unsure):
@@ -266,10 +266,10 @@ class Tracking:
 
 
 def check_prefixes(client: TrackedClient | None, prefixes: list[bytes]) -> None:
-    """Refuse prefixes of which one begins with another, as Redis does.
+    """Reject overlapping BCAST prefixes, as Redis does.
 
     Raises:
-        CommandError: Redis' text for it.
+        CommandError: One prefix starts with another.
     """
     known = client.prefixes if client is not None else []
     for place, prefix in enumerate(prefixes):
@@ -278,7 +278,7 @@ def check_prefixes(client: TrackedClient | None, prefixes: list[bytes]) -> None:
         for what, other in pairs:
             if prefix.startswith(other) or other.startswith(prefix):
                 first, second = (
-                    word.decode("utf-8", "surrogateescape") for word in (prefix, other)
+                    text.decode("utf-8", "surrogateescape") for text in (prefix, other)
                 )
                 raise CommandError(
                     f"ERR Prefix '{first}' overlaps with {what} prefix '{second}'. "

@@ -1,9 +1,8 @@
-"""What a client with tracked keys is told: which keys to forget, or all.
+"""Invalidation messages for client-side caching.
 
-An `Interjection` puts that into the queue of a client's replies, behind everything that is still
-unanswered: the answer to a read may be older than the change, and must not be kept after it.
-
-Pure. Callers: `tracked_client`; `replies` takes an interjection like the answers of another node.
+An `Interjection` puts an invalidation in the client's reply queue, after all pending requests. A
+pending read may return a value older than the change, so its reply must arrive first. The reply
+queue treats an interjection like a run answered by another node.
 """
 
 from __future__ import annotations
@@ -13,32 +12,30 @@ from typing import Final
 from raftkv.resp.encoder import Push, encode
 
 CHANNEL: Final = b"__redis__:invalidate"
-# Limit: more keys than that at once are told as all.
+# Limit: an invalidation of more keys than this invalidates all keys instead.
 KEYS_MAX: Final = 1000
 
 
 class Invalidation:
-    """Keys that a client is to forget.
+    """Keys that a client must drop from its cache.
 
     Attributes:
-        keys: In the order of their changes; None for all keys.
+        keys: The keys in order of change; None for all keys.
     """
 
     __slots__ = ("keys",)
 
     def __init__(self) -> None:
-        """Start with none."""
         self.keys: dict[bytes, None] | None = {}
 
     def add(self, key: bytes) -> None:
-        """Let one more key be forgotten."""
         if self.keys is not None:
             self.keys[key] = None
             if len(self.keys) > KEYS_MAX:
                 self.keys = None
 
     def include(self, other: Invalidation) -> None:
-        """Let everything be forgotten that another one says."""
+        """Merge another invalidation into this one."""
         if other.keys is None:
             self.keys = None
         else:
@@ -46,31 +43,31 @@ class Invalidation:
                 self.add(key)
 
     def encoded(self, protocol: int, /) -> bytes:
-        """Return a push of RESP3, or a message of Redis' channel for RESP2."""
+        """Encode as a RESP3 push, or for RESP2 as a message on Redis' invalidation channel."""
         keys = None if self.keys is None else list(self.keys)
-        words = [b"invalidate", keys] if protocol == 3 else [b"message", CHANNEL, keys]
-        return encode(Push(words), protocol)
+        fields = [b"invalidate", keys] if protocol == 3 else [b"message", CHANNEL, keys]
+        return encode(Push(fields), protocol)
 
 
 class Interjection:
-    """An invalidation in its place among replies; answers no request.
+    """An invalidation queued between replies; it answers no request.
 
     Attributes:
-        invalidation: What is told.
+        invalidation: The message to send.
     """
 
-    # What `Replies` and those who measure look at in a run.
+    # The attributes of a run that `Replies` and the diagnostics read.
     results = failure = slices = None
     finished = True
     first = end = 0
     arrived_ms = 1 << 62
 
     def __init__(self, invalidation: Invalidation, protocol: int | None) -> None:
-        """Tell the client whose replies these are; with None, only mark the place."""
+        """Wrap an invalidation; if `protocol` is None, only mark its position in the queue."""
         self.invalidation = invalidation
         self._protocol = protocol
 
     @property
     def replies(self) -> list[bytes]:
-        """What goes to the client."""
+        """The bytes to send to the client."""
         return [] if self._protocol is None else [self.invalidation.encoded(self._protocol)]

@@ -1,20 +1,19 @@
-"""Watches: changes of keys, told in the order of their revisions, without a gap.
+"""Watches: deliver key changes in revision order, without gaps.
 
-The history of the store is the buffer. A watch is a position in it - the revision up to
-which its connection has been told everything - and what it looks for; no change waits in
-a queue of its own. `WatchHub` tells new changes to the watches that stand at the end, by
-an index of keys and prefixes, so that those of other keys cost a write next to nothing.
-One whose connection takes nothing falls behind and later reads on from the history by
-itself. If what it needs is gone by then, it is told from which revision on changes are
-there, and ends.
+The store's history is the only buffer. A watch consists of a key or prefix and a position in the
+history: the revision up to which everything has been delivered. A watch that has caught up is
+*live*. `WatchHub` finds the live watches of each new change through an index, so unrelated watches
+cost a write almost nothing. A watch whose client stops reading falls behind, and later catches up
+from the history. If the revisions it needs have been compacted, it receives the oldest available
+revision and ends.
 
-Invariants: all matching changes of a revision are one message; a watch that is live has
-been told everything up to the hub's position, or up to its own if that is greater; the
-position of a watch only grows. Nothing here is replicated: any node can serve a watch
-from any revision that its history holds, because all hold the same.
+Invariants:
+* All matching changes of one revision form one message.
+* A live watch has received everything up to the hub's position, or its own if that is greater.
+* A watch's position never decreases.
 
-Does no I/O: a `Watcher` takes messages and says whether it has room. Called only on the
-thread that owns the state.
+Watches are not replicated: all nodes hold the same history, so any node can serve a watch from any
+revision in it. This module does no I/O, and runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -28,24 +27,23 @@ from raftkv.kv.state.history import Change, CompactedError, History, revision_of
 from raftkv.server.push import watch_messages
 from raftkv.server.push.watch_index import Watch, Watcher, WatchIndex
 
-# Limit: changes looked at in one turn, before others get theirs; about a millisecond.
+# Limit: changes examined per turn; this takes about 1 ms.
 TURN_CHANGES: Final = 1024
-# Limit: what may be told in one turn, in messages. Another client that is told in a turn
-# costs a write to its socket, as much as two more messages; a large message counts for as
-# many as it has pieces of `_MESSAGE_BYTES`. It takes less than a millisecond. Who is not
-# told by then is behind, and told in the next turns.
+# Limit: delivery cost per turn, in messages; this takes less than 1 ms. Each client notified in a
+# turn adds WRITE_COST for the socket write, and a large message adds 1 per `_MESSAGE_BYTES`.
+# Watches that are not served fall behind, and catch up in later turns.
 TURN_COST: Final = 96
 WRITE_COST: Final = 2
 _MESSAGE_BYTES: Final = 16 * 1024
-# Pause after a turn that used all of it for more clients than a few: a thousand that watch
-# one key would otherwise have the processor for themselves, on both sides, for tens of
-# milliseconds. It is about as long as such a turn, so that the others have at least half of
-# the time. A few that catch up do not pause, as they would fall behind for good.
+# Pause after a turn that spent its whole budget on more than FEW_CLIENTS clients. Without it, a
+# thousand watchers of one key would monopolize the CPU on both sides for tens of milliseconds. The
+# pause is about as long as such a turn, which leaves at least half of the time for other work. A
+# few clients that are catching up get no pause, or they would never catch up.
 PAUSE_S: Final = 0.001
 FEW_CLIENTS: Final = 8
-# Limit: changes that one watch which is behind looks at before the next one may.
+# Limit: changes that one lagging watch examines before the next gets its turn.
 SLICE_CHANGES: Final = 256
-# Time within which every watch is told the revision it has reached, if that is news.
+# Interval at which each watch gets a progress message, if its position has advanced.
 PROGRESS_INTERVAL_MS: Final = 5000
 
 
@@ -53,18 +51,17 @@ class WatchHub:
     """All watches of one node.
 
     Attributes:
-        position: Revision up to which those that are live have been told everything.
-        on_change: Hears every new change beside them, if set.
-        on_gap: Hears that changes are missing among these, if set.
+        position: Revision up to which all live watches have received everything.
+        on_change: Optional listener that also receives every new change.
+        on_gap: Optional listener, called when `on_change` has missed changes.
     """
 
     def __init__(self, history: Callable[[], History], wake: Callable[[float], None]) -> None:
-        """Start without watches.
+        """Create a hub without watches.
 
         Args:
-            history: The store's; another one once a snapshot was installed.
-            wake: Asks for a call of `turn` once others had theirs and so many seconds
-                are over, and for none before that.
+            history: Returns the store's history, which is replaced when a snapshot is installed.
+            wake: Schedules a call of `turn` after the given delay in seconds, and no earlier.
         """
         self._history = history
         self._wake = wake
@@ -73,18 +70,18 @@ class WatchHub:
         self.forget_all()
 
     def forget_all(self) -> None:
-        """Begin anew without watches; who hears changes beside them still does."""
+        """Drop all watches; `on_change` and `on_gap` stay set."""
         self.position = 0
         self._live = WatchIndex()
         self._behind: deque[Watch] = deque()
-        # Every watch, in the order in which its progress is looked at.
-        self._rota: deque[Watch] = deque()
+        # All watches, in the round-robin order of progress checks.
+        self._progress_queue: deque[Watch] = deque()
         self._count = 0
         self._cost_left = 0
-        # The clients that were told something in this turn.
-        self._told_now: set[Watcher] = set()
+        # Clients notified in this turn.
+        self._notified: set[Watcher] = set()
 
-    # ------------------------------------------------------------ watches come and go
+    # ------------------------------------------------------------ adding and removing
 
     @property
     def count(self) -> int:
@@ -93,27 +90,26 @@ class WatchHub:
 
     @property
     def on_change(self) -> Callable[[Change], None] | None:
-        """Who hears every new change beside the watches."""
+        """Optional listener that also receives every new change."""
         return self._on_change
 
     @on_change.setter
     def on_change(self, listener: Callable[[Change], None] | None) -> None:
-        self._skip_unheard()
+        self._skip_if_unwatched()
         self._on_change = listener
 
     def add(self, watch: Watch, first_revision: int | None) -> int:
-        """Begin a watch.
+        """Start a watch.
 
         Args:
-            watch: A new one.
-            first_revision: Oldest revision of which it is told; None for those after
-                the newest of this node.
+            watch: A new watch.
+            first_revision: First revision to deliver; None to start after this node's latest.
 
         Returns:
-            The revision after which its changes begin.
+            The revision after which delivery starts.
 
         Raises:
-            CompactedError: That revision is gone.
+            CompactedError: `first_revision` has been compacted.
         """
         history = self._history()
         if first_revision is None:
@@ -122,9 +118,9 @@ class WatchHub:
             watch.position = first_revision - 1
             history.check(watch.position)
         watch.told = watch.position
-        self._skip_unheard()
+        self._skip_if_unwatched()
         self._count += 1
-        self._rota.append(watch)
+        self._progress_queue.append(watch)
         if watch.position >= self.position:
             self._make_live(watch)
         else:
@@ -133,18 +129,20 @@ class WatchHub:
         return watch.position
 
     def remove(self, watch: Watch) -> None:
-        """End a watch; its connection hears nothing of it any more."""
+        """End a watch; it receives no further messages."""
         watch.has_ended = True
         self._count -= 1
         if watch.is_live:
             self._leave_index(watch)
-        # The deques find out when they come to it, unless most of them is such.
-        if len(self._rota) > 2 * self._count + 64:
-            self._rota = deque(other for other in self._rota if not other.has_ended)
+        # Ended watches leave the deques lazily, unless they have become the majority.
+        if len(self._progress_queue) > 2 * self._count + 64:
+            self._progress_queue = deque(
+                other for other in self._progress_queue if not other.has_ended
+            )
             self._behind = deque(other for other in self._behind if not other.has_ended)
 
     def resume(self, watches: list[Watch]) -> None:
-        """Go on with those of a connection that has room again."""
+        """Resume the watches of a connection that is writable again."""
         for watch in watches:
             if watch.is_blocked:
                 watch.is_blocked = False
@@ -152,11 +150,11 @@ class WatchHub:
                 self._wake(0.0)
 
     def reached(self, watch: Watch) -> int:
-        """Return the revision up to which a watch has been told everything."""
+        """Return the revision up to which a watch has received everything."""
         return max(watch.position, self.position) if watch.is_live else watch.position
 
-    def _skip_unheard(self) -> None:
-        """Take new changes for told if there was nobody to tell."""
+    def _skip_if_unwatched(self) -> None:
+        """Skip to the latest revision if there is no live watch and no listener."""
         if not self._live and self._on_change is None:
             self.position = max(self.position, self._history().revision)
 
@@ -168,15 +166,15 @@ class WatchHub:
         watch.is_live = False
         self._live.remove(watch)
 
-    # ------------------------------------------------------------ telling
+    # ----------------------------------------------------------- delivery
 
     def turn(self) -> None:
-        """Tell what is new, and let those that are behind catch up, for about a millisecond."""
+        """Deliver new changes and advance lagging watches, for about 1 ms."""
         left = TURN_CHANGES
         self._cost_left = TURN_COST
-        self._told_now.clear()
+        self._notified.clear()
         if self._live or self._on_change is not None:
-            left -= self._tell_live(left)
+            left -= self._deliver_live(left)
         for _ in range(len(self._behind)):
             if left <= 0 or self._cost_left <= 0:
                 break
@@ -185,11 +183,11 @@ class WatchHub:
                 left -= self._catch_up(watch)
         is_late = bool(self._live) or self._on_change is not None
         if self._behind or (is_late and self.position < self._history().revision):
-            pauses = self._cost_left <= 0 and len(self._told_now) > FEW_CLIENTS
+            pauses = self._cost_left <= 0 and len(self._notified) > FEW_CLIENTS
             self._wake(PAUSE_S if pauses else 0.0)
 
-    def _tell_live(self, limit: int) -> int:
-        """Tell new changes to those that stand at the end; return how many were looked at."""
+    def _deliver_live(self, limit: int) -> int:
+        """Deliver new changes to live watches; return the number of changes examined."""
         history = self._history()
         if self.position >= history.revision:
             return 0
@@ -199,20 +197,20 @@ class WatchHub:
         except CompactedError:
             self._jump(history)
             return 1
-        hears = self._on_change
+        listener = self._on_change
         for revision, changes in _revisions(history, self.position, limit):
             count += len(changes)
             found: dict[Watch, list[Change]] = {}
             for change in changes:
-                if hears is not None:
-                    hears(change)
+                if listener is not None:
+                    listener(change)
                 self._find(change, revision, found)
             if found:
                 bodies = watch_messages.Bodies()
                 for watch, matching in found.items():
-                    # One may have ended by what another one was told.
+                    # Delivery to an earlier watch may have ended this one.
                     if watch.is_live:
-                        self._tell(watch, revision, matching, bodies)
+                        self._deliver(watch, revision, matching, bodies)
             self.position = revision
         if count < limit:
             # The newest revisions may have changed nothing.
@@ -220,15 +218,15 @@ class WatchHub:
         return count
 
     def _find(self, change: Change, revision: int, found: dict[Watch, list[Change]]) -> None:
-        """Add a change to those of the watches that it is for."""
+        """Add a change to `found` for each watch that it matches."""
         for watch in self._live.matching(change[2]):
             if watch.position < revision and watch.matches(change[2]):
                 found.setdefault(watch, []).append(change)
 
-    def _tell(
+    def _deliver(
         self, watch: Watch, revision: int, changes: list[Change], bodies: watch_messages.Bodies
     ) -> None:
-        """Tell a live watch one revision, or let it fall behind."""
+        """Deliver one revision to a live watch, or mark the watch as lagging."""
         if self._cost_left > 0 and watch.watcher.has_room():
             self._push(watch, revision, changes, bodies)
             return
@@ -250,19 +248,19 @@ class WatchHub:
             bytes_max=watcher.values_bytes_max,
         )
         self._cost_left -= 1 + watcher.push_parts(parts) // _MESSAGE_BYTES
-        if watcher not in self._told_now:
-            self._told_now.add(watcher)
+        if watcher not in self._notified:
+            self._notified.add(watcher)
             self._cost_left -= WRITE_COST
 
     def _wait(self, watch: Watch) -> None:
-        """Let a watch that is behind wait for room."""
+        """Queue a lagging watch for a later turn, or block it until its client is writable."""
         if watch.watcher.is_writable:
             self._behind.append(watch)
         else:
             watch.is_blocked = True
 
     def _jump(self, history: History) -> None:
-        """Go over changes that are gone; those that miss some will be told so."""
+        """Skip compacted revisions; watches that needed them will end as `compacted`."""
         gap_end = history.compacted
         for watch in self._live.all():
             if watch.position < gap_end:
@@ -274,7 +272,7 @@ class WatchHub:
             self.on_gap()
 
     def _catch_up(self, watch: Watch) -> int:
-        """Tell a watch that is behind a bounded number of changes; return how many."""
+        """Deliver a bounded number of changes to a lagging watch; return how many it examined."""
         history = self._history()
         watcher = watch.watcher
         if not watcher.has_room():
@@ -297,7 +295,7 @@ class WatchHub:
             watch.position = revision
         if count < SLICE_CHANGES:
             watch.position = max(watch.position, history.revision)
-        self._skip_unheard()
+        self._skip_if_unwatched()
         if watch.position >= self.position:
             self._make_live(watch)
         else:
@@ -316,24 +314,24 @@ class WatchHub:
     # ------------------------------------------------------------ progress
 
     def tell_progress(self, watch: Watch) -> None:
-        """Tell a watch the revision up to which it has been told everything."""
+        """Send a watch the revision up to which it has received everything."""
         watch.told = self.reached(watch)
         watcher = watch.watcher
         message = watch_messages.encode_progress(watcher.protocol, watch.number, watch.told)
         watcher.push_parts([message])
 
     def tick(self, elapsed_ms: int) -> None:
-        """Tell the progress of some: of each once in `PROGRESS_INTERVAL_MS`, if it is news.
+        """Send progress to a share of the watches, covering all once per `PROGRESS_INTERVAL_MS`.
 
         Args:
-            elapsed_ms: Since the last call.
+            elapsed_ms: Time since the last call.
         """
-        share = len(self._rota) * elapsed_ms // PROGRESS_INTERVAL_MS + 1
-        for _ in range(min(share, len(self._rota))):
-            watch = self._rota.popleft()
+        share = len(self._progress_queue) * elapsed_ms // PROGRESS_INTERVAL_MS + 1
+        for _ in range(min(share, len(self._progress_queue))):
+            watch = self._progress_queue.popleft()
             if watch.has_ended:
                 continue
-            self._rota.append(watch)
+            self._progress_queue.append(watch)
             if watch.is_live and self.reached(watch) > watch.told and watch.watcher.has_room():
                 self.tell_progress(watch)
 

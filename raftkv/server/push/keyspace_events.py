@@ -1,13 +1,12 @@
-"""Keyspace notifications: changes of keys as messages, for the clients of Redis.
+"""Redis keyspace notifications.
 
-`CONFIG SET notify-keyspace-events` chooses, as in Redis, whether a change is published
-in `__keyspace@0__:<key>`, `__keyevent@0__:<event>` or both, and of which kinds of keys.
-They are made from the history, not from commands, so that they are the same on every
-node, leader or not: an event says what became of a key, in the word that Redis has for
-the most common way to get there.
+As in Redis, `CONFIG SET notify-keyspace-events` selects the event classes, and whether a change is
+published on `__keyspace@0__:<key>`, `__keyevent@0__:<event>` or both. Events are derived from the
+history, not from commands, so they are the same on every node. An event therefore describes a key's
+change by the name of the Redis command that most commonly causes it.
 
-Published to those subscribers of this node who may read the key, at most once. Owns the choice;
-called by the hub of the watches with each change.
+Events are delivered at most once, to this node's subscribers that may read the key. `WatchHub`
+calls this module for each change.
 """
 
 from __future__ import annotations
@@ -21,13 +20,12 @@ from raftkv.kv.commands.stream_value import Stream
 from raftkv.kv.state.history import DELETE, EXPIRE, Change
 from raftkv.server.push.pubsub import Subscriptions
 
-# In the order in which Redis shows them; `A` stands for all but K, E, m and n.
+# In Redis' display order; `A` stands for all flags except K, E, m and n.
 _SHOWN: Final = "g$lshzxetd"
 _ALL: Final = frozenset(_SHOWN)
 _KNOWN: Final = _ALL | frozenset("KEmn")
 
-# Type of a key -> its class, and the events of one that was made or grew, and of one
-# that lost something.
+# Key type -> event class, event for a key that was created or grew, event for one that shrank.
 _TYPES: Final = {
     "string": ("$", b"set", b"set"),
     "hash": ("h", b"hset", b"hdel"),
@@ -39,10 +37,10 @@ _TYPES: Final = {
 
 
 def parse_flags(text: str) -> frozenset[str]:
-    """Return the flags that a setting names.
+    """Parse a value of `notify-keyspace-events`.
 
     Raises:
-        CommandError: It names one that is none.
+        CommandError: It contains an unknown flag.
     """
     flags = set(text)
     if "A" in flags:
@@ -53,31 +51,30 @@ def parse_flags(text: str) -> frozenset[str]:
 
 
 def show_flags(flags: frozenset[str]) -> str:
-    """Return the setting in Redis' order."""
+    """Format the flags in Redis' order."""
     classes = "A" if flags >= _ALL else "".join(flag for flag in _SHOWN if flag in flags)
     return classes + "".join(flag for flag in "KEmn" if flag in flags)
 
 
 class KeyspaceEvents:
-    """Makes messages of changes.
+    """Publishes key changes as keyspace notifications.
 
     Attributes:
-        flags: Which; none at the start.
+        flags: The enabled flags; initially none.
     """
 
     def __init__(self, subscriptions: Subscriptions) -> None:
-        """Start switched off."""
         self.flags: frozenset[str] = frozenset()
         self._subscriptions = subscriptions
 
     @property
     def is_on(self) -> bool:
-        """Whether any change can become a message."""
+        """Whether the flags enable any notification."""
         flags = self.flags
         return bool(flags & {"K", "E"}) and bool(flags - {"K", "E", "m"})
 
     def changed(self, change: Change) -> None:
-        """Publish one change as the flags say."""
+        """Publish the enabled events for one change."""
         subscriptions = self._subscriptions
         if subscriptions.channels or subscriptions.patterns:
             for flag, event in events_of(change):
@@ -93,7 +90,7 @@ class KeyspaceEvents:
 
 
 def events_of(change: Change) -> list[tuple[str, bytes]]:
-    """Return the class and the name of each event that a change is."""
+    """Return the class and name of each event that a change causes."""
     _, kind, _, before, after = change
     if kind == EXPIRE:
         return [("x", b"expired")]
@@ -104,7 +101,7 @@ def events_of(change: Change) -> list[tuple[str, bytes]]:
     same_type = before is not None and type(before[0]) is type(after[0])
     if before is None or not same_type or before[0] is not after[0]:
         grown_by = len_of(after[0]) - (len_of(before[0]) if same_type and before else 0)
-        # What only a group of consumers did to a stream is no event.
+        # A change to a stream's consumer groups alone causes no event.
         if flag != "t" or grown_by:
             events.append((flag, shrunk if grown_by < 0 else grown))
     if after[1] != (0 if before is None else before[1]):
@@ -116,7 +113,7 @@ def events_of(change: Change) -> list[tuple[str, bytes]]:
 
 
 def len_of(value: object) -> int:
-    """Return the number of elements of a value, or of bytes."""
+    """Return a collection's element count, or a string's length."""
     if isinstance(value, bytes):
         return len(value)
     return value.length if isinstance(value, Stream) else int(value.size)  # type: ignore[attr-defined]

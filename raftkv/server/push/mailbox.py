@@ -1,17 +1,16 @@
-"""Messages that answer nothing: what one client listens to and watches.
+"""One client's subscriptions and watches, and the delivery of their push messages.
 
-A message goes out between two replies of its stream. In RESP2, which cannot tell a message
-from a reply, a client with subscriptions may only send the commands that change them, as in
-Redis.
+A message is sent between two replies. RESP2 cannot distinguish a message from a reply, so, as in
+Redis, a RESP2 subscriber may send only subscription commands.
 
-A watch holds nothing back for a client that reads slowly: `has_room` says when to go on.
-A subscriber that leaves more than `limits.push_buffer_bytes_max` of messages unread loses
-its subscriptions, is told so after the last whole message, and is closed. Nothing is
-dropped from the middle of what it gets.
+Watches buffer nothing for a slow client: they pause until `has_room` is true. A subscriber with
+more than `limits.push_buffer_bytes_max` of unread messages loses its subscriptions, receives an
+error after the last complete message, and is disconnected. No message is dropped from the middle of
+the sequence.
 
-Invariant: no message comes before the reply to SUBSCRIBE, and none after that to
-UNSUBSCRIBE. Both wait until nothing is unanswered, so that their replies and the
-messages go through one list in order.
+Invariant: no message precedes the reply to SUBSCRIBE, and none follows the reply to UNSUBSCRIBE.
+Both commands wait until no request is pending, so their replies and the messages pass through one
+list in order.
 """
 
 from __future__ import annotations
@@ -30,25 +29,25 @@ from raftkv.server.push.pubsub import Encoded, Subscriptions
 from raftkv.server.push.watch_index import Watch
 from raftkv.server.statistics import Statistics
 
-# What a subscription or a watch takes in memory besides its name or key.
+# Memory overhead of a subscription or a watch, excluding its name or key.
 _SUBSCRIPTION_BYTES: Final = 256
 _WATCH_BYTES: Final = 512
-# Messages of watches handed to the socket, above which they wait in the history.
+# Bytes of watch messages handed to the socket; further changes wait in the history.
 _ROOM_BYTES: Final = 64 * 1024
 TOO_SLOW: Final = "ERR client too slow: messages exceed limits.push_buffer_bytes_max"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Senders:
-    """Where the mailboxes of a node get their messages from, and what they may take.
+    """The message sources and limits that all mailboxes of a node share.
 
     Attributes:
-        subscriptions: Who listens to what.
-        watches: Who watches what.
-        allowance: Memory for both.
-        limits: Of the config.
-        statistics: Counters of the front-end.
-        observer: Hears of clients that are too slow.
+        subscriptions: The Pub/Sub subscriptions.
+        watches: The watches.
+        allowance: Memory budget for both.
+        limits: The configured limits.
+        statistics: The server's counters.
+        observer: Receives the log event for a slow subscriber.
     """
 
     subscriptions: Subscriptions
@@ -60,14 +59,14 @@ class Senders:
 
 
 class Mailbox:
-    """What one client is told; implements `subscriptions.Listener` and `watch_index.Watcher`.
+    """One client's push messages; implements `pubsub.Listener` and `watch_index.Watcher`.
 
     Attributes:
-        channels: Channels that it listens to, in order.
-        patterns: Patterns.
-        shard_channels: Channels of SSUBSCRIBE.
-        watches: By their numbers.
-        is_too_slow: It is being closed because it does not take its messages.
+        channels: Subscribed channels, in subscription order.
+        patterns: Subscribed patterns.
+        shard_channels: Channels subscribed with SSUBSCRIBE.
+        watches: Watches by number.
+        is_too_slow: The client is being disconnected for not reading its messages.
     """
 
     __slots__ = (
@@ -84,7 +83,6 @@ class Mailbox:
     )
 
     def __init__(self, senders: Senders, stream: RequestStream) -> None:
-        """Start without subscriptions."""
         self._senders = senders
         self._stream = stream
         self.channels: dict[bytes, None] = {}
@@ -93,16 +91,16 @@ class Mailbox:
         self.watches: dict[int, Watch] = {}
         self.is_too_slow = False
         self._watch_number = 0
-        # Of messages since the client last took everything.
+        # Bytes of messages sent since the client's output was last drained.
         self._message_bytes = self._watch_bytes = 0
 
     @property
     def is_tls(self) -> bool:
-        """Whether the client came over TLS."""
+        """Whether the client connected over TLS."""
         return self._stream.session.is_tls
 
     def _changed(self, size: int) -> None:
-        """Take note of a subscription more or less, which takes so many bytes."""
+        """Account for an added or removed subscription; `size` is the change in bytes."""
         self._senders.allowance.used_bytes += size
         self._stream.session.is_subscribed = bool(
             self.channels or self.patterns or self.shard_channels or self.watches
@@ -112,15 +110,15 @@ class Mailbox:
     # ------------------------------------------------------------ subscriptions
 
     def subscribe(self, kind: str, names: list[bytes]) -> None:
-        """Listen to channels or patterns; to those it listens to already, still.
+        """Subscribe to channels or patterns; existing subscriptions are kept.
 
         Args:
             kind: `channels`, `patterns` or `shard_channels`.
-            names: Of that kind.
+            names: The channels or patterns.
 
         Raises:
-            CommandError: One is too long, or the subscriptions of all connections
-                take too much memory. Nothing was done.
+            CommandError: A pattern is too long, or the shared memory budget would be exceeded.
+                Nothing was changed.
         """
         own: dict[bytes, None] = getattr(self, kind)
         if kind == "patterns":
@@ -137,7 +135,7 @@ class Mailbox:
                 self._changed(len(name) + _SUBSCRIPTION_BYTES)
 
     def unsubscribe(self, kind: str, name: bytes) -> None:
-        """Listen no longer to a channel or pattern, if it does."""
+        """Unsubscribe from a channel or pattern, if subscribed."""
         own: dict[bytes, None] = getattr(self, kind)
         if name in own:
             del own[name]
@@ -146,7 +144,7 @@ class Mailbox:
             self._changed(-len(name) - _SUBSCRIPTION_BYTES)
 
     def clear(self) -> None:
-        """Listen to nothing and watch nothing any more."""
+        """Remove all subscriptions and watches."""
         for kind in ("channels", "patterns", "shard_channels"):
             for name in list(getattr(self, kind)):
                 self.unsubscribe(kind, name)
@@ -158,14 +156,14 @@ class Mailbox:
     def begin_watch(
         self, key: bytes, *, is_prefix: bool, previous: bool, first_revision: int | None
     ) -> tuple[int, int]:
-        """Be told changes of a key, or of those with a prefix.
+        """Start watching a key or a prefix.
 
         Returns:
-            The number of the watch, and the revision after which its changes begin.
+            The watch's number, and the revision after which delivery starts.
 
         Raises:
-            CommandError: The watches of all connections take too much memory.
-            CompactedError: The first revision is gone.
+            CommandError: The shared memory budget would be exceeded.
+            CompactedError: `first_revision` has been compacted.
         """
         size = len(key) + _WATCH_BYTES
         self._senders.allowance.check(size)
@@ -178,7 +176,7 @@ class Mailbox:
         return number, position
 
     def end_watch(self, number: int) -> bool:
-        """End a watch; False if there is none of that number."""
+        """End a watch; return False if there is none with that number."""
         watch = self.watches.get(number)
         if watch is None:
             return False
@@ -187,16 +185,16 @@ class Mailbox:
         return True
 
     def tell_progress(self, number: int) -> None:
-        """Tell up to which revision a watch has been told everything."""
+        """Send the revision up to which a watch has received everything."""
         self._senders.watches.tell_progress(self.watches[number])
 
     def forget_watches(self) -> None:
-        """Let go of watches that the hub has forgotten."""
+        """Drop all watches after the hub has dropped them."""
         for number in list(self.watches):
             self.watch_ended(number)
 
     def watch_ended(self, number: int) -> None:
-        """Forget a watch that has ended."""
+        """Drop a watch that has ended."""
         watch = self.watches.pop(number)
         self._changed(-len(watch.key) - _WATCH_BYTES)
 
@@ -209,17 +207,17 @@ class Mailbox:
 
     @property
     def values_bytes_max(self) -> int:
-        """Most bytes of values in one message of a watch."""
+        """Maximum total size of the values in one watch message."""
         limits = self._senders.limits
         return max(limits.output_buffer_bytes_max // 4, limits.value_bytes_max)
 
     @property
     def is_writable(self) -> bool:
-        """Whether the client takes more; `WatchHub.resume` is called when it does again."""
+        """Whether the client accepts output; `WatchHub.resume` is called when it does again."""
         return self._stream.client.writable and not self._stream.ending
 
     def has_room(self) -> bool:
-        """Whether the client takes what it is sent, as far as one knows."""
+        """Whether another watch message may be sent now."""
         return self.is_writable and self._watch_bytes < _ROOM_BYTES
 
     def may_know(self, key: bytes) -> bool:
@@ -228,7 +226,7 @@ class Mailbox:
         return judge is None or judge.may_read(key)
 
     def push(self, message: Encoded) -> None:
-        """Send a message of a channel, or a monitor its line, unless this client is too slow."""
+        """Send a Pub/Sub, MONITOR or tracking message; disconnect a client that is too slow."""
         if self._stream.ending:
             return
         data = message.encoded(self.protocol)
@@ -240,7 +238,7 @@ class Mailbox:
         self._send([data])
 
     def push_parts(self, parts: list[bytes]) -> int:
-        """Send an encoded message of a watch; return its size in bytes."""
+        """Send an encoded watch message; return its size in bytes."""
         size = sum(map(len, parts))
         if not self._stream.ending:
             self._watch_bytes += size
@@ -252,16 +250,16 @@ class Mailbox:
         self._stream.push(parts)
 
     def taken(self) -> None:
-        """The client has taken all messages, as far as one knows."""
+        """Record that the client's output has been drained."""
         self._message_bytes = self._watch_bytes = 0
 
     def resume(self) -> None:
-        """Go on after what the client has just taken."""
+        """Resume the watches that waited for the client to read."""
         if self.watches:
             self._senders.watches.resume(list(self.watches.values()))
 
     def _end_too_slow(self) -> None:
-        """Tell a client after its last message that there will be no more, and close."""
+        """Send a final error after the client's last message, and close the connection."""
         senders, stream = self._senders, self._stream
         senders.statistics.connections_closed_slow += 1
         senders.observer.event("subscriber_too_slow", client=stream.client.origin)

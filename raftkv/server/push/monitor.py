@@ -1,11 +1,10 @@
-"""MONITOR: clients that are told every request of this node's clients.
+"""MONITOR: streams the requests of this node's clients to monitoring clients.
 
-Requests are told as they arrive, so those of a transaction stand between MULTI and EXEC. Those that
-are refused because of their words, and those of administrators, are left out, as in Redis;
-passwords are hidden. `visibility` decides who may see a request. While nobody
-monitors, nothing here is called.
+Requests are shown on arrival, so those of a transaction appear between MULTI and EXEC. As in Redis,
+unknown commands, requests with the wrong arity and admin commands are omitted, and passwords are
+redacted. `visibility` decides who may see a request. Without monitors, nothing here is called.
 
-A monitor that reads too slowly is closed like a subscriber (`mailbox`).
+A monitor that reads too slowly is disconnected like a subscriber (`mailbox`).
 """
 
 from __future__ import annotations
@@ -23,9 +22,9 @@ from raftkv.server.clients.visibility import may_see
 from raftkv.server.command_table import CommandTable
 from raftkv.server.push.mailbox import Mailbox
 
-# Limits: what is shown of a request. To show a value of megabytes would hold up everybody.
-_WORDS_MAX: Final = 1024
-_WORD_BYTES_MAX: Final = 4096
+# Limits on what is shown of a request; formatting megabytes would stall all clients.
+_ARGUMENTS_MAX: Final = 1024
+_ARGUMENT_BYTES_MAX: Final = 4096
 _SPECIAL: Final = re.compile(rb'[^ -~]|["\\]')
 _ESCAPES: Final = {
     b"\\": b"\\\\",
@@ -39,12 +38,12 @@ _ESCAPES: Final = {
 
 
 class Monitored(Protocol):
-    """A connection, as far as monitors are concerned.
+    """The connection interface that MONITOR needs.
 
     Attributes:
-        client_address: Shown with its requests.
-        mailbox: Takes what it is told if it monitors itself.
-        session: Says what it may know then.
+        client_address: Shown with the client's requests.
+        mailbox: Receives the output if the client is itself a monitor.
+        session: Determines what it may see as a monitor.
     """
 
     client_address: str
@@ -52,21 +51,19 @@ class Monitored(Protocol):
     session: Session
 
     def set_stage(self, place: Place, stage: Stage | None) -> None:
-        """Let its requests be seen, or no longer."""
+        """Install a request hook, or remove it if `stage` is None."""
         ...
 
 
 class Line:
-    """One line for monitors, the same in each version of the protocol."""
+    """A pre-encoded message, the same in RESP2 and RESP3."""
 
     __slots__ = ("_data",)
 
     def __init__(self, data: bytes) -> None:
-        """Keep an encoded line."""
         self._data = data
 
     def encoded(self, _protocol: int) -> bytes:
-        """Return the bytes for the client."""
         return self._data
 
 
@@ -74,7 +71,6 @@ class Monitors:
     """All monitors of one node; true while there are any."""
 
     def __init__(self, table: CommandTable, clock: Clock) -> None:
-        """Start without any."""
         self._table = table
         self._clock = clock
         self._readers: dict[Monitored, None] = {}
@@ -86,14 +82,14 @@ class Monitors:
         return client in self._readers
 
     def add(self, reader: Monitored, clients: list[Monitored]) -> None:
-        """Tell a client what all clients send from now on."""
+        """Make `reader` a monitor of all clients."""
         if not self._readers:
             for client in clients:
                 self.listen_to(client)
         self._readers[reader] = None
 
     def remove(self, reader: Monitored, clients: list[Monitored]) -> None:
-        """Tell a client nothing more, if it was told anything."""
+        """Stop sending to `reader`, if it is a monitor."""
         if reader in self._readers:
             del self._readers[reader]
             if not self._readers:
@@ -101,10 +97,10 @@ class Monitors:
                     client.set_stage(Place.MONITOR, None)
 
     def listen_to(self, client: Monitored) -> None:
-        """Tell the requests of one more client."""
-        client.set_stage(Place.MONITOR, partial(self._tell, client))
+        """Start monitoring a client's requests."""
+        client.set_stage(Place.MONITOR, partial(self._report, client))
 
-    def _tell(self, client: Monitored, requests: list[Request]) -> list[Request]:
+    def _report(self, client: Monitored, requests: list[Request]) -> list[Request]:
         wall_ms = self._clock.wall_ms()
         head = b"+%d.%06d [0 %b]" % (
             wall_ms // 1000,
@@ -124,10 +120,10 @@ class Monitors:
 
 
 def _quoted(words: list[bytes]) -> bytes:
-    """Show a request as Redis does: each word in quotes, with escapes."""
-    shown = cut(without_secrets(words)[:_WORDS_MAX], _WORD_BYTES_MAX)
-    if len(words) > _WORDS_MAX:
-        shown.append(b"... (%d more arguments)" % (len(words) - _WORDS_MAX))
+    """Format a request as Redis does, with each argument quoted and escaped."""
+    shown = cut(without_secrets(words)[:_ARGUMENTS_MAX], _ARGUMENT_BYTES_MAX)
+    if len(words) > _ARGUMENTS_MAX:
+        shown.append(b"... (%d more arguments)" % (len(words) - _ARGUMENTS_MAX))
     return b" ".join(b'"%b"' % _SPECIAL.sub(_escape, word) for word in shown)
 
 

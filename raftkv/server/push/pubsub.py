@@ -1,11 +1,10 @@
-"""Who listens to what on this node, and messages to all of them.
+"""Pub/Sub subscriptions and local delivery.
 
-`Subscriptions` maps channels, patterns and shard channels to the connections that
-listen to them. A message is encoded once for each version of the protocol, whatever
-the number of its listeners. It knows neither other nodes (`publications`) nor
-sockets: a listener takes its messages with `push` and counts what it may hold.
+`Subscriptions` maps channels, patterns and shard channels to their subscribers on this node. A
+message is encoded once per RESP version, regardless of the number of subscribers. Each subscriber
+enforces its own buffer limit in `push`, and `pubsub_relay` carries messages between nodes.
 
-Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -17,49 +16,48 @@ from raftkv.resp.encoder import Push, encode
 
 
 class Encoded(Protocol):
-    """Something that answers nothing."""
+    """A push message."""
 
     def encoded(self, protocol: int, /) -> bytes:
-        """Return its bytes in a version of the protocol."""
+        """Return the message's bytes in the given RESP version."""
         ...
 
 
 class Message:
-    """One message to several connections.
+    """One message for several connections, encoded lazily.
 
     Attributes:
-        words: What it consists of.
+        fields: The elements of the message.
     """
 
-    __slots__ = ("_encoded", "words")
+    __slots__ = ("_encoded", "fields")
 
-    def __init__(self, *words: object) -> None:
-        """Keep the words; nothing is encoded before somebody wants it."""
-        self.words = words
+    def __init__(self, *fields: object) -> None:
+        self.fields = fields
         self._encoded: dict[int, bytes] = {}
 
     def encoded(self, protocol: int) -> bytes:
-        """Return a push of RESP3, or an array of RESP2."""
+        """Encode as a RESP3 push or a RESP2 array."""
         data = self._encoded.get(protocol)
         if data is None:
-            data = self._encoded[protocol] = encode(Push(self.words), protocol)
+            data = self._encoded[protocol] = encode(Push(self.fields), protocol)
         return data
 
 
 class Listener(Protocol):
-    """A connection, as far as messages are concerned."""
+    """The connection interface that a subscription needs."""
 
     @property
     def is_tls(self) -> bool:
-        """Whether it uses TLS."""
+        """Whether the client connected over TLS."""
         ...
 
     def push(self, message: Message) -> None:
-        """Take a message that answers nothing; must not raise."""
+        """Send a push message; must not raise."""
         ...
 
     def may_know(self, key: bytes) -> bool:
-        """Whether the client may be told of a key."""
+        """Whether the client's user may read a key."""
         ...
 
 
@@ -70,25 +68,24 @@ class Subscriptions:
     """The subscriptions of all connections of one node.
 
     Attributes:
-        channels: Channel -> those that listen, in the order in which they came.
-        shard_channels: The same of SSUBSCRIBE.
-        patterns: Pattern -> those that listen.
+        channels: Channel -> subscribers, in subscription order.
+        shard_channels: The same for SSUBSCRIBE.
+        patterns: Pattern -> subscribers.
     """
 
     def __init__(self) -> None:
-        """Start without any."""
         self.channels: dict[bytes, _Listeners] = {}
         self.shard_channels: dict[bytes, _Listeners] = {}
         self.patterns: dict[bytes, _Listeners] = {}
         self._matchers: dict[bytes, Matcher] = {}
 
     def add(self, kind: dict[bytes, _Listeners], name: bytes, listener: Listener) -> None:
-        """Let a connection listen; harmless when repeated.
+        """Add a subscription; adding it again has no effect.
 
         Args:
-            kind: One of the attributes.
-            name: Channel or pattern.
-            listener: The connection.
+            kind: `channels`, `shard_channels` or `patterns` of this object.
+            name: The channel or pattern.
+            listener: The subscriber.
 
         Raises:
             CommandError: The pattern is too long.
@@ -98,7 +95,7 @@ class Subscriptions:
         kind.setdefault(name, {})[listener] = None
 
     def remove(self, kind: dict[bytes, _Listeners], name: bytes, listener: Listener) -> None:
-        """Let a connection listen no longer; it does at present."""
+        """Remove a subscription, which must exist."""
         listeners = kind[name]
         del listeners[listener]
         if not listeners:
@@ -115,27 +112,27 @@ class Subscriptions:
         key: bytes | None = None,
         tls: bool | None = None,
     ) -> int:
-        """Send a message to everybody here who listens to its channel.
+        """Send a message to this node's subscribers of a channel.
 
         Args:
-            channel: Its channel.
-            text: What it says.
-            sharded: The channel is one of SSUBSCRIBE.
-            key: What it tells of: only those hear it who may read that.
-            tls: Only those hear it who use TLS, or only the others.
+            channel: The channel.
+            text: The payload.
+            sharded: The channel is a shard channel (SSUBSCRIBE).
+            key: If set, deliver only to users who may read this key.
+            tls: If set, deliver only to TLS clients (True) or only to plain ones (False).
 
         Returns:
-            How many messages that makes: one for each subscription, as in Redis.
+            The number of matching subscriptions, as in Redis.
         """
         listeners = (self.shard_channels if sharded else self.channels).get(channel)
         count = 0
         if listeners:
-            word = b"smessage" if sharded else b"message"
-            count += _push_to(listeners, Message(word, channel, text), key, tls)
+            kind = b"smessage" if sharded else b"message"
+            count += _push_to(listeners, Message(kind, channel, text), key, tls)
         if self._matchers and not sharded:
             matching = [name for name, matches in self._matchers.items() if matches(channel)]
             for pattern in matching:
-                # One that was cut off meanwhile may have been the last of its pattern.
+                # The pattern's last subscriber may have just been disconnected.
                 if (listeners := self.patterns.get(pattern)) is not None:
                     message = Message(b"pmessage", pattern, channel, text)
                     count += _push_to(listeners, message, key, tls)
@@ -143,7 +140,7 @@ class Subscriptions:
 
 
 def _push_to(listeners: _Listeners, message: Message, key: bytes | None, tls: bool | None) -> int:
-    # A copy: who is too slow is taken out at once.
+    # Iterate over a copy: a slow subscriber is removed immediately.
     for listener in list(listeners):
         if (key is None or listener.may_know(key)) and tls in (None, listener.is_tls):
             listener.push(message)

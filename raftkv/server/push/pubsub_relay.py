@@ -1,15 +1,16 @@
-"""Messages of PUBLISH on their way to the subscribers of all nodes.
+"""Relays published messages to the subscribers of all nodes.
 
-A message goes to the subscribers of this node at once and to every other member
-over the peer link, once and over one hop; it is in no log, is never sent again, and
-where a link is down or full it is dropped and counted (docs/adr: messages are not
-logged). All that a pass of the event loop brings goes to each peer in one frame.
+A message is delivered to local subscribers immediately, and sent to every other member over the
+peer link, once and over one hop. It is not logged and never resent; if a link is down or full, it
+is dropped and counted (docs/adr: messages are not logged). The messages of one event loop iteration
+share one frame per peer.
 
-Invariants: what one connection publishes reaches each subscriber in that order,
-because both the links and this queue keep theirs; messages never fill more than a
-quarter of a peer's queue, which the log needs too.
+Invariants:
+* Each subscriber receives one connection's messages in the order published, because both this queue
+  and the links preserve order.
+* Messages never fill more than a quarter of a peer's queue, which also carries the log.
 
-Called only on the thread that owns the state.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ from raftkv.server.ports import PeerLinks
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.types import NodeId
 
-# Body of a frame: version, three zero bytes; then messages, each with 1 if it is for a
-# shard channel, three zero bytes, and the lengths of channel and text in front of them.
+# Body of a frame: version, three zero bytes; then the messages. Each has a header (1 for a shard
+# channel, three zero bytes, channel length, payload length), the channel and the payload.
 _HEADER = struct.Struct("<Bxxx")
 _MESSAGE = struct.Struct("<BxxxII")
 _VERSION = 1
@@ -35,10 +36,9 @@ _QUEUE_SHARE = 4
 
 
 class Publications:
-    """Sends and receives the messages of one node."""
+    """Sends this node's published messages to its peers, and delivers theirs."""
 
     def __init__(self, context: Context, subscriptions: Subscriptions, network: PeerLinks) -> None:
-        """Start with nothing on its way."""
         self._context = context
         self._subscriptions = subscriptions
         self._network = network
@@ -48,10 +48,10 @@ class Publications:
         self._scheduled = False
 
     def publish(self, channel: bytes, text: bytes, *, sharded: bool = False) -> int:
-        """Send a message of a client of this node to all subscribers.
+        """Publish a message from a local client to the subscribers of all nodes.
 
         Returns:
-            How many of them are connected to this node.
+            The number of matching subscriptions on this node.
         """
         context = self._context
         context.statistics.messages_published += 1
@@ -68,11 +68,11 @@ class Publications:
         return self._subscriptions.deliver(channel, text, sharded=sharded)
 
     def publish_words(self, words: list[bytes]) -> int:
-        """Carry out a PUBLISH or SPUBLISH that a transaction had queued."""
+        """Execute a PUBLISH or SPUBLISH that was queued in a transaction."""
         return self.publish(words[1], words[2], sharded=words[0].lower() == b"spublish")
 
     def flush(self) -> None:
-        """Send what was published to every peer whose queue has room for it."""
+        """Send the pending messages to every peer whose queue has room."""
         self._scheduled = False
         if not self._count:
             return
@@ -96,7 +96,7 @@ class Publications:
         network.flush()
 
     def received(self, node: NodeId, body: bytes | memoryview) -> None:
-        """Hand the messages of another node to subscribers; a malformed frame is dropped whole."""
+        """Deliver a peer's messages to local subscribers; drop a malformed frame entirely."""
         try:
             messages = _decode(bytes(body))
         except (struct.error, ValueError) as error:
@@ -108,14 +108,14 @@ class Publications:
 
 
 def _decode(body: bytes) -> list[tuple[bool, bytes, bytes]]:
-    """Return kind, channel and text of each message.
+    """Return the shard flag, channel and payload of each message.
 
     Raises:
-        ValueError, struct.error: It is not such a frame.
+        ValueError, struct.error: The frame is malformed.
     """
     (version,) = _HEADER.unpack_from(body)
     if version != _VERSION:
-        raise ValueError(f"version {version} of published messages")
+        raise ValueError(f"unsupported publish frame version {version}")
     messages = []
     position = _HEADER.size
     while position < len(body):
@@ -124,6 +124,6 @@ def _decode(body: bytes) -> list[tuple[bool, bytes, bytes]]:
         middle = start + channel_size
         position = middle + text_size
         if position > len(body) or sharded > 1:
-            raise ValueError("a message that ends behind its frame, or of no known kind")
+            raise ValueError("published message is truncated or has an invalid shard flag")
         messages.append((bool(sharded), body[start:middle], body[middle:position]))
     return messages

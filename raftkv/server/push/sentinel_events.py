@@ -1,12 +1,11 @@
-"""What a Sentinel would publish: who the master is, and who is out of reach.
+"""Publishes Redis Sentinel events: master changes and unreachable members.
 
-Clients in Sentinel mode listen to these channels on one of the nodes and look for
-the master anew when something comes. Every node publishes what it sees itself, to
-its own subscribers only: the others see for themselves. Whoever came over TLS is told
-addresses for TLS, as far as this node knows them.
+Sentinel clients subscribe to these channels on one node, and look up the master again when an event
+arrives. Each node publishes its own view, to its own subscribers only. TLS clients receive TLS
+addresses where this node knows them.
 
-`+switch-master` is followed by a `+slave` for each other member, as it is with
-Redis: node-redis listens to the latter only.
+As in Redis, `+switch-master` is followed by a `+slave` for each other member: node-redis listens
+only to the latter.
 """
 
 from __future__ import annotations
@@ -17,24 +16,23 @@ from raftkv.server.ports import Replica
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.types import Member, NodeId
 
-# What a client in Sentinel mode is told to ask for.
+# The master name that Sentinel clients must ask for.
 MASTER_NAME = b"raftkv"
 
 
 class SentinelEvents:
-    """Publishes to the subscribers of one node."""
+    """Publishes Sentinel events to the subscribers of one node."""
 
     def __init__(
         self, replica: Replica, addresses: ClientAddresses, subscriptions: Subscriptions
     ) -> None:
-        """Start without a master."""
         self._addresses = addresses
         self._replica = replica
         self._subscriptions = subscriptions
         self._master: Member | None = None
 
     def leader_changed(self) -> None:
-        """Look who leads; say so if it is another one than the last known."""
+        """Publish `+switch-master` if the leader differs from the last known one."""
         replica = self._replica
         leader: Member | None = None
         if replica.is_leader:
@@ -48,42 +46,46 @@ class SentinelEvents:
         if before is None:
             return
         for tls in (False, True):
-            words = (MASTER_NAME, *self._place(before, tls), *self._place(leader, tls))
-            self._publish(b"+switch-master", words, tls)
+            fields = (
+                MASTER_NAME,
+                *self._host_and_port(before, tls),
+                *self._host_and_port(leader, tls),
+            )
+            self._publish(b"+switch-master", fields, tls)
             for member in replica.configuration.members:
                 if member.id != leader.id:
                     self._publish(b"+slave", self._described(member, tls), tls)
 
     def peer_up(self, node: NodeId) -> None:
-        """A member can be reached."""
-        self._tell(b"-sdown", node)
+        """Publish that a member is reachable."""
+        self._publish_member(b"-sdown", node)
 
     def peer_down(self, node: NodeId) -> None:
-        """A member cannot be reached from here."""
-        self._tell(b"+sdown", node)
+        """Publish that a member is unreachable from this node."""
+        self._publish_member(b"+sdown", node)
 
-    def _tell(self, channel: bytes, node: NodeId) -> None:
+    def _publish_member(self, channel: bytes, node: NodeId) -> None:
         member = self._replica.configuration.member(node)
         if member is not None:
             for tls in (False, True):
                 self._publish(channel, self._described(member, tls), tls)
 
     def _described(self, member: Member, tls: bool) -> tuple[bytes, ...]:
-        """Return the words by which a Sentinel names an instance."""
-        host, port = self._place(member, tls)
+        """Return the fields with which Sentinel identifies an instance."""
+        host, port = self._host_and_port(member, tls)
         master = self._master
         if master is None or master.id == member.id:
             return (b"master", MASTER_NAME, host, port)
         name = redis_address(self._address(member, tls)).encode()
-        return (b"slave", name, host, port, b"@", MASTER_NAME, *self._place(master, tls))
+        return (b"slave", name, host, port, b"@", MASTER_NAME, *self._host_and_port(master, tls))
 
-    def _publish(self, channel: bytes, words: tuple[bytes, ...], tls: bool) -> None:
-        self._subscriptions.deliver(channel, b" ".join(words), tls=tls)
+    def _publish(self, channel: bytes, fields: tuple[bytes, ...], tls: bool) -> None:
+        self._subscriptions.deliver(channel, b" ".join(fields), tls=tls)
 
-    def _place(self, member: Member, tls: bool) -> tuple[bytes, bytes]:
+    def _host_and_port(self, member: Member, tls: bool) -> tuple[bytes, bytes]:
         host, port = split_host_port(self._address(member, tls))
         return host.encode(), b"%d" % port
 
     def _address(self, member: Member, tls: bool) -> str:
-        """Return where such a client reaches a member, or what the log says if it cannot."""
+        """Return a member's address for a TLS or plain client, or else its configured address."""
         return self._addresses.of(member, tls=tls) or member.client

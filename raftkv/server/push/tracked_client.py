@@ -1,7 +1,7 @@
-"""One client that keeps what it has read, and wants to be told when to forget it.
+"""The client-side caching state of one client.
 
-Sees every request of its connection before it is carried out, so that no read is missed, and owns
-the modes of CLIENT TRACKING. What is registered where is in `tracking`.
+It inspects every request of its connection before execution, so that no read is missed, and it
+holds the CLIENT TRACKING modes. The table of registered keys is in `client_tracking`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _IN_MULTI: Final = {b"multi": True, b"exec": False, b"discard": False, b"reset":
 
 
 class Connection(Protocol):
-    """A connection, as far as tracking is concerned."""
+    """The connection interface that tracking needs."""
 
     number: int
     session: Session
@@ -37,19 +37,19 @@ class Connection(Protocol):
     mailbox: Mailbox
 
     def set_stage(self, place: Place, stage: Stage | None) -> None:
-        """Let its requests be seen, or no longer."""
+        """Install a request hook, or remove it if `stage` is None."""
         ...
 
 
 class Modes(NamedTuple):
-    """What CLIENT TRACKING ON was given.
+    """The options of CLIENT TRACKING ON.
 
     Attributes:
-        redirect: CLIENT ID of the connection that is told instead; 0 for this one.
-        broadcasts: All keys with one of the prefixes count, read or not.
-        opts_in: Only reads behind CLIENT CACHING YES count.
-        opts_out: Reads behind CLIENT CACHING NO do not.
-        skips_own: Its own changes need not be told. They are told: nobody knows whose they are.
+        redirect: CLIENT ID of the connection that receives the invalidations; 0 for this one.
+        broadcasts: BCAST: track all keys with one of the prefixes, read or not.
+        opts_in: OPTIN: track only reads that follow CLIENT CACHING YES.
+        opts_out: OPTOUT: do not track reads that follow CLIENT CACHING NO.
+        skips_own: NOLOOP. It has no effect, because the history does not record a change's author.
     """
 
     redirect: int = 0
@@ -59,7 +59,7 @@ class Modes(NamedTuple):
     skips_own: bool = False
 
     def accepts(self, choice: bytes) -> bool:
-        """Whether CLIENT CACHING may say so."""
+        """Whether CLIENT CACHING with this argument is valid in these modes."""
         return (choice == b"yes" and self.opts_in) or (choice == b"no" and self.opts_out)
 
 
@@ -67,13 +67,13 @@ class TrackedClient:
     """A client with tracking on.
 
     Attributes:
-        connection: Of the client.
-        modes: What it has asked for.
-        prefixes: Of the keys that it is told of; only where it broadcasts.
+        connection: The client's connection.
+        modes: The tracking options.
+        prefixes: The tracked key prefixes, in BCAST mode only.
         caching: CLIENT CACHING was sent for the next request.
-        has_read: It may know something since it was told to forget everything.
-        is_redirect_broken: The connection that was to be told is gone.
-        has_ended: It is told nothing more.
+        has_read: The client may have cached something since all its keys were last invalidated.
+        is_redirect_broken: The REDIRECT connection has closed.
+        has_ended: Tracking was turned off.
     """
 
     def __init__(
@@ -82,12 +82,12 @@ class TrackedClient:
         table: CommandTable,
         register: Callable[[bytes, TrackedClient], None],
     ) -> None:
-        """Start with the default mode.
+        """Start tracking in the default mode.
 
         Args:
-            connection: Of the client.
-            table: Says which words are keys.
-            register: Hears each key that is about to be read.
+            connection: The client's connection.
+            table: Identifies the keys in a request.
+            register: Called with each key that is about to be read.
         """
         self.connection = connection
         self.modes = Modes()
@@ -101,10 +101,10 @@ class TrackedClient:
         self._in_multi = False
         self._due = Invalidation()
 
-    # ------------------------------------------------------------ what it reads
+    # -------------------------------------------------------------------- reads
 
     def see(self, requests: list[Request]) -> list[Request]:
-        """Look at requests that are about to be carried out."""
+        """Inspect requests that are about to be executed."""
         self.has_read = True
         for words in requests:
             if not self.modes.broadcasts:
@@ -114,7 +114,7 @@ class TrackedClient:
         return requests
 
     def has_selected(self, key: bytes) -> bool:
-        """Whether it has been in the database of a key since broadcasting began."""
+        """Whether the client has selected the key's database since BCAST was enabled."""
         return prefix_in(key) in self._database_prefixes
 
     def _see(self, words: Request) -> None:
@@ -135,44 +135,44 @@ class TrackedClient:
 
     @property
     def is_settled(self) -> bool:
-        """Whether every read that was seen has its answer in front of what is told now."""
+        """Whether the replies to all reads seen so far precede a message sent now."""
         connection = self.connection
         return connection.stream.is_idle and connection.transaction.queue is None
 
     def leave(self) -> None:
-        """Tracking is off; keys that it has read may refer to it until they change."""
+        """End tracking; registered keys may refer to this object until they change."""
         self.has_ended = True
         del self.connection
 
-    # ------------------------------------------------------------ what it is told
+    # -------------------------------------------------------------- invalidations
 
     def note(self, key: bytes) -> None:
-        """Let it forget a key, when it is its turn to be told.
+        """Add a key to the next invalidation.
 
-        What it has asked for and was refused, it cannot know, and is not to hear of.
+        Keys that the user may not read are skipped: they cannot be cached and must not be revealed.
         """
         judge = self.connection.session.judge
         if judge is None or judge.may_read(key):
             self._due.add(client_name(key))
 
     def note_all(self) -> None:
-        """Let it forget everything."""
+        """Make the next invalidation cover all keys."""
         self._due.keys = None
 
     def take_due(self) -> Invalidation:
-        """Return what it is to be told now."""
+        """Return the pending invalidation, and start a new one."""
         due, self._due = self._due, Invalidation()
         if due.keys is None and self.is_settled:
             self.has_read = False
         return due
 
     def tell(self, due: Invalidation) -> None:
-        """Tell it behind everything that is still unanswered."""
+        """Send an invalidation after the replies to all pending requests."""
         connection = self.connection
         protocol = connection.session.protocol
         replies = connection.stream.replies
         if protocol != 3:
-            return  # Redis has no words for it either.
+            return  # RESP2 has no push type; Redis sends nothing either.
         if not replies.queue or isinstance(replies, MutedReplies):
             connection.mailbox.push(due)
         elif isinstance(last := replies.queue[-1], Interjection):
@@ -181,7 +181,7 @@ class TrackedClient:
             replies.queue.append(Interjection(due, protocol))
 
     def mark_place(self, due: Invalidation) -> Interjection | None:
-        """Return what stands behind all that is unanswered; None if nothing is."""
+        """Queue and return a marker after all pending requests; None if there are none."""
         queue = self.connection.stream.replies.queue
         if not queue:
             return None

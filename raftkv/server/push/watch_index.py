@@ -1,10 +1,7 @@
-"""A watch, and which watches a change is for.
+"""Watches, and the index that finds those matching a changed key.
 
-`WatchIndex` finds the watches of a key by a lookup in one dict, and those of its prefixes
-by one for each length of a prefix that is at most as long as the key. So watches of other
-keys cost a change next to nothing, however many they are.
-
-Pure. Owner: `watches`.
+`WatchIndex` needs one dict lookup for exact keys, and one per distinct prefix length up to the
+key's length. Unrelated watches therefore cost a change almost nothing, however many there are.
 """
 
 from __future__ import annotations
@@ -16,20 +13,20 @@ from raftkv.kv.catalog.databases import prefix_in
 
 
 class Watcher(Protocol):
-    """A client, as far as watches are concerned."""
+    """The client interface that a watch needs."""
 
     @property
     def protocol(self) -> int:
-        """Of RESP, 2 or 3."""
+        """RESP version, 2 or 3."""
         ...
 
     @property
     def values_bytes_max(self) -> int:
-        """Most bytes of values that one message may have."""
+        """Maximum total size of the values in one message."""
         ...
 
     def has_room(self) -> bool:
-        """Whether it takes another message."""
+        """Whether another message may be sent now."""
         ...
 
     @property
@@ -38,32 +35,32 @@ class Watcher(Protocol):
         ...
 
     def push_parts(self, parts: list[bytes]) -> int:
-        """Take an encoded message, whether it has room or not; must not raise.
+        """Send an encoded message, even if there is no room; must not raise.
 
         Returns:
-            Its size in bytes.
+            The message's size in bytes.
         """
         ...
 
     def watch_ended(self, number: int) -> None:
-        """Forget a watch that has ended by itself."""
+        """Called when the hub has ended a watch."""
         ...
 
 
 class Watch:
-    """What one connection wants to be told, and how much of it has been.
+    """One connection's watch on a key or prefix, and its delivery position.
 
     Attributes:
         watcher: The connection.
-        number: Its name on that connection.
-        key: Key or prefix.
-        is_prefix: Whether keys only have to begin with it.
-        previous: Messages hold the values before, too.
-        position: Revision up to which everything has been told; see `WatchHub.reached`.
-        told: Revision of the newest message.
-        is_live: New changes are told as they come.
-        is_blocked: It is behind, and waits for its connection.
-        has_ended: It is told nothing any more.
+        number: Identifies the watch on that connection.
+        key: The key or prefix.
+        is_prefix: `key` is a prefix.
+        previous: Events include the previous value.
+        position: Revision up to which everything was delivered; see `WatchHub.reached`.
+        told: Revision of the latest message sent.
+        is_live: The watch has caught up, and receives changes as they happen.
+        is_blocked: The watch is lagging, and waits for its connection to become writable.
+        has_ended: The watch receives no further messages.
     """
 
     __slots__ = (
@@ -82,7 +79,7 @@ class Watch:
     def __init__(
         self, watcher: Watcher, number: int, key: bytes, *, is_prefix: bool, previous: bool
     ) -> None:
-        """Describe a watch; `WatchHub.add` begins it."""
+        """Describe a watch; `WatchHub.add` starts it."""
         self.watcher = watcher
         self.number = number
         self.key = key
@@ -92,10 +89,10 @@ class Watch:
         self.is_live = self.is_blocked = self.has_ended = False
 
     def matches(self, key: bytes) -> bool:
-        """Whether changes of a key are for it."""
+        """Whether the watch covers a key."""
         if not self.is_prefix:
             return key == self.key
-        # A prefix that is shorter than that of the key's database is one of database 0.
+        # A prefix shorter than the key's database prefix belongs to database 0.
         return key.startswith(self.key) and len(self.key) >= len(prefix_in(key))
 
 
@@ -103,12 +100,11 @@ _Watches = dict[Watch, None]
 
 
 class WatchIndex:
-    """Watches by what they look for; true while there are any."""
+    """Watches indexed by key or prefix; true while it is not empty."""
 
     def __init__(self) -> None:
-        """Start empty."""
         self._keys: dict[bytes, _Watches] = {}
-        # Length of a prefix -> prefix -> watches; and the lengths, sorted.
+        # Prefix length -> prefix -> watches; and the sorted lengths.
         self._prefixes: dict[int, dict[bytes, _Watches]] = {}
         self._lengths: list[int] = []
         self._count = 0
@@ -117,7 +113,7 @@ class WatchIndex:
         return self._count
 
     def add(self, watch: Watch) -> None:
-        """Find this watch from now on; it is not in the index."""
+        """Add a watch that is not in the index yet."""
         self._count += 1
         group = self._keys
         if watch.is_prefix:
@@ -129,7 +125,7 @@ class WatchIndex:
         group.setdefault(watch.key, {})[watch] = None
 
     def remove(self, watch: Watch) -> None:
-        """Find this watch no longer; it is in the index."""
+        """Remove a watch that is in the index."""
         self._count -= 1
         length = len(watch.key)
         group = self._prefixes[length] if watch.is_prefix else self._keys
@@ -142,7 +138,7 @@ class WatchIndex:
                 self._lengths = sorted(self._prefixes)
 
     def matching(self, key: bytes) -> Iterator[Watch]:
-        """Yield the watches of a key and of its prefixes; the index may not change meanwhile."""
+        """Yield the watches on a key and its prefixes; the index must not change meanwhile."""
         yield from self._keys.get(key, ())
         for length in self._lengths:
             if length > len(key):
@@ -150,7 +146,6 @@ class WatchIndex:
             yield from self._prefixes[length].get(key[:length], ())
 
     def all(self) -> list[Watch]:
-        """Return every watch."""
         groups = [*self._keys.values()]
         for prefixes in self._prefixes.values():
             groups += prefixes.values()

@@ -1,16 +1,18 @@
-"""What a watch is told, as bytes: pushes of RESP3, messages of RESP2.
+"""Encodes watch messages as RESP3 pushes or RESP2 Pub/Sub messages.
 
-    RESP3   push:  "kv-watch", number, what, revision, ...
-    RESP2   array: "message", "kv-watch:<number>", [what, revision, ...]
+    RESP3   push:  "kv-watch", number, kind, revision, ...
+    RESP2   array: "message", "kv-watch:<number>", [kind, revision, ...]
 
-`what` is `events` (then a list of events follows), `progress` (nothing), or `compacted`
-(the revision up to which everything was told). An event is an array: what happened
-(`put`, `delete`, `expire`), key, type, value of a string, deadline in ms of Unix time or 0,
-create revision, version, and value of a string before if that was wanted. What a key
-that is gone had is null or 0. Values of collections are not told, but read, and so are
-all values of a message that would be too large: a few words can change gigabytes at once.
+`kind` is `events` (followed by a list of events), `progress` (followed by nothing), or `compacted`
+(followed by the revision up to which everything was delivered).
 
-Pure. Called by `watches`. Layout: docs/reference/commands.md.
+An event is an array: action (`put`, `delete`, `expire`), key, type, string value, deadline in Unix
+milliseconds or 0, create revision, version, and the previous string value if requested. For a
+removed key, the fields of the new value are null or 0. Values of collections are never sent; the
+client must read them. The same holds for all values of a message that would be too large, since a
+short request can change gigabytes.
+
+Layout: docs/reference/commands.md.
 """
 
 from __future__ import annotations
@@ -23,22 +25,21 @@ from raftkv.kv.state.entries import Value
 from raftkv.kv.state.history import Change
 from raftkv.resp.encoder import NULL_2, NULL_3, encode_bulk
 
-_WORDS: Final = tuple(map(encode_bulk, (b"put", b"delete", b"expire")))
+_ACTIONS: Final = tuple(map(encode_bulk, (b"put", b"delete", b"expire")))
 _PUSH: Final = b">%d\r\n$8\r\nkv-watch\r\n:%d\r\n"
 _MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n%b*%d\r\n"
 
 
 class Bodies:
-    """The encoded changes of one revision, each made once for all that are told it alike."""
+    """Caches the encoded events of one revision, so that watches with equal options share them."""
 
     __slots__ = ("_encoded",)
 
     def __init__(self) -> None:
-        """Start with nothing encoded."""
         self._encoded: dict[tuple[bytes, int, bool, bool], bytes] = {}
 
     def of(self, change: Change, protocol: int, *, values: bool, previous: bool) -> bytes:
-        """Return one event, with the value, and the one before, or without."""
+        """Return one encoded event, optionally with the new and the previous value."""
         name = (change[2], protocol, values, previous)
         data = self._encoded.get(name)
         if data is None:
@@ -56,15 +57,15 @@ def encode_changes(
     previous: bool,
     bytes_max: int,
 ) -> list[bytes]:
-    """Return the message with the changes of one revision, in parts that others share.
+    """Encode the changes of one revision as a message, in parts shared between watches.
 
     Args:
-        protocol: Of RESP, 2 or 3.
-        number: Of the watch.
-        changes: At least one, all of the same revision.
-        bodies: What has been encoded of that revision.
-        previous: Whether values before are wanted.
-        bytes_max: Of the values; if they are more, none is told.
+        protocol: RESP version, 2 or 3.
+        number: The watch's number.
+        changes: One or more changes, all of the same revision.
+        bodies: The cache of encoded events for that revision.
+        previous: Whether to include previous values.
+        bytes_max: If the values exceed this size in total, all are omitted.
     """
     values = _values_bytes(changes, previous=previous) <= bytes_max
     parts = [_head(protocol, number, 3), b"$6\r\nevents\r\n:%d\r\n*%d\r\n"]
@@ -75,18 +76,18 @@ def encode_changes(
 
 
 def encode_progress(protocol: int, number: int, revision: int) -> bytes:
-    """Return the message that everything up to a revision has been told."""
+    """Encode the message that everything up to `revision` has been delivered."""
     return _head(protocol, number, 2) + b"$8\r\nprogress\r\n:%d\r\n" % revision
 
 
 def encode_compacted(protocol: int, number: int, oldest: int, *, reached: int) -> bytes:
-    """Return the message that changes were missed: the oldest there are, and the last told."""
+    """Encode the `compacted` message: oldest available and last delivered revision."""
     body = b"$9\r\ncompacted\r\n:%d\r\n:%d\r\n" % (oldest, reached)
     return _head(protocol, number, 3) + body
 
 
 def _head(protocol: int, number: int, count: int) -> bytes:
-    """Return what is in front of `what`."""
+    """Encode the part of a message that precedes its kind."""
     if protocol == 3:
         return _PUSH % (count + 2, number)
     return _MESSAGE % (encode_bulk(b"kv-watch:%d" % number), count)
@@ -105,7 +106,7 @@ def _values_bytes(changes: list[Change], *, previous: bool) -> int:
 def _encode_event(change: Change, protocol: int, *, values: bool, previous: bool) -> bytes:
     _, kind, key, before, after = change
     null = NULL_3 if protocol == 3 else NULL_2
-    parts = [b"*8\r\n", _WORDS[kind], encode_bulk(client_name(key))]
+    parts = [b"*8\r\n", _ACTIONS[kind], encode_bulk(client_name(key))]
     if after is None:
         parts += (null, null, b":0\r\n:0\r\n:0\r\n")
     else:

@@ -324,7 +324,7 @@ class TestForeignClients:
 BAD_INPUT = {
     "http": (b"GET / HTTP/1.1\r\n\r\n", "ERR wrong number of arguments for 'get' command", False),
     "binary": (b"\x16\x04\x01\x02\x00\x01\n", "ERR unknown command '\x16\x04\x01\x02'", False),
-    "tls": (b"\x16\x03\x01\x02\x00\x01", "ERR Protocol error: this port speaks no TLS", True),
+    "tls": (b"\x16\x03\x01\x02\x00\x01", "ERR Protocol error: this port does not accept TLS", True),
     "huge array": (b"*2147483647\r\n", "ERR Protocol error: invalid multibulk length", True),
     "huge word": (b"*1\r\n$2147483647\r\n", "ERR Protocol error: invalid bulk length", True),
     "nested": (b"*1\r\n" * 5000, "ERR Protocol error: expected '$', got '*'", True),

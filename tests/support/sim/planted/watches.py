@@ -94,10 +94,10 @@ def plant_all(
 ) -> None:
     """Name them with the decorator of the collection."""
     mutant("watch skips", "a watch that falls behind goes on with what it was not told")(
-        lambda: patched(WatchHub, _tell=_falls_behind_too_late)
+        lambda: patched(WatchHub, _deliver=_falls_behind_too_late)
     )
     mutant("watch unread", "a watch without room falls behind")(
-        lambda: patched(WatchHub, _tell=_leaves_unread)
+        lambda: patched(WatchHub, _deliver=_leaves_unread)
     )
     mutant("watch from now", "a watch from the past catches up before it is live")(
         lambda: patched(WatchHub, add=_adds_live)

@@ -255,7 +255,7 @@ def test_a_defect_ends_the_connections_that_are_tracked_and_no_others(
         raise KeyError("planted")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Tracking, "_tell", fail)
+        patch.setattr(Tracking, "_notify", fail)
         assert other.ask("SET a 1") == b"OK"
     assert client.transport.aborted
     client.lose()
