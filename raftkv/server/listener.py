@@ -137,7 +137,7 @@ class ClientListener:
                 lambda: ClientConnection(service), host.strip("[]") or None, int(port),
                 backlog=_BACKLOG,
             )  # fmt: skip
-            service.port = self.addresses[0][1]
+            service.info.port = self.addresses[0][1]
         self._timer = loop.call_later(TICK_S, self._tick)
 
     async def start_encrypted(self) -> None:

@@ -94,26 +94,8 @@ class Store(Protocol):
         ...
 
 
-class Replica(Protocol):
-    """The replicated store as one node's clients see it."""
-
-    listener: ReplicaListener | None
-    password_warning: str
-
-    @property
-    def term(self) -> Term:
-        """The latest term that this node knows."""
-        ...
-
-    @property
-    def applied_term(self) -> Term:
-        """Term of the last entry that was applied."""
-        ...
-
-    @property
-    def store(self) -> Store:
-        """What this node has applied; another one after a snapshot."""
-        ...
+class ReplicaControl(Protocol):
+    """The part of the replica that commands may use: status, local reads and administration."""
 
     @property
     def node_id(self) -> NodeId:
@@ -136,6 +118,69 @@ class Replica(Protocol):
         ...
 
     @property
+    def configuration(self) -> Configuration:
+        """Members in force."""
+        ...
+
+    def read_stale(self, command: Command) -> object:
+        """Evaluate one read on this node's store, at once."""
+        ...
+
+    def staleness_ms(self) -> int | None:
+        """Return how old this node's store is at most; None if unknown."""
+        ...
+
+    def take_token(self, slot: Slot, *, ask: bool) -> None:
+        """Resolve with a token of everything answered so far."""
+        ...
+
+    def await_token(self, term: Term, index: Index, slot: Slot) -> None:
+        """Resolve once what a token names is applied."""
+        ...
+
+    def read_sliced(self, command: Command, slot: Slot, *, linearizable: bool) -> None:
+        """Evaluate a read of the whole store in slices; resolves with one result."""
+        ...
+
+    def take_snapshot(self, slot: Slot) -> None:
+        """Write a snapshot; resolves with its index."""
+        ...
+
+    def transfer_leadership(self, target: NodeId | None, slot: Slot) -> None:
+        """Hand leadership over; resolves with the id of who leads then."""
+        ...
+
+    def change_membership(self, change: MembershipChange, slot: Slot) -> None:
+        """Change one member; resolves with one result when that is committed."""
+        ...
+
+    def status(self) -> Status:
+        """Frozen view of this node."""
+        ...
+
+
+class Replica(ReplicaControl, Protocol):
+    """The replicated store as one node's clients see it."""
+
+    listener: ReplicaListener | None
+    password_warning: str
+
+    @property
+    def term(self) -> Term:
+        """The latest term that this node knows."""
+        ...
+
+    @property
+    def applied_term(self) -> Term:
+        """Term of the last entry that was applied."""
+        ...
+
+    @property
+    def store(self) -> Store:
+        """What this node has applied; another one after a snapshot."""
+        ...
+
+    @property
     def accepting(self) -> bool:
         """False while more input would only pile up."""
         ...
@@ -143,11 +188,6 @@ class Replica(Protocol):
     @property
     def dataset_is_full(self) -> bool:
         """Whether commands that may make the dataset larger would be refused now."""
-        ...
-
-    @property
-    def configuration(self) -> Configuration:
-        """Members in force."""
         ...
 
     @property
@@ -181,10 +221,6 @@ class Replica(Protocol):
         """Evaluate reads on the leader, linearizably."""
         ...
 
-    def read_stale(self, command: Command) -> object:
-        """Evaluate one read on this node's store, at once."""
-        ...
-
     def read_leased(self, commands: Sequence[Command], slot: Slot) -> None:
         """Evaluate reads on the leader, linearizably, at once where a lease allows it."""
         ...
@@ -206,42 +242,10 @@ class Replica(Protocol):
         """Return the error of a store too old for a read, or None."""
         ...
 
-    def staleness_ms(self) -> int | None:
-        """Return how old this node's store is at most; None if unknown."""
-        ...
-
-    def take_token(self, slot: Slot, *, ask: bool) -> None:
-        """Resolve with a token of everything answered so far."""
-        ...
-
-    def await_token(self, term: Term, index: Index, slot: Slot) -> None:
-        """Resolve once what a token names is applied."""
-        ...
-
-    def read_sliced(self, command: Command, slot: Slot, *, linearizable: bool) -> None:
-        """Evaluate a read of the whole store in slices; resolves with one result."""
-        ...
-
     def await_keys(self, keys: Container[bytes]) -> None:
         """Note from now on which of these keys get something that can be popped."""
         ...
 
     def take_ready(self) -> Iterable[bytes]:
         """Return the keys that were noted since the last call."""
-        ...
-
-    def take_snapshot(self, slot: Slot) -> None:
-        """Write a snapshot; resolves with its index."""
-        ...
-
-    def transfer_leadership(self, target: NodeId | None, slot: Slot) -> None:
-        """Hand leadership over; resolves with the id of who leads then."""
-        ...
-
-    def change_membership(self, change: MembershipChange, slot: Slot) -> None:
-        """Change one member; resolves with one result when that is committed."""
-        ...
-
-    def status(self) -> Status:
-        """Frozen view of this node."""
         ...

@@ -11,34 +11,40 @@ Called only on the thread that owns the state.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, TypeVar, cast
 
 from raftkv.config.schema import Config
 from raftkv.errors import CommandError, format_traceback
 from raftkv.kv.acl.audited_commands import ScriptAct
 from raftkv.kv.state.history import Change, History
-from raftkv.resp.encoder import encode_error
-from raftkv.resp.parser import Request
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Clock, Observer
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.acl_log import Denials
 from raftkv.server.auth.initial_password import FirstPassword, open_address
 from raftkv.server.auth.logins import Logins
 from raftkv.server.auth.quotas import Quotas
-from raftkv.server.auth.rate_limiter import Quota
 from raftkv.server.blocking.blocked_clients import BlockedClients
+from raftkv.server.client_control import (
+    ClientControl,
+    ClientHandle,
+    ClientServices,
+    ManagedConnection,
+    close_after_replies,
+)
 from raftkv.server.clients.client_pause import Pauses
 from raftkv.server.clients.flush_queue import Agenda
 from raftkv.server.clients.memory_budget import Allowance
 from raftkv.server.clients.multi import Transaction
 from raftkv.server.clients.redirect_close import Parting
-from raftkv.server.clients.registry import Clients, OpenClient
+from raftkv.server.clients.registry import Clients
 from raftkv.server.clients.reply_sink import Client
-from raftkv.server.clients.request_hooks import Place, Stage
 from raftkv.server.clients.session import Session
 from raftkv.server.cluster.bgsave import Saves
 from raftkv.server.cluster.leader_tracker import Situation
 from raftkv.server.command_table import CommandTable
+from raftkv.server.commands.config_parameters import ConfigParameters, ParameterOwners
+from raftkv.server.commands.context import CommandContext, NodeContext
+from raftkv.server.diagnostics.node_info import ClientGauges, NodeInfo
 from raftkv.server.diagnostics.slowlog_sampler import SlowRuns
 from raftkv.server.pipeline.acl_reset import Resets
 from raftkv.server.pipeline.acl_setuser import ChangesOfUsers
@@ -53,63 +59,15 @@ from raftkv.server.push.acl_recheck import first_refusal
 from raftkv.server.push.client_tracking import Tracking
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.keyspace_events import KeyspaceEvents
-from raftkv.server.push.mailbox import Mailbox, Senders
+from raftkv.server.push.mailbox import Senders
 from raftkv.server.push.monitor import Monitors
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.pubsub_relay import Publications
 from raftkv.server.push.sentinel_events import SentinelEvents
-from raftkv.server.statistics import Rates, Statistics
-from raftkv.types import NodeId, Status
+from raftkv.server.statistics import Statistics
+from raftkv.types import NodeId
 
-
-class Connected(OpenClient, Protocol):
-    """A connection, as far as the service is concerned.
-
-    Attributes:
-        stream: Its requests and their replies.
-        mailbox: What it listens to.
-        client_address: Its `host:port`.
-        session: What it has set.
-        transaction: What it has queued and watches.
-        certificate_name: Common name in the certificate that it has shown, if any.
-        quotas: What it counts for.
-    """
-
-    certificate_name: str
-    quotas: tuple[Quota, ...]
-    session: Session
-    transaction: Transaction
-
-    client_address: str
-    stream: RequestStream
-    mailbox: Mailbox
-
-    def set_stage(self, place: Place, stage: Stage | None) -> None:
-        """Let something see its requests before they are carried out, or no longer."""
-        ...
-
-    def set_paused(self, paused: bool) -> None:
-        """Read no more of its requests, or go on."""
-        ...
-
-    def set_delayed(self, delayed: bool) -> None:
-        """Do the same for the sake of a rate."""
-        ...
-
-    def take(self, requests: list[Request]) -> None:
-        """Carry out what was held back."""
-        ...
-
-    def evict_for(self, limit: str) -> None:
-        """Disconnect because more than a limit is held."""
-        ...
-
-    def send_away(self) -> None:
-        """This node does not lead: close it if it would be redirected."""
-        ...
-
-
-C = TypeVar("C", bound=Connected)
+C = TypeVar("C", bound=ManagedConnection)
 
 
 class Service(Generic[C]):
@@ -164,18 +122,19 @@ class Service(Generic[C]):
         self.clock = clock
         self.observer = observer
         self.table = table
-        self.run_id = run_id
-        self.started_ms = self._ticked_ms = clock.now_ms()
-        self.port = 0
+        self._ticked_ms = clock.now_ms()
         self.saves = Saves(replica, clock)
         self.slow_runs = SlowRuns(clock)
-        self.write_times = write_times
         self.monitors = Monitors(table, clock)
         self.pauses = Pauses(table)
         self.statistics = Statistics()
-        self.rates = Rates()
-        # Of reads and expired keys, what the replica had counted at the last CONFIG RESETSTAT.
-        self._key_counts_before = (0, 0, 0)
+        self.info = NodeInfo(
+            run_id=run_id,
+            started_ms=self._ticked_ms,
+            statistics=self.statistics,
+            write_times=write_times,
+            client_gauges=self._client_gauges,
+        )
         timing, limits = config.timing, config.limits
         self.agenda = Agenda(self.turn_ended)
         self.situation = Situation(replica, clock, timing.election_timeout_ms[1])
@@ -198,13 +157,14 @@ class Service(Generic[C]):
         )
         self.clients: Clients[C] = Clients(
             limits,
-            seconds=self.started_ms // 1000,
+            seconds=self.info.started_ms // 1000,
             agenda=self.agenda,
             statistics=self.statistics,
             observer=observer,
         )
         self._build_messages()
         self._build_streams(network)
+        self._build_commands()
         self._warn_if_open()
 
     def _build_messages(self) -> None:
@@ -260,8 +220,54 @@ class Service(Generic[C]):
             parting=self.parting,
             publish=self.publications.publish_words,
             changes_of_users=ChangesOfUsers(self.accounts, self.logins, self.agenda),
-            command_context=lambda client: client,
+            command_context=self._command_context,
         )
+
+    def _build_commands(self) -> None:
+        self.client_services = ClientServices(
+            clients=self.clients,
+            accounts=self.accounts,
+            logins=self.logins,
+            denials=self.denials,
+            quotas=self.quotas,
+            blocked=self.blocked,
+            monitors=self.monitors,
+            pauses=self.pauses,
+            tracking=self.tracking,
+            agenda=self.agenda,
+            table=self.table,
+        )
+        owners = ParameterOwners(
+            config=self.config,
+            replica=self.replica,
+            clients=self.clients,
+            quotas=self.quotas,
+            slow_runs=self.slow_runs,
+            info=self.info,
+            keyspace_events=self._keyspace_events,
+            set_notify_flags=self._set_notify_flags,
+        )
+        self._node_context = NodeContext(
+            config=self.config,
+            clock=self.clock,
+            table=self.table,
+            replica=self.replica,
+            situation=self.situation,
+            clients=ClientControl(self.client_services),
+            parameters=ConfigParameters(owners),
+            info=self.info,
+            subscriptions=self.subscriptions,
+            publications=self.publications,
+            slow_runs=self.slow_runs,
+            saves=self.saves,
+            denials=self.denials,
+            resets=self.resets,
+        )
+
+    def _command_context(self, client: Client) -> CommandContext:
+        # The router rejects local commands in forwarded requests, so this is a connection.
+        handle = ClientHandle(cast(ManagedConnection, client), self.client_services)
+        return CommandContext(handle, self._node_context)
 
     def open_stream(
         self, client: Client, session: Session, transaction: Transaction | None = None
@@ -271,7 +277,7 @@ class Service(Generic[C]):
 
     def connected(self, client: C) -> None:
         """Give one more client its rights, and let those who see all requests see its own."""
-        self.let_in(client)
+        self.client_services.assign_initial_user(client)
         if self.pauses:
             self.pauses.include(client)
         if self.monitors:
@@ -282,21 +288,6 @@ class Service(Generic[C]):
         self.pauses.forget(client)
         self.monitors.remove(client, [*self.clients.all()])
         self.tracking.end(client)
-
-    def let_in(self, client: C) -> None:
-        """Let a client be the user whose name is in its certificate, or nobody in particular.
-
-        It ends if there is no place for one more of that user, or of its address.
-        """
-        name = client.certificate_name.encode()
-        user = self.accounts.find(name) if name else None
-        if user is not None and user.is_on:
-            self.accounts.log_in(client.session, name, user.number)
-        else:
-            self.accounts.admit(client.session)
-        if refusal := self.quotas.place(client):
-            client.stream.farewell = encode_error(refusal)
-            client.stream.finish_soon()
 
     def _warn_if_open(self) -> None:
         """Say whether other machines get in without a password."""
@@ -313,50 +304,33 @@ class Service(Generic[C]):
         self._warn_if_open()
         for client in self.clients.all():
             if not self.accounts.admit(client.session):
-                self.end(client)
+                close_after_replies(client)
                 continue
             self.quotas.place(client, always=True)
             tracked = self.tracking.of(client)
             refusal = first_refusal(client, monitors=client in self.monitors, tracked=tracked)
             if refusal is not None:
-                self.end(client)
+                close_after_replies(client)
             elif (run := client.stream.blocked) is not None and client.session.judge is not None:
                 refusal = client.session.judge.refusal(run.requests[run.first])
                 if refusal is not None:
                     self.blocked.end(run, CommandError(refusal.message))
 
-    def end(self, client: C) -> None:
-        """End a connection once what was carried out for it is answered."""
-        client.stream.quit()
-        client.stream.flush_soon()
-
     # ------------------------------------------------------------ counters and settings
 
-    def key_counts(self, status: Status) -> tuple[int, int, int]:
-        """Return hits, misses and expired keys since the counters were reset."""
-        hits, misses, expired = self._key_counts_before
-        return (
-            status.keyspace_hits - hits,
-            status.keyspace_misses - misses,
-            status.expired_keys - expired,
+    def _client_gauges(self) -> ClientGauges:
+        return ClientGauges(
+            connected=len(self.clients),
+            limit=self.clients.places,
+            blocked=len(self.blocked),
+            held=len(self.holding.streams),
+            tracking=len(self.tracking),
+            watches=self.watches.count,
+            queued_bytes=self.allowance.used_bytes,
+            buffer_bytes=self.clients.memory.held_bytes,
         )
 
-    def reset_counters(self) -> None:
-        """Begin all counters anew, as CONFIG RESETSTAT wants."""
-        status = self.replica.status()
-        counts = (status.keyspace_hits, status.keyspace_misses, status.expired_keys)
-        self._key_counts_before = counts
-        self.statistics.reset()
-        self.table.reset_counters()
-        self.rates = Rates()
-
-    @property
-    def notify_flags(self) -> frozenset[str]:
-        """Which changes of keys are published, as CONFIG SET notify-keyspace-events says."""
-        return self._keyspace_events.flags
-
-    @notify_flags.setter
-    def notify_flags(self, flags: frozenset[str]) -> None:
+    def _set_notify_flags(self, flags: frozenset[str]) -> None:
         self._keyspace_events.flags = flags
         self._choose_hearers()
 
@@ -553,7 +527,7 @@ class Service(Generic[C]):
             self.turn_ended()
         if now_ms // 1000 != self.clients.seconds:
             commands = sum(spec.total_calls for spec in self.table.all())
-            self.rates.note(now_ms, commands, self.statistics)
+            self.info.rates.note(now_ms, commands, self.statistics)
             self.clients.second_passed(now_ms)
             self.quotas.second_passed(now_ms)
 

@@ -8,7 +8,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.acl.command_sets import CATEGORIES, CATEGORIES_OF
 from raftkv.kv.catalog.arguments import integer_argument
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 from raftkv.types import Pairs
 
 _BITS: Final = 256
@@ -48,12 +48,12 @@ HELP
     Print this help."""
 
 
-def handle_whoami(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_whoami(context: CommandContext, arguments: list[bytes]) -> object:
     """ACL WHOAMI"""
-    return connection.session.user
+    return context.client.session.user
 
 
-def handle_cat(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_cat(context: CommandContext, arguments: list[bytes]) -> object:
     """ACL CAT [category]"""
     if len(arguments) == 2:
         return [name.encode() for name in CATEGORIES]
@@ -69,7 +69,7 @@ def _wrong_number(subcommand: str) -> str:
     return f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try ACL HELP."
 
 
-def handle_genpass(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_genpass(context: CommandContext, arguments: list[bytes]) -> object:
     """ACL GENPASS [bits]"""
     if len(arguments) > 3:
         raise CommandError(_wrong_number("GENPASS"))
@@ -80,16 +80,16 @@ def handle_genpass(connection: ClientConnection, arguments: list[bytes]) -> obje
     return secrets.token_hex(digits)[:digits].encode()
 
 
-def handle_log(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_log(context: CommandContext, arguments: list[bytes]) -> object:
     """ACL LOG [count | RESET]"""
-    denials = connection.service.denials
+    denials = context.node.denials
     if len(arguments) > 3:
         raise CommandError(_wrong_number("LOG"))
     if len(arguments) == 3 and arguments[2].upper() == b"RESET":
         denials.clear()
         return "OK"
     count = integer_argument(arguments[2]) if len(arguments) == 3 else _SHOWN
-    now_ms = connection.service.clock.now_ms()
+    now_ms = context.node.clock.now_ms()
     return [
         Pairs(
             (
@@ -106,17 +106,17 @@ def handle_log(connection: ClientConnection, arguments: list[bytes]) -> object:
     ]
 
 
-def handle_save(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_save(context: CommandContext, arguments: list[bytes]) -> object:
     """ACL SAVE"""
     return "OK"
 
 
-def handle_load(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_load(context: CommandContext, arguments: list[bytes]) -> object:
     """ACL LOAD"""
     raise CommandError("ERR users are in the log of the cluster: there is no file to load")
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """ACL HELP"""
     return HELP.split("\n")
 

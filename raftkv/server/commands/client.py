@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import integer_argument
 from raftkv.resp.encoder import Verbatim
-from raftkv.server.diagnostics.client_info import describe
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.client_control import ClientHandle
+from raftkv.server.commands.context import CommandContext
 from raftkv.types import NoList
 
 _NAME_ERROR = "ERR Client names cannot contain spaces, newlines or special characters."
@@ -85,33 +83,33 @@ def _check_type(word: bytes) -> bytes:
     return word.lower()
 
 
-def _of_type(connections: Iterable[ClientConnection], word: bytes) -> list[ClientConnection]:
+def _of_type(clients: list[ClientHandle], word: bytes) -> list[ClientHandle]:
     """Return those of a type of CLIENT LIST: subscribers, or the others; none is of a third."""
     kind = _check_type(word)
     if kind not in (b"normal", b"pubsub"):
         return []
     subscribed = kind == b"pubsub"
-    return [other for other in connections if other.session.is_subscribed == subscribed]
+    return [other for other in clients if other.session.is_subscribed == subscribed]
 
 
-def handle_id(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_id(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT ID"""
-    return connection.number
+    return context.client.id
 
 
-def handle_getname(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_getname(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT GETNAME"""
-    return connection.session.name or None
+    return context.client.session.name or None
 
 
-def handle_setname(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_setname(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT SETNAME name"""
     check_client_name(arguments[2])
-    connection.rename(arguments[2])
+    context.client.set_name(arguments[2])
     return "OK"
 
 
-def handle_setinfo(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_setinfo(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT SETINFO LIB-NAME name | LIB-VER version"""
     attribute = arguments[2].lower()
     shown = attribute.decode("utf-8", "surrogateescape")
@@ -120,67 +118,62 @@ def handle_setinfo(connection: ClientConnection, arguments: list[bytes]) -> obje
     if not _is_plain(arguments[3]):
         raise CommandError(_INFO_ERROR.format(shown))
     if attribute == b"lib-name":
-        connection.session.library_name = arguments[3]
+        context.client.session.library_name = arguments[3]
     else:
-        connection.session.library_version = arguments[3]
-    connection.rename(connection.session.name)
+        context.client.session.library_version = arguments[3]
+    context.client.set_name(context.client.session.name)
     return "OK"
 
 
-def handle_info(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT INFO"""
-    return Verbatim(describe(connection, b"client|info"))
+    return Verbatim(context.client.describe(b"client|info"))
 
 
-def handle_list(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT LIST [TYPE type | ID id [id ...]]"""
-    connections: Iterable[ClientConnection] = connection.service.clients.all()
+    clients = context.node.clients.all()
     if len(arguments) > 2:
         option = arguments[2].lower()
         if option == b"type" and len(arguments) == 4:
-            connections = _of_type(connections, arguments[3])
+            clients = _of_type(clients, arguments[3])
         elif option == b"id" and len(arguments) > 3:
             numbers = [_parse_number(word, "ERR Invalid client ID") for word in arguments[3:]]
-            known = connection.service.clients.by_number
-            connections = [known[number] for number in numbers if number in known]
+            found = map(context.node.clients.find, numbers)
+            clients = [other for other in found if other is not None]
         else:
             raise CommandError("ERR syntax error")
-    lines = (describe(one, b"client|list" * (one is connection)) for one in connections)
+    lines = (one.describe(b"client|list" * (one.id == context.client.id)) for one in clients)
     return Verbatim(b"".join(lines))
 
 
-def handle_idle_switch(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_idle_switch(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT NO-EVICT | NO-TOUCH ON | OFF; what either would keep from happening never does."""
     if arguments[2].lower() not in (b"on", b"off"):
         raise CommandError("ERR syntax error")
     return "OK"
 
 
-def handle_unblock(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_unblock(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT UNBLOCK client-id [TIMEOUT | ERROR]"""
     if len(arguments) > 4:
         raise CommandError(_UNBLOCK_WORDS)
     reason = arguments[3].lower() if len(arguments) == 4 else b"timeout"
     if reason not in (b"timeout", b"error"):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    service = connection.service
-    other = service.clients.by_number.get(integer_argument(arguments[2]))
-    if other is None or other.stream.blocked is None:
-        return 0
+    other = context.node.clients.find(integer_argument(arguments[2]))
     result = NoList() if reason == b"timeout" else CommandError(_UNBLOCKED)
-    service.blocked.end(other.stream.blocked, result)
-    service.agenda.flush_soon()
-    return 1
+    return int(other is not None and other.unblock(result))
 
 
-def handle_kill(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_kill(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT KILL address | option value [option value ...]"""
-    connections = connection.service.clients.all()
+    clients = context.node.clients.all()
     if len(arguments) == 3:
         address = arguments[2].decode("utf-8", "surrogateescape")
-        for other in connections:
-            if other.client_address == address:
-                _kill(other, connection)
+        for other in clients:
+            if other.address == address:
+                _kill(other, context.client)
                 return "OK"
         raise CommandError("ERR No such client")
     if len(arguments) % 2:
@@ -191,35 +184,35 @@ def handle_kill(connection: ClientConnection, arguments: list[bytes]) -> object:
         text = value.decode("utf-8", "surrogateescape")
         if option == b"id":
             number = _parse_number(value, "ERR client-id should be greater than 0")
-            connections = [other for other in connections if other.number == number]
+            clients = [other for other in clients if other.id == number]
         elif option == b"addr":
-            connections = [other for other in connections if other.client_address == text]
+            clients = [other for other in clients if other.address == text]
         elif option == b"laddr":
-            connections = [other for other in connections if other.local_address == text]
+            clients = [other for other in clients if other.local_address == text]
         elif option == b"type":
-            connections = _of_type(connections, value)
+            clients = _of_type(clients, value)
         elif option == b"user":
-            if connection.service.accounts.find(value) is None:
+            if not context.node.clients.user_exists(value):
                 raise CommandError(f"ERR No such user '{text}'")
-            connections = [other for other in connections if other.session.user == value]
+            clients = [other for other in clients if other.session.user == value]
         elif option == b"skipme" and value.lower() in (b"yes", b"no"):
             skips_caller = value.lower() == b"yes"
         else:
             raise CommandError("ERR syntax error")
-    killed = [other for other in connections if other is not connection or not skips_caller]
+    killed = [other for other in clients if other.id != context.client.id or not skips_caller]
     for other in killed:
-        _kill(other, connection)
+        _kill(other, context.client)
     return len(killed)
 
 
-def _kill(other: ClientConnection, caller: ClientConnection) -> None:
-    if other is caller:
-        caller.stream.quit()  # It still gets its reply.
+def _kill(other: ClientHandle, caller: ClientHandle) -> None:
+    if other.id == caller.id:
+        caller.quit()  # It still gets its reply.
     else:
-        other.abort()
+        other.kill()
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT HELP"""
     return HELP.split("\n")
 

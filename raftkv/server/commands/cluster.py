@@ -11,9 +11,9 @@ from raftkv.kv.algorithms.hash_slots import SLOT_COUNT, key_slot
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.clients.runs import Later
-from raftkv.server.cluster.topology import ShardNode, cluster_node_id, shard_nodes
+from raftkv.server.cluster.topology import ShardNode, cluster_node_id
 from raftkv.server.commands.connection import parse_integer
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 
 _LAST_SLOT = SLOT_COUNT - 1
 
@@ -37,18 +37,18 @@ HELP
     Print this help."""
 
 
-def handle_slots(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_slots(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER SLOTS"""
     nodes = [
         [node.host.encode(), node.port, node.cluster_id.encode(), []]
-        for node in shard_nodes(connection.service.situation, tls=connection.session.is_tls)
+        for node in context.shard_nodes()
     ]
     return [[0, _LAST_SLOT, *nodes]]
 
 
-def handle_shards(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_shards(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER SHARDS"""
-    status = connection.service.replica.status()
+    status = context.node.replica.status()
     matches = {peer.id: peer.match_index for peer in status.peers}
     nodes: list[object] = [
         {
@@ -62,7 +62,7 @@ def handle_shards(connection: ClientConnection, arguments: list[bytes]) -> objec
             ),
             b"health": b"online" if node.is_reachable else b"fail",
         }
-        for node in shard_nodes(connection.service.situation, tls=connection.session.is_tls)
+        for node in context.shard_nodes()
     ]
     return [{b"slots": [0, _LAST_SLOT], b"nodes": nodes}]
 
@@ -79,18 +79,18 @@ def _node_line(node: ShardNode, master_id: str, term: int) -> str:
     return f"{line} 0-{_LAST_SLOT}" if node.is_master else line
 
 
-def handle_nodes(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_nodes(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER NODES"""
-    nodes = shard_nodes(connection.service.situation, tls=connection.session.is_tls)
-    term = connection.service.replica.status().term
+    nodes = context.shard_nodes()
+    term = context.node.replica.status().term
     master_id = nodes[0].cluster_id if nodes else "-"
     text = "".join(f"{_node_line(node, master_id, term)}\n" for node in nodes)
     return Verbatim(text.encode())
 
 
-def handle_info(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER INFO"""
-    replica = connection.service.replica
+    replica = context.node.replica
     status = replica.status()
     known = replica.is_leader or replica.has_leader
     covered = SLOT_COUNT if known else 0
@@ -110,44 +110,44 @@ def handle_info(connection: ClientConnection, arguments: list[bytes]) -> object:
     return Verbatim("".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode())
 
 
-def handle_myid(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_myid(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER MYID"""
-    return cluster_node_id(connection.service.replica.node_id).encode()
+    return cluster_node_id(context.node.replica.node_id).encode()
 
 
-def handle_keyslot(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_keyslot(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER KEYSLOT key"""
     return key_slot(arguments[2])
 
 
-def handle_countkeysinslot(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_countkeysinslot(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER COUNTKEYSINSLOT slot"""
     slot = parse_integer(arguments[2])
     if not 0 <= slot < SLOT_COUNT:
         raise CommandError("ERR Invalid slot")
     command = (Opcode.COUNTKEYSINSLOT.value, slot)
-    replica = connection.service.replica
+    replica = context.node.replica
     return Later(lambda answer: replica.read_sliced(command, answer, linearizable=False))
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER HELP"""
     return HELP.split("\n")
 
 
-def handle_readonly(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_readonly(context: CommandContext, arguments: list[bytes]) -> object:
     """READONLY"""
-    connection.session.readonly = True
+    context.client.session.readonly = True
     return "OK"
 
 
-def handle_readwrite(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_readwrite(context: CommandContext, arguments: list[bytes]) -> object:
     """READWRITE"""
-    connection.session.readonly = False
+    context.client.session.readonly = False
     return "OK"
 
 
-def handle_asking(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_asking(context: CommandContext, arguments: list[bytes]) -> object:
     """ASKING"""
     return "OK"
 

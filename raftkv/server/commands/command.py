@@ -13,7 +13,7 @@ from raftkv.kv.catalog.key_specs import key_places, name_of, takes_keys
 from raftkv.kv.catalog.syntax import Argument, arguments_of
 from raftkv.resp.encoder import NULL_ARRAY
 from raftkv.server.command_table import CommandSpec
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 
 HELP = """COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 (no subcommand)
@@ -111,46 +111,46 @@ def document(spec: CommandSpec) -> dict[bytes, object]:
     return documentation
 
 
-def _find(connection: ClientConnection, name: bytes) -> CommandSpec | None:
+def _find(context: CommandContext, name: bytes) -> CommandSpec | None:
     words = name.split(b"|")
     if len(words) > 2:
         return None
-    spec = connection.service.table.find(words)
+    spec = context.node.table.find(words)
     return spec if spec is None or len(words) == 1 or "|" in spec.name else None
 
 
-def handle_command(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_command(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND"""
-    return [describe(spec) for spec in connection.service.table.top]
+    return [describe(spec) for spec in context.node.table.top]
 
 
-def handle_count(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_count(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND COUNT"""
-    return len(connection.service.table.top)
+    return len(context.node.table.top)
 
 
-def handle_info(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND INFO [name ...]"""
     if len(arguments) == 2:
-        return handle_command(connection, arguments)
-    specs = [_find(connection, name) for name in arguments[2:]]
+        return handle_command(context, arguments)
+    specs = [_find(context, name) for name in arguments[2:]]
     return [NULL_ARRAY if spec is None else describe(spec) for spec in specs]
 
 
-def handle_docs(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_docs(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND DOCS [name ...]"""
     specs = (
-        [_find(connection, name) for name in arguments[2:]]
+        [_find(context, name) for name in arguments[2:]]
         if len(arguments) > 2
-        else connection.service.table.top
+        else context.node.table.top
     )
     return {spec.name.encode(): document(spec) for spec in specs if spec is not None}
 
 
-def handle_getkeys(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_getkeys(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND GETKEYS command [argument ...]"""
     words = arguments[2:]
-    spec = connection.service.table.find(words)
+    spec = context.node.table.find(words)
     if spec is None or (spec.subcommands and len(words) > 1):
         raise CommandError("ERR Invalid command specified")
     if not takes_keys(name_of(words)):
@@ -168,9 +168,9 @@ def handle_getkeys(connection: ClientConnection, arguments: list[bytes]) -> obje
     return keys
 
 
-def handle_list(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]"""
-    specs = connection.service.table.top
+    specs = context.node.table.top
     if len(arguments) == 2:
         return [spec.name.encode() for spec in specs]
     if len(arguments) != 5 or arguments[2].lower() != b"filterby":
@@ -187,7 +187,7 @@ def handle_list(connection: ClientConnection, arguments: list[bytes]) -> object:
     raise CommandError("ERR syntax error")
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND HELP"""
     return HELP.split("\n")
 

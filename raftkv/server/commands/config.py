@@ -8,7 +8,7 @@ from __future__ import annotations
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.server.commands.config_parameters import SETTINGS, Change
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 
 HELP = """CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 GET <pattern> [<pattern> ...]
@@ -21,17 +21,17 @@ HELP
     Print this help."""
 
 
-def handle_get(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_get(context: CommandContext, arguments: list[bytes]) -> object:
     """CONFIG GET pattern [pattern ...]"""
     matchers = [compile_pattern(pattern.lower()) for pattern in arguments[2:]]
     return {
-        name.encode(): setting.value(connection.service).encode()
-        for name, setting in SETTINGS.items()
+        name.encode(): context.node.parameters.get(name).encode()
+        for name in SETTINGS
         if any(matches(name.encode()) for matches in matchers)
     }
 
 
-def handle_set(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_set(context: CommandContext, arguments: list[bytes]) -> object:
     """CONFIG SET name value [name value ...]"""
     if len(arguments) % 2:
         raise CommandError("ERR wrong number of arguments for 'config|set' command")
@@ -46,7 +46,7 @@ def handle_set(connection: ClientConnection, arguments: list[bytes]) -> object:
         try:
             if name in changes:
                 raise ValueError("duplicate parameter")
-            changes[name] = SETTINGS[name].prepare(connection.service, value)
+            changes[name] = context.node.parameters.prepare(name, value)
         except ValueError as error:
             raise CommandError(
                 f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}"
@@ -56,13 +56,15 @@ def handle_set(connection: ClientConnection, arguments: list[bytes]) -> object:
     return "OK"
 
 
-def handle_resetstat(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_resetstat(context: CommandContext, arguments: list[bytes]) -> object:
     """CONFIG RESETSTAT"""
-    connection.service.reset_counters()
+    node = context.node
+    node.info.reset(node.replica.status())
+    node.table.reset_counters()
     return "OK"
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """CONFIG HELP"""
     return HELP.split("\n")
 

@@ -16,19 +16,57 @@ Redis has no limits for single users and addresses. Theirs have the names of the
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
 
 from raftkv.config.limits import Caps, exceptions_in
+from raftkv.config.schema import Config
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.state.collection import LISTPACK_BYTES_MAX, LISTPACK_ENTRIES_MAX
-from raftkv.server.net.connection import ClientService
-from raftkv.server.push.keyspace_events import parse_flags, show_flags
+from raftkv.server.auth.quotas import Quotas
+from raftkv.server.clients.registry import Clients
+from raftkv.server.diagnostics.node_info import NodeInfo
+from raftkv.server.diagnostics.slowlog_sampler import SlowRuns
+from raftkv.server.ports import ReplicaControl
+from raftkv.server.push.keyspace_events import KeyspaceEvents, parse_flags, show_flags
 
 # Puts a new value in force.
 Change = Callable[[], None]
 _LONG_MAX: Final = 2**63 - 1
 _SLOW_LOG_MAX: Final = 100_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ParameterOwners:
+    """The components that hold the parameters' values."""
+
+    config: Config
+    replica: ReplicaControl
+    clients: Clients[Any]
+    quotas: Quotas
+    slow_runs: SlowRuns
+    info: NodeInfo
+    keyspace_events: KeyspaceEvents
+    set_notify_flags: Callable[[frozenset[str]], None]
+
+
+class ConfigParameters:
+    """Reads and changes the parameters in `SETTINGS` by name."""
+
+    def __init__(self, owners: ParameterOwners) -> None:
+        self._owners = owners
+
+    def get(self, name: str) -> str:
+        return SETTINGS[name].value(self._owners)
+
+    def prepare(self, name: str, value: str) -> Change:
+        """Validate a new value and return the function that applies it.
+
+        Raises:
+            ValueError: The value is rejected; the message gives the reason.
+        """
+        return SETTINGS[name].prepare(self._owners, value)
 
 
 class Setting(NamedTuple):
@@ -40,8 +78,8 @@ class Setting(NamedTuple):
             with the reason why it is refused.
     """
 
-    value: Callable[[ClientService], str]
-    prepare: Callable[[ClientService, str], Change]
+    value: Callable[[ParameterOwners], str]
+    prepare: Callable[[ParameterOwners, str], Change]
 
 
 # Python does not convert thousands of digits.
@@ -61,21 +99,21 @@ def _parse_number(text: str, low: int, high: int) -> int:
 
 
 def _number(
-    owner: Callable[[ClientService], object], attribute: str, low: int, high: int
+    owner: Callable[[ParameterOwners], object], attribute: str, low: int, high: int
 ) -> Setting:
     """Return a number that is an attribute of a part of the service."""
 
-    def prepare(service: ClientService, text: str) -> Change:
+    def prepare(owners: ParameterOwners, text: str) -> Change:
         number = _parse_number(text, low, high)
-        return lambda: setattr(owner(service), attribute, number)
+        return lambda: setattr(owner(owners), attribute, number)
 
-    return Setting(lambda service: str(getattr(owner(service), attribute)), prepare)
+    return Setting(lambda owners: str(getattr(owner(owners), attribute)), prepare)
 
 
 def _idle_number(value: int, low: int = 0, high: int = _LONG_MAX) -> Setting:
     """Return a number without meaning here."""
 
-    def prepare(_: ClientService, text: str) -> Change:
+    def prepare(_: ParameterOwners, text: str) -> Change:
         _parse_number(text, low, high)
         return _keep
 
@@ -85,7 +123,7 @@ def _idle_number(value: int, low: int = 0, high: int = _LONG_MAX) -> Setting:
 def _idle_switch(value: str) -> Setting:
     """Return a switch without meaning here."""
 
-    def prepare(_: ClientService, text: str) -> Change:
+    def prepare(_: ParameterOwners, text: str) -> Change:
         if text.lower() not in ("yes", "no"):
             raise ValueError("argument must be 'yes' or 'no'")
         return _keep
@@ -93,77 +131,77 @@ def _idle_switch(value: str) -> Setting:
     return Setting(lambda _: value, prepare)
 
 
-def _given(value: Callable[[ClientService], str], reason: str) -> Setting:
+def _given(value: Callable[[ParameterOwners], str], reason: str) -> Setting:
     """Return a setting that clients may rely on, and that something else decides."""
 
-    def prepare(service: ClientService, text: str) -> Change:
-        if text.lower() != value(service).lower():
+    def prepare(owners: ParameterOwners, text: str) -> Change:
+        if text.lower() != value(owners).lower():
             raise ValueError(reason)
         return _keep
 
     return Setting(value, prepare)
 
 
-def _fixed(value: Callable[[ClientService], str]) -> Setting:
+def _fixed(value: Callable[[ParameterOwners], str]) -> Setting:
     """Return a setting that does not change in Redis either."""
 
-    def prepare(_service: ClientService, _text: str) -> Change:
+    def prepare(_owners: ParameterOwners, _text: str) -> Change:
         raise ValueError("can't set immutable config")
 
     return Setting(value, prepare)
 
 
-def _listen_host(service: ClientService) -> str:
-    return service.config.listen.client.rpartition(":")[0].strip("[]")
+def _listen_host(owners: ParameterOwners) -> str:
+    return owners.config.listen.client.rpartition(":")[0].strip("[]")
 
 
-def _sync(service: ClientService) -> str:
+def _sync(owners: ParameterOwners) -> str:
     words = {"always": "always", "interval": "everysec", "never": "no"}
-    return words[service.config.durability.sync]
+    return words[owners.config.durability.sync]
 
 
-def _buffer_limits(service: ClientService) -> str:
-    limits = service.config.limits
+def _buffer_limits(owners: ParameterOwners) -> str:
+    limits = owners.config.limits
     return (
         f"normal {limits.output_buffer_bytes_max} 0 0 slave 0 0 0 "
         f"pubsub {limits.push_buffer_bytes_max} 0 0"
     )
 
 
-def _change_clients_max(service: ClientService, text: str) -> Change:
+def _change_clients_max(owners: ParameterOwners, text: str) -> Change:
     number = _parse_number(text, 1, 1_000_000)
-    possible = service.clients.clients_possible
+    possible = owners.clients.clients_possible
     if number > possible:
         raise ValueError(f"the process has descriptors for {possible} clients")
-    return lambda: setattr(service.clients, "clients_max", number)
+    return lambda: setattr(owners.clients, "clients_max", number)
 
 
-def _change_events(service: ClientService, text: str) -> Change:
+def _change_events(owners: ParameterOwners, text: str) -> Change:
     try:
         flags = parse_flags(text)
     except CommandError as error:
         raise ValueError(error.message.removeprefix("ERR ")) from None
-    return lambda: setattr(service, "notify_flags", flags)
+    return lambda: owners.set_notify_flags(flags)
 
 
 _OF_DATASET: Final = "the leader's limits.maxmemory decides, on all nodes alike"
 _OF_LOG: Final = "every write is in the log on disk before it is answered, as durability.sync says"
 
 
-def _change_exceptions(service: ClientService, text: str) -> Change:
+def _change_exceptions(owners: ParameterOwners, text: str) -> Change:
     exceptions_in(text)
-    return lambda: service.quotas.change_exceptions(text, service.clients.all())
+    return lambda: owners.quotas.change_exceptions(text, owners.clients.all())
 
 
 def _cap(owner: str, name: str) -> Setting:
     """Return a limit of every user or address, which Redis does not have."""
     high = 1_000_000 if name == "clients_max" else 1 << 50
 
-    def prepare(service: ClientService, text: str) -> Change:
+    def prepare(owners: ParameterOwners, text: str) -> Change:
         number = _parse_number(text, 0, high)
-        return lambda: service.quotas.change(owner, name, number, service.clients.all())
+        return lambda: owners.quotas.change(owner, name, number, owners.clients.all())
 
-    return Setting(lambda service: str(getattr(service.quotas.of_all[owner], name)), prepare)
+    return Setting(lambda owners: str(getattr(owners.quotas.of_all[owner], name)), prepare)
 
 
 SETTINGS: Final[dict[str, Setting]] = {
@@ -184,12 +222,10 @@ SETTINGS: Final[dict[str, Setting]] = {
     ),
     "cluster-allow-reads-when-down": _fixed(lambda _: "no"),
     "cluster-enabled": _fixed(lambda _: "yes"),
-    "cluster-node-timeout": _fixed(
-        lambda service: str(service.config.timing.election_timeout_ms[0])
-    ),
+    "cluster-node-timeout": _fixed(lambda owners: str(owners.config.timing.election_timeout_ms[0])),
     "cluster-require-full-coverage": _fixed(lambda _: "yes"),
     "databases": _fixed(lambda _: str(DATABASES)),
-    "dir": _fixed(lambda service: service.config.node.data_dir),
+    "dir": _fixed(lambda owners: owners.config.node.data_dir),
     "dynamic-hz": _idle_switch("no"),
     "hash-max-listpack-entries": _idle_number(LISTPACK_ENTRIES_MAX),
     "hash-max-listpack-value": _idle_number(LISTPACK_BYTES_MAX),
@@ -199,9 +235,7 @@ SETTINGS: Final[dict[str, Setting]] = {
     # Timers that fire 20 times a second.
     "hz": _idle_number(20, 1, 2**31 - 1),
     "io-threads": _fixed(lambda _: "1"),
-    "latency-monitor-threshold": _number(
-        lambda service: service.slow_runs, "spike_ms", 0, _LONG_MAX
-    ),
+    "latency-monitor-threshold": _number(lambda owners: owners.slow_runs, "spike_ms", 0, _LONG_MAX),
     "latency-tracking": _given(
         lambda _: "no", "commands are carried out in batches, and have no times of their own"
     ),
@@ -214,26 +248,24 @@ SETTINGS: Final[dict[str, Setting]] = {
     "list-max-listpack-size": _idle_number(LISTPACK_ENTRIES_MAX, -(2**31)),
     "list-max-ziplist-size": _idle_number(LISTPACK_ENTRIES_MAX, -(2**31)),
     "lua-time-limit": _idle_number(0),
-    "maxclients": Setting(lambda service: str(service.clients.places), _change_clients_max),
+    "maxclients": Setting(lambda owners: str(owners.clients.places), _change_clients_max),
     # The one in force, which the log has set; another leader may have another setting.
-    "maxmemory": _given(
-        lambda service: str(service.replica.status().dataset_bytes_max), _OF_DATASET
-    ),
-    "maxmemory-clients": _number(lambda service: service.clients, "clients_memory_max", 0, 1 << 50),
+    "maxmemory": _given(lambda owners: str(owners.replica.status().dataset_bytes_max), _OF_DATASET),
+    "maxmemory-clients": _number(lambda owners: owners.clients, "clients_memory_max", 0, 1 << 50),
     "maxmemory-policy": _given(
         lambda _: "noeviction", "nothing is evicted: above limits.maxmemory, writes are refused"
     ),
     "maxmemory-samples": _idle_number(5, 1, 2**31 - 1),
     "min-replicas-to-write": _given(
-        lambda service: str(service.replica.configuration.quorum - 1),
+        lambda owners: str(owners.replica.configuration.quorum - 1),
         "a write is answered when a majority of the members has it",
     ),
     "no-appendfsync-on-rewrite": _idle_switch("no"),
     "notify-keyspace-events": Setting(
-        lambda service: show_flags(service.notify_flags), _change_events
+        lambda owners: show_flags(owners.keyspace_events.flags), _change_events
     ),
-    "port": _fixed(lambda service: str(service.port)),
-    "proto-max-bulk-len": _fixed(lambda service: str(service.config.limits.request_bytes_max)),
+    "port": _fixed(lambda owners: str(owners.info.port)),
+    "proto-max-bulk-len": _fixed(lambda owners: str(owners.config.limits.request_bytes_max)),
     "rdb-save-incremental-fsync": _idle_switch("yes"),
     "rdbchecksum": _fixed(lambda _: "yes"),
     "rdbcompression": _idle_switch("yes"),
@@ -243,22 +275,20 @@ SETTINGS: Final[dict[str, Setting]] = {
     ),
     "set-max-intset-entries": _idle_number(512),
     "slowlog-log-slower-than": _number(
-        lambda service: service.slow_runs, "log_slower_than_us", -1, _LONG_MAX
+        lambda owners: owners.slow_runs, "log_slower_than_us", -1, _LONG_MAX
     ),
-    "slowlog-max-len": _number(
-        lambda service: service.slow_runs.log, "length_max", 0, _SLOW_LOG_MAX
-    ),
+    "slowlog-max-len": _number(lambda owners: owners.slow_runs.log, "length_max", 0, _SLOW_LOG_MAX),
     "stream-node-max-bytes": _idle_number(0),
     "stream-node-max-entries": _idle_number(0),
     # Linux takes no more than 32,767 seconds.
-    "tcp-keepalive": _number(lambda service: service.clients, "keepalive_seconds", 0, 32_767),
-    "timeout": _number(lambda service: service.clients, "idle_seconds_max", 0, 31_536_000),
+    "tcp-keepalive": _number(lambda owners: owners.clients, "keepalive_seconds", 0, 32_767),
+    "timeout": _number(lambda owners: owners.clients, "idle_seconds_max", 0, 31_536_000),
     "zset-max-listpack-entries": _idle_number(LISTPACK_ENTRIES_MAX),
     "zset-max-listpack-value": _idle_number(LISTPACK_BYTES_MAX),
     "zset-max-ziplist-entries": _idle_number(LISTPACK_ENTRIES_MAX),
     "zset-max-ziplist-value": _idle_number(LISTPACK_BYTES_MAX),
 }
-SETTINGS["user-exceptions"] = Setting(lambda service: service.quotas.exceptions, _change_exceptions)
+SETTINGS["user-exceptions"] = Setting(lambda owners: owners.quotas.exceptions, _change_exceptions)
 SETTINGS.update(
     {
         f"{owner}_{name}".replace("_", "-"): _cap(owner, name)

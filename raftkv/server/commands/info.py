@@ -17,9 +17,9 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.cluster.topology import cluster_node_id, shard_nodes, split_host_port
 from raftkv.server.commands.connection import REDIS_VERSION
+from raftkv.server.commands.context import CommandContext
 from raftkv.server.commands.raft import status_of
 from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, peak_bytes, resident_bytes
-from raftkv.server.net.connection import ClientConnection
 from raftkv.types import Member
 
 Fields = dict[str, object]
@@ -33,12 +33,12 @@ def _human(size: int) -> str:
     return f"{size / 1024**power:.2f}{'BKMGT'[power]}"
 
 
-def _server(connection: ClientConnection) -> Fields:
-    service = connection.service
+def _server(context: CommandContext) -> Fields:
+    node = context.node
     from raftkv import __version__
 
-    now_ms = service.clock.now_ms()
-    uptime = (now_ms - service.started_ms) // 1000
+    now_ms = node.clock.now_ms()
+    uptime = (now_ms - node.info.started_ms) // 1000
     return {
         "redis_version": REDIS_VERSION,
         "raftkv_version": __version__,
@@ -46,31 +46,31 @@ def _server(connection: ClientConnection) -> Fields:
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": 64 if sys.maxsize > 2**32 else 32,
         "process_id": os.getpid(),
-        "run_id": service.run_id,
-        "tcp_port": service.port,
-        "server_time_usec": service.clock.wall_ms() * 1000,
+        "run_id": node.info.run_id,
+        "tcp_port": node.info.port,
+        "server_time_usec": node.clock.wall_ms() * 1000,
         "uptime_in_seconds": uptime,
         "uptime_in_days": uptime // 86_400,
     }
 
 
-def _clients(connection: ClientConnection) -> Fields:
-    service = connection.service
+def _clients(context: CommandContext) -> Fields:
+    gauges = context.node.info.client_gauges()
     return {
-        "connected_clients": len(service.clients),
-        "maxclients": service.clients.places,
-        "blocked_clients": len(service.blocked),
-        "pubsub_clients": sum(one.session.is_subscribed for one in service.clients.all()),
-        "tracking_clients": len(service.tracking),
-        "held_clients": len(service.holding.streams),
-        "transaction_queue_bytes": service.allowance.used_bytes,
+        "connected_clients": gauges.connected,
+        "maxclients": gauges.limit,
+        "blocked_clients": gauges.blocked,
+        "pubsub_clients": context.node.clients.subscriber_count(),
+        "tracking_clients": gauges.tracking,
+        "held_clients": gauges.held,
+        "transaction_queue_bytes": gauges.queued_bytes,
     }
 
 
-def _memory(connection: ClientConnection) -> Fields:
-    service = connection.service
+def _memory(context: CommandContext) -> Fields:
+    node = context.node
     resident, peak = resident_bytes(), peak_bytes()
-    status = service.replica.status()
+    status = node.replica.status()
     return {
         "used_memory": resident,
         "used_memory_human": _human(resident),
@@ -87,13 +87,13 @@ def _memory(connection: ClientConnection) -> Fields:
         "total_system_memory_human": _human(SYSTEM_BYTES),
         # Both are what the system says; Python does not tell what it has asked for.
         "mem_fragmentation_ratio": "1.00",
-        "mem_clients_normal": service.clients.memory.held_bytes,
+        "mem_clients_normal": node.info.client_gauges().buffer_bytes,
     }
 
 
-def _persistence(connection: ClientConnection) -> Fields:
-    service = connection.service
-    status = service.replica.status()
+def _persistence(context: CommandContext) -> Fields:
+    node = context.node
+    status = node.replica.status()
     saving = status.saving
     return {
         "loading": 0,
@@ -102,27 +102,27 @@ def _persistence(connection: ClientConnection) -> Fields:
         # The snapshots of this node.
         "rdb_changes_since_last_save": saving.changes,
         "rdb_bgsave_in_progress": int(saving.in_progress),
-        "rdb_last_save_time": service.saves.last_ms // 1000,
+        "rdb_last_save_time": node.saves.last_ms // 1000,
         "rdb_last_bgsave_status": "err" if saving.failed else "ok",
         "rdb_last_bgsave_time_sec": saving.duration_ms // 1000,
-        "raft_sync": service.config.durability.sync,
+        "raft_sync": node.config.durability.sync,
         "raft_snapshot_index": status.snapshot_index,
     }
 
 
-def _stats(connection: ClientConnection) -> Fields:
-    service = connection.service
-    statistics = service.statistics
-    status = service.replica.status()
-    hits, misses, expired = service.key_counts(status)
+def _stats(context: CommandContext) -> Fields:
+    node = context.node
+    statistics = node.info.statistics
+    status = node.replica.status()
+    hits, misses, expired = node.info.key_counts(status)
     return {
         "total_connections_received": statistics.connections_accepted,
-        "total_commands_processed": sum(spec.total_calls for spec in service.table.all()),
-        "instantaneous_ops_per_sec": service.rates.commands,
+        "total_commands_processed": sum(spec.total_calls for spec in node.table.all()),
+        "instantaneous_ops_per_sec": node.info.rates.commands,
         "total_net_input_bytes": statistics.bytes_received,
         "total_net_output_bytes": statistics.bytes_sent,
-        "instantaneous_input_kbps": f"{service.rates.bytes_received / 1024:.2f}",
-        "instantaneous_output_kbps": f"{service.rates.bytes_sent / 1024:.2f}",
+        "instantaneous_input_kbps": f"{node.info.rates.bytes_received / 1024:.2f}",
+        "instantaneous_output_kbps": f"{node.info.rates.bytes_sent / 1024:.2f}",
         "rejected_connections": statistics.connections_refused + statistics.connections_limited,
         "total_error_replies": statistics.error_replies,
         "expired_keys": expired,
@@ -130,10 +130,10 @@ def _stats(connection: ClientConnection) -> Fields:
         "evicted_clients": statistics.connections_evicted,
         "keyspace_hits": hits,
         "keyspace_misses": misses,
-        "pubsub_channels": len(service.subscriptions.channels),
-        "pubsub_patterns": len(service.subscriptions.patterns),
-        "pubsubshard_channels": len(service.subscriptions.shard_channels),
-        "kv_watches": service.watches.count,
+        "pubsub_channels": len(node.subscriptions.channels),
+        "pubsub_patterns": len(node.subscriptions.patterns),
+        "pubsubshard_channels": len(node.subscriptions.shard_channels),
+        "kv_watches": node.info.client_gauges().watches,
         "messages_published": statistics.messages_published,
         "messages_received": statistics.messages_received,
         "messages_dropped": statistics.messages_dropped,
@@ -149,11 +149,10 @@ def _stats(connection: ClientConnection) -> Fields:
     }
 
 
-def _replication(connection: ClientConnection) -> Fields:
-    service = connection.service
-    replica = service.replica
+def _replication(context: CommandContext) -> Fields:
+    replica = context.node.replica
     status = replica.status()
-    nodes = shard_nodes(service.situation)
+    nodes = shard_nodes(context.node.situation)
     cluster_id = status.configuration.cluster_id
     fields: Fields = {"role": "master" if replica.is_leader else "slave"}
     if replica.is_leader:
@@ -166,13 +165,13 @@ def _replication(connection: ClientConnection) -> Fields:
             offset = peer.match_index if peer is not None else 0
             # Seconds, as in Redis: monitoring takes it for that. Entries are in `raftkv status`.
             lag = peer.silent_ms // 1000 if peer is not None else 0
-            host, port = _host_and_port(connection, node.member)
+            host, port = _host_and_port(context, node.member)
             fields[f"slave{position}"] = (
                 f"ip={host},port={port},state={state},offset={offset},lag={lag}"
             )
     else:
         master = nodes[0] if nodes and not nodes[0].is_self else None
-        host, port = ("", 0) if master is None else _host_and_port(connection, master.member)
+        host, port = ("", 0) if master is None else _host_and_port(context, master.member)
         fields["master_host"], fields["master_port"] = host, port
         fields["master_link_status"] = "up" if replica.has_leader else "down"
         fields["slave_repl_offset"] = status.last_index
@@ -183,41 +182,41 @@ def _replication(connection: ClientConnection) -> Fields:
     return fields
 
 
-def _cpu(_: ClientConnection) -> Fields:
+def _cpu(_: CommandContext) -> Fields:
     usage = resource.getrusage(resource.RUSAGE_SELF)
     return {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"}
 
 
-def _commandstats(connection: ClientConnection) -> Fields:
+def _commandstats(context: CommandContext) -> Fields:
     # Why no durations: a command has none of its own, it is carried out in batches.
     return {
         f"cmdstat_{spec.name}": f"calls={spec.total_calls},usec=0,usec_per_call=0.00,"
         f"rejected_calls={spec.rejected},failed_calls=0"
-        for spec in connection.service.table.all()
+        for spec in context.node.table.all()
         if spec.total_calls or spec.rejected
     }
 
 
-def _cluster(_: ClientConnection) -> Fields:
+def _cluster(_: CommandContext) -> Fields:
     return {"cluster_enabled": 1}
 
 
-def _keyspace(connection: ClientConnection) -> Fields:
-    service = connection.service
-    status = service.replica.status()
+def _keyspace(context: CommandContext) -> Fields:
+    node = context.node
+    status = node.replica.status()
     fields: Fields = {}
-    counts = service.replica.read_stale((int(Opcode.DBSIZE), None))
+    counts = node.replica.read_stale((int(Opcode.DBSIZE), None))
     for database, keys, expiring in counts if isinstance(counts, list) else ():
         average = status.ttl_ms_average if expiring else 0
         fields[f"db{database}"] = f"keys={keys},expires={expiring},avg_ttl={average}"
     return fields
 
 
-def _raft(connection: ClientConnection) -> Fields:
-    return dict(status_of(connection))
+def _raft(context: CommandContext) -> Fields:
+    return dict(status_of(context))
 
 
-_SECTIONS: dict[str, Callable[[ClientConnection], Fields]] = {
+_SECTIONS: dict[str, Callable[[CommandContext], Fields]] = {
     "server": _server,
     "clients": _clients,
     "memory": _memory,
@@ -247,25 +246,25 @@ def _chosen(words: list[bytes]) -> list[str]:
     return [name for name in _SECTIONS if name in wanted]
 
 
-def handle_info(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     """INFO [section ...]"""
     sections = []
     for name in _chosen(arguments[1:] or [b"default"]):
-        fields = _SECTIONS[name](connection)
+        fields = _SECTIONS[name](context)
         lines = "".join(f"{field}:{value}\r\n" for field, value in fields.items())
         title = "CPU" if name == "cpu" else name.capitalize()
         sections.append(f"# {title}\r\n{lines}")
     return Verbatim("\r\n".join(sections).encode("utf-8", "surrogateescape"))
 
 
-def handle_role(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_role(context: CommandContext, arguments: list[bytes]) -> object:
     """ROLE"""
-    service = connection.service
-    replica = service.replica
+    node = context.node
+    replica = node.replica
     status = replica.status()
     if replica.is_leader:
         addresses = {
-            member.id: _host_and_port(connection, member) for member in status.configuration.members
+            member.id: _host_and_port(context, member) for member in status.configuration.members
         }
         return [
             b"master",
@@ -281,21 +280,19 @@ def handle_role(connection: ClientConnection, arguments: list[bytes]) -> object:
             ],
         ]
     leader = replica.leader
-    host, port = _host_and_port(connection, leader) if leader is not None else ("", 0)
+    host, port = _host_and_port(context, leader) if leader is not None else ("", 0)
     state = b"connected" if replica.has_leader else b"connect"
     return [b"slave", host.encode(), port, state, status.last_index]
 
 
-def _host_and_port(connection: ClientConnection, member: Member) -> tuple[str, int]:
+def _host_and_port(context: CommandContext, member: Member) -> tuple[str, int]:
     """Return where this client reaches a member, or what the log says if it cannot."""
-    addresses = connection.service.situation.addresses
-    address = addresses.of(member, tls=connection.session.is_tls)
-    return split_host_port(address or member.client)
+    return split_host_port(context.address_of(member) or member.client)
 
 
-def handle_time(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_time(context: CommandContext, arguments: list[bytes]) -> object:
     """TIME"""
-    now_ms = connection.service.clock.wall_ms()
+    now_ms = context.node.clock.wall_ms()
     return [b"%d" % (now_ms // 1000), b"%d" % (now_ms % 1000 * 1000)]
 
 

@@ -33,10 +33,10 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.scripts.eval import SCRIPT_COMMANDS, SCRIPT_KIND_BITS
 from raftkv.server.command_table import CommandTable, check_inside
+from raftkv.server.commands.context import CommandContext
 from raftkv.server.commands.kv_lease import HELP as LEASE_HELP
 from raftkv.server.commands.kv_lease import parse_lease, parse_leased_set
 from raftkv.server.commands.kv_session import parse_once, parse_outcome, parse_session
-from raftkv.server.net.connection import ClientConnection
 
 # Encoding a word takes at most this much besides its bytes.
 _WORD_BYTES: Final = 9
@@ -360,7 +360,7 @@ def _whole(words: _Words, command: list[object], limits: Limits) -> Command:
     return tuple(command)
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """KV HELP"""
     return HELP.split("\n")
 

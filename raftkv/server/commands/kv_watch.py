@@ -9,7 +9,7 @@ from __future__ import annotations
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, check_key
 from raftkv.kv.state.history import CompactedError
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 
 _NO_REVISION = "ERR a revision is a number from 1"
 _REVISION_MAX = 2**63 - 1
@@ -21,12 +21,12 @@ def _parse_revision(word: bytes) -> int:
     return int(word)
 
 
-def handle_watch(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_watch(context: CommandContext, arguments: list[bytes]) -> object:
     """KV WATCH KEY key | PREFIX prefix [FROM revision] [PREV]"""
     kind, key = arguments[2].upper(), arguments[3]
     if kind not in (b"KEY", b"PREFIX"):
         raise CommandError(SYNTAX_ERROR)
-    check_key(key, connection.service.config.limits)
+    check_key(key, context.node.config.limits)
     first_revision: int | None = None
     previous = False
     position = 4
@@ -41,7 +41,7 @@ def handle_watch(connection: ClientConnection, arguments: list[bytes]) -> object
         else:
             raise CommandError(SYNTAX_ERROR)
     try:
-        number, revision = connection.mailbox.begin_watch(
+        number, revision = context.client.mailbox.begin_watch(
             key, is_prefix=kind == b"PREFIX", previous=previous, first_revision=first_revision
         )
     except CompactedError as error:
@@ -52,26 +52,26 @@ def handle_watch(connection: ClientConnection, arguments: list[bytes]) -> object
     return {b"watch": number, b"revision": revision}
 
 
-def _chosen(connection: ClientConnection, words: list[bytes]) -> list[int]:
+def _chosen(context: CommandContext, words: list[bytes]) -> list[int]:
     """Return the numbers of existing watches that a request names, or all."""
     if not words:
-        return list(connection.mailbox.watches)
+        return list(context.client.mailbox.watches)
     if not all(word.isdigit() and len(word) < 19 for word in words):
         raise CommandError("ERR a watch is named by its number")
-    numbers = [number for number in map(int, words) if number in connection.mailbox.watches]
+    numbers = [number for number in map(int, words) if number in context.client.mailbox.watches]
     return list(dict.fromkeys(numbers))
 
 
-def handle_unwatch(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_unwatch(context: CommandContext, arguments: list[bytes]) -> object:
     """KV UNWATCH [number ...]"""
-    return sum(map(connection.mailbox.end_watch, _chosen(connection, arguments[2:])))
+    return sum(map(context.client.mailbox.end_watch, _chosen(context, arguments[2:])))
 
 
-def handle_progress(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_progress(context: CommandContext, arguments: list[bytes]) -> object:
     """KV PROGRESS [number ...]"""
-    numbers = _chosen(connection, arguments[2:])
+    numbers = _chosen(context, arguments[2:])
     for number in numbers:
-        connection.mailbox.tell_progress(number)
+        context.client.mailbox.tell_progress(number)
     return len(numbers)
 
 

@@ -12,7 +12,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.resp.encoder import Verbatim
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 from raftkv.server.ports import WriteTimes
 
 SLOWLOG_HELP = """SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
@@ -45,7 +45,7 @@ _COUNT_WRONG: Final = "ERR count should be greater than or equal to -1"
 _HISTOGRAM: Final = b"write"
 
 
-def handle_slowlog_get(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_slowlog_get(context: CommandContext, arguments: list[bytes]) -> object:
     """SLOWLOG GET [count]"""
     if len(arguments) > 3:
         raise CommandError("ERR wrong number of arguments for 'slowlog|get' command")
@@ -54,30 +54,30 @@ def handle_slowlog_get(connection: ClientConnection, arguments: list[bytes]) -> 
         count = parse_integer(arguments[2])
         if count is None or count < -1:
             raise CommandError(_COUNT_WRONG)
-    log = connection.service.slow_runs.log
-    entries = log.newest(None if count == -1 else count, connection.session.judge)
+    log = context.node.slow_runs.log
+    entries = log.newest(None if count == -1 else count, context.client.session.judge)
     return [list(entry) for entry in entries]
 
 
-def handle_slowlog_len(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_slowlog_len(context: CommandContext, arguments: list[bytes]) -> object:
     """SLOWLOG LEN"""
-    return len(connection.service.slow_runs.log)
+    return len(context.node.slow_runs.log)
 
 
-def handle_slowlog_reset(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_slowlog_reset(context: CommandContext, arguments: list[bytes]) -> object:
     """SLOWLOG RESET"""
-    connection.service.slow_runs.log.clear()
+    context.node.slow_runs.log.clear()
     return "OK"
 
 
-def handle_slowlog_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_slowlog_help(context: CommandContext, arguments: list[bytes]) -> object:
     """SLOWLOG HELP"""
     return SLOWLOG_HELP.split("\n")
 
 
-def handle_latest(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_latest(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY LATEST"""
-    latest = connection.service.slow_runs.spikes.latest()
+    latest = context.node.slow_runs.spikes.latest()
     return [[name.encode(), *numbers] for name, *numbers in latest]
 
 
@@ -85,21 +85,21 @@ def _name(word: bytes) -> str:
     return word.decode("utf-8", "surrogateescape")
 
 
-def handle_history(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_history(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY HISTORY event"""
-    history = connection.service.slow_runs.spikes.history(_name(arguments[2]))
+    history = context.node.slow_runs.spikes.history(_name(arguments[2]))
     return [list(second) for second in history]
 
 
-def handle_reset(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_reset(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY RESET [event ...]"""
     names = list(map(_name, arguments[2:])) or None
-    return connection.service.slow_runs.spikes.clear(names)
+    return context.node.slow_runs.spikes.clear(names)
 
 
-def handle_histogram(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_histogram(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY HISTOGRAM [name ...]"""
-    times = connection.service.write_times
+    times = context.node.info.write_times
     names = [name.lower() for name in arguments[2:]] or [_HISTOGRAM]
     if times is None or not any(times.counts) or _HISTOGRAM not in names:
         return {}
@@ -116,9 +116,9 @@ def _cumulative(times: WriteTimes) -> dict[int, int]:
     return found
 
 
-def handle_doctor(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_doctor(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY DOCTOR"""
-    slow = connection.service.slow_runs
+    slow = context.node.slow_runs
     lines = []
     if not slow.spike_ms:
         lines.append(
@@ -133,7 +133,7 @@ def handle_doctor(connection: ClientConnection, arguments: list[bytes]) -> objec
         )
     if slow.spike_ms and len(lines) == 0:
         lines.append(f"No request took {slow.spike_ms} ms or more.")
-    times = connection.service.write_times
+    times = context.node.info.write_times
     if times is not None and (count := sum(times.counts)):
         within = [
             f"{share}% within {_bound_of(times, count * share / 100)}" for share in (50, 90, 99)
@@ -150,7 +150,7 @@ def _bound_of(times: WriteTimes, wanted: float) -> str:
     return "more than " + f"{times.bounds_ms[-1]:g} ms"
 
 
-def handle_latency_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_latency_help(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY HELP"""
     return LATENCY_HELP.split("\n")
 

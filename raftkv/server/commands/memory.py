@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from raftkv.replica.runtime.malloc_trim import give_back
 from raftkv.resp.encoder import Verbatim
+from raftkv.server.commands.context import CommandContext, NodeContext
 from raftkv.server.diagnostics.process_memory import peak_bytes, resident_bytes
-from raftkv.server.net.connection import ClientConnection, ClientService
 
 HELP = """MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 DOCTOR
@@ -34,10 +34,10 @@ _CLIENTS_PERCENT = 25
 _PEAK_PERCENT = 150
 
 
-def handle_stats(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_stats(context: CommandContext, arguments: list[bytes]) -> object:
     """MEMORY STATS"""
-    service = connection.service
-    status = service.replica.status()
+    node = context.node
+    status = node.replica.status()
     resident, peak = resident_bytes(), peak_bytes()
     dataset = status.dataset_bytes
     overhead = max(0, resident - dataset)
@@ -47,7 +47,7 @@ def handle_stats(connection: ClientConnection, arguments: list[bytes]) -> object
         b"startup.allocated": 0,
         b"replication.backlog": status.log_memory_bytes,
         b"clients.slaves": 0,
-        b"clients.normal": service.clients.memory.held_bytes,
+        b"clients.normal": node.info.client_gauges().buffer_bytes,
         b"cluster.links": 0,
         b"aof.buffer": 0,
         b"lua.caches": 0,
@@ -77,11 +77,11 @@ def handle_stats(connection: ClientConnection, arguments: list[bytes]) -> object
     }
 
 
-def _findings(service: ClientService) -> list[str]:
+def _findings(node: NodeContext) -> list[str]:
     """Return a sentence for each thing that an operator may want to change."""
-    status = service.replica.status()
+    status = node.replica.status()
     resident, peak = resident_bytes(), peak_bytes()
-    clients, limit = service.clients.memory.held_bytes, status.dataset_bytes_max
+    clients, limit = node.info.client_gauges().buffer_bytes, status.dataset_bytes_max
     found = []
     if limit and 100 * status.dataset_bytes >= _FULL_PERCENT * limit:
         found.append(
@@ -103,25 +103,25 @@ def _findings(service: ClientService) -> list[str]:
     return found
 
 
-def handle_doctor(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_doctor(context: CommandContext, arguments: list[bytes]) -> object:
     """MEMORY DOCTOR"""
-    found = _findings(connection.service)
+    found = _findings(context.node)
     lines = [f"* {text}" for text in found] or ["No problem with the memory of this node."]
     return Verbatim("".join(f"{line}\n" for line in lines).encode())
 
 
-def handle_purge(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_purge(context: CommandContext, arguments: list[bytes]) -> object:
     """MEMORY PURGE"""
     give_back()
     return "OK"
 
 
-def handle_malloc_stats(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_malloc_stats(context: CommandContext, arguments: list[bytes]) -> object:
     """MEMORY MALLOC-STATS"""
     return Verbatim(b"The allocator of this process has no statistics; see MEMORY STATS.\n")
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """MEMORY HELP"""
     return HELP.split("\n")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.commands.connection import REDIS_VERSION
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 
 HELP = """MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 LIST
@@ -13,17 +13,17 @@ HELP
     Print this help."""
 
 
-def handle_module_list(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_module_list(context: CommandContext, arguments: list[bytes]) -> object:
     """MODULE LIST"""
     return []
 
 
-def handle_module_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_module_help(context: CommandContext, arguments: list[bytes]) -> object:
     """MODULE HELP"""
     return HELP.split("\n")
 
 
-def handle_lolwut(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_lolwut(context: CommandContext, arguments: list[bytes]) -> object:
     """LOLWUT [VERSION version]; the pictures of Redis are left out."""
     from raftkv import __version__
 

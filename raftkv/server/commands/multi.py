@@ -8,31 +8,31 @@ from __future__ import annotations
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import Parser, parse_keys
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 
 
-def handle_multi(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_multi(context: CommandContext, arguments: list[bytes]) -> object:
     """MULTI"""
-    connection.transaction.begin()
+    context.client.transaction.begin()
     return "OK"
 
 
-def handle_exec(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_exec(context: CommandContext, arguments: list[bytes]) -> object:
     """EXEC outside of MULTI; inside, the stream itself carries it out."""
     raise CommandError("ERR EXEC without MULTI")
 
 
-def handle_discard(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_discard(context: CommandContext, arguments: list[bytes]) -> object:
     """DISCARD"""
-    if connection.transaction.queue is None:
+    if context.client.transaction.queue is None:
         raise CommandError("ERR DISCARD without MULTI")
-    connection.transaction.discard()
+    context.client.transaction.discard()
     return "OK"
 
 
-def handle_unwatch(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_unwatch(context: CommandContext, arguments: list[bytes]) -> object:
     """UNWATCH"""
-    connection.transaction.discard()
+    context.client.transaction.discard()
     return "OK"
 
 

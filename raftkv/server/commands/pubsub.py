@@ -12,7 +12,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.resp.encoder import Push, Series
 from raftkv.server.command_table import Handler
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 from raftkv.server.push.mailbox import Mailbox
 
 HELP = """PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
@@ -38,13 +38,13 @@ def _count(mailbox: Mailbox, kind: str) -> int:
 
 
 def _subscribing(kind: str) -> Handler:
-    def handle(connection: ClientConnection, arguments: list[bytes]) -> object:
+    def handle(context: CommandContext, arguments: list[bytes]) -> object:
         replies = Series()
         word = arguments[0].lower()
-        limit = connection.service.config.limits.key_bytes_max
+        limit = context.node.config.limits.key_bytes_max
         if any(len(name) > limit for name in arguments[1:]):
             raise CommandError(f"ERR channel exceeds limits.key_bytes_max ({limit} bytes)")
-        mailbox = connection.mailbox
+        mailbox = context.client.mailbox
         count = _count(mailbox, kind)
         known = set(getattr(mailbox, kind))
         mailbox.subscribe(kind, arguments[1:])
@@ -58,8 +58,8 @@ def _subscribing(kind: str) -> Handler:
 
 
 def _unsubscribing(kind: str) -> Handler:
-    def handle(connection: ClientConnection, arguments: list[bytes]) -> object:
-        mailbox = connection.mailbox
+    def handle(context: CommandContext, arguments: list[bytes]) -> object:
+        mailbox = context.client.mailbox
         word = arguments[0].lower()
         names = arguments[1:] or list(getattr(mailbox, kind))
         if not names:
@@ -73,21 +73,21 @@ def _unsubscribing(kind: str) -> Handler:
     return handle
 
 
-def handle_publish(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_publish(context: CommandContext, arguments: list[bytes]) -> object:
     """PUBLISH channel message"""
-    return connection.service.publications.publish(arguments[1], arguments[2])
+    return context.node.publications.publish(arguments[1], arguments[2])
 
 
-def handle_spublish(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_spublish(context: CommandContext, arguments: list[bytes]) -> object:
     """SPUBLISH shardchannel message"""
-    return connection.service.publications.publish(arguments[1], arguments[2], sharded=True)
+    return context.node.publications.publish(arguments[1], arguments[2], sharded=True)
 
 
 def _listing(kind: str) -> Handler:
-    def handle(connection: ClientConnection, arguments: list[bytes]) -> object:
+    def handle(context: CommandContext, arguments: list[bytes]) -> object:
         if len(arguments) > 3:
             raise CommandError(_wrong_words(arguments))
-        names = getattr(connection.service.subscriptions, kind)
+        names = getattr(context.node.subscriptions, kind)
         if len(arguments) == 2:
             return list(names)
         return list(filter(compile_pattern(arguments[2]), names))
@@ -101,8 +101,8 @@ def _wrong_words(arguments: list[bytes]) -> str:
 
 
 def _counting(kind: str) -> Handler:
-    def handle(connection: ClientConnection, arguments: list[bytes]) -> object:
-        names = getattr(connection.service.subscriptions, kind)
+    def handle(context: CommandContext, arguments: list[bytes]) -> object:
+        names = getattr(context.node.subscriptions, kind)
         counts: list[object] = []
         for name in arguments[2:]:
             counts += (name, len(names.get(name, ())))
@@ -111,12 +111,12 @@ def _counting(kind: str) -> Handler:
     return handle
 
 
-def handle_numpat(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_numpat(context: CommandContext, arguments: list[bytes]) -> object:
     """PUBSUB NUMPAT"""
-    return len(connection.service.subscriptions.patterns)
+    return len(context.node.subscriptions.patterns)
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """PUBSUB HELP"""
     return HELP.split("\n")
 

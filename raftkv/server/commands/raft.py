@@ -17,12 +17,10 @@ from raftkv.seams import Slot
 from raftkv.server.clients.runs import Later, Run
 from raftkv.server.clients.session import Session
 from raftkv.server.cluster.topology import redis_address
-from raftkv.server.diagnostics.traces import Trace
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 from raftkv.types import (
     ChangeKind,
     Index,
-    Member,
     MembershipChange,
     NodeId,
     Role,
@@ -113,30 +111,30 @@ def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
     }
 
 
-def status_of(connection: ClientConnection) -> dict[str, str | int]:
+def status_of(context: CommandContext) -> dict[str, str | int]:
     """Return the facts of INFO raft and RAFT STATUS for one client, in order."""
-    status = connection.service.replica.status()
-    address = "" if status.leader is None else _address_of(connection, status.leader)
+    status = context.node.replica.status()
+    address = "" if status.leader is None else context.address_of(status.leader)
     return _status_fields(status, address)
 
 
-def handle_status(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_status(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT STATUS"""
     return {
         name.encode(): value if isinstance(value, int) else value.encode()
-        for name, value in status_of(connection).items()
+        for name, value in status_of(context).items()
     }
 
 
-def handle_members(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_members(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT MEMBERS"""
-    status = connection.service.replica.status()
+    status = context.node.replica.status()
     peers = {peer.id: peer for peer in status.peers}
     members: list[object] = []
     for member in status.configuration.members:
         fields: dict[bytes, object] = {
             b"id": member.id.encode(),
-            b"client": (_address_of(connection, member) or member.client).encode(),
+            b"client": (context.address_of(member) or member.client).encode(),
             b"peer": member.peer.encode(),
             b"voter": int(member.voter),
             b"leader": int(member.id == status.leader_id),
@@ -151,12 +149,6 @@ def handle_members(connection: ClientConnection, arguments: list[bytes]) -> obje
     return members
 
 
-def _address_of(connection: ClientConnection, member: Member) -> str:
-    """Return where this client, with or without TLS, reaches a member."""
-    addresses = connection.service.situation.addresses
-    return addresses.of(member, tls=connection.session.is_tls)
-
-
 def _choice(arguments: list[bytes]) -> bytes | None:
     if len(arguments) > 3:
         name = b"|".join(arguments[:2]).lower().decode("utf-8", "surrogateescape")
@@ -164,33 +156,33 @@ def _choice(arguments: list[bytes]) -> bytes | None:
     return arguments[2].lower() if len(arguments) == 3 else None
 
 
-def handle_routing(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_routing(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT ROUTING [redirect | proxy]"""
     choice = _choice(arguments)
     if choice is None:
-        return b"proxy" if connection.session.proxied else b"redirect"
+        return b"proxy" if context.client.session.proxied else b"redirect"
     if choice not in (b"redirect", b"proxy"):
         raise CommandError("ERR routing is one of redirect, proxy")
-    connection.session.proxied = choice == b"proxy"
+    context.client.session.proxied = choice == b"proxy"
     return "OK"
 
 
-def handle_reads(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_reads(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT READS [linearizable | lease | bounded ms | stale | default]"""
-    reads = connection.service.config.reads
+    reads = context.node.config.reads
     words = [word.lower() for word in arguments[2:]]
     if not words:
-        return _level(connection.session)
+        return _level(context.client.session)
     if len(words) > (2 if words[0] == b"bounded" else 1):
         raise CommandError("ERR wrong number of arguments for 'raft|reads' command")
     if words[0] == b"default":
-        connection.session.choose_default_reads()
+        context.client.session.choose_default_reads()
         return "OK"
     if words[0] not in READ_LEVELS:
         known = ", ".join(map(bytes.decode, READ_LEVELS))
         raise CommandError(f"ERR read level is one of {known}, default")
     bound_ms = _bound_ms(words[1]) if len(words) == 2 else reads.staleness_ms_max
-    connection.session.choose_reads(words[0].decode(), bound_ms)
+    context.client.session.choose_reads(words[0].decode(), bound_ms)
     return "OK"
 
 
@@ -208,82 +200,80 @@ def _bound_ms(word: bytes) -> int:
     return int(word)
 
 
-def handle_staleness(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_staleness(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT STALENESS"""
-    return connection.service.replica.staleness_ms()
+    return context.node.replica.staleness_ms()
 
 
-def handle_trace(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_trace(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT TRACE next | last"""
-    word, trace = arguments[2].lower(), connection.trace
+    word = arguments[2].lower()
     if word == b"last":
-        steps = [] if trace is None else trace.steps
+        steps = context.client.trace_steps
         return [[step.name.encode(), step.at_us, step.detail.encode()] for step in steps]
     if word != b"next":
         raise CommandError("ERR RAFT TRACE takes NEXT or LAST")
-    if trace is not None:
-        trace.end()
-    connection.trace = Trace(connection.stream)
+    context.client.trace_next_request()
     return "OK"
 
 
-def handle_token(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_token(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT TOKEN"""
-    replica = connection.service.replica
-    ask = connection.stream.was_forwarded
+    replica = context.node.replica
+    ask = context.client.was_forwarded
     elsewhere = ask and not replica.is_leader
-    if elsewhere and connection.stream.gives_up:
+    if elsewhere and context.client.leader_wait_expired:
         raise CommandError(_NO_LEADER)
     return Later(lambda slot: replica.take_token(slot, ask=ask), forwarded=elsewhere)
 
 
-def handle_after(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_after(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT AFTER token"""
     term, slash, index = arguments[2].partition(b"/")
     if not slash or not term.isdigit() or not index.isdigit() or len(arguments[2]) > 40:
         raise CommandError("ERR a token is what RAFT TOKEN returns")
     position = Index(int(index))
-    session = connection.session
+    session = context.client.session
     session.floor_index = max(session.floor_index, position)
-    replica = connection.service.replica
+    replica = context.node.replica
     return Later(lambda slot: replica.await_token(Term(int(term)), position, slot))
 
 
-def handle_snapshot(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_snapshot(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT SNAPSHOT"""
-    return Later(connection.service.replica.take_snapshot)
+    return Later(context.node.replica.take_snapshot)
 
 
-def handle_resetuser(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_resetuser(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT RESETUSER [username record proof]"""
-    resets = connection.service.resets
+    resets = context.node.resets
     if len(arguments) == 2:
-        return resets.challenge(connection.number)
+        return resets.challenge(context.client.id)
     if len(arguments) != 5:
         raise CommandError("ERR wrong number of arguments for 'raft|resetuser' command")
     _, _, name, record, proof = arguments
-    resets.check(connection.number, name, record, proof)
-    return Later(lambda slot: resets.begin(name, record, connection.origin, cast(Run, slot)))
+    resets.check(context.client.id, name, record, proof)
+    return Later(lambda slot: resets.begin(name, record, context.client.address, cast(Run, slot)))
 
 
-def _by_leader(connection: ClientConnection, start: Callable[[Slot], None]) -> Later:
+def _by_leader(context: CommandContext, start: Callable[[Slot], None]) -> Later:
     """Let this node do it if it leads, or say who does."""
-    if connection.service.replica.is_leader:
+    if context.node.replica.is_leader:
         return Later(start)
-    leader = connection.service.situation.leader
+    leader = context.node.situation.leader
     if leader is None:
         raise CommandError(_NO_LEADER)
-    address = _address_of(connection, leader)
+    address = context.address_of(leader)
     if not address:
         raise CommandError(f"ERR ask {leader.id}, which leads, and has no port for this client")
     raise CommandError(f"MOVED 0 {redis_address(address)}")
 
 
-def handle_transfer(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_transfer(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT TRANSFER [node]"""
     if len(arguments) > 3:
         raise CommandError("ERR wrong number of arguments for 'raft|transfer' command")
-    replica = connection.service.replica
+    replica = context.node.replica
     target = _node_id(arguments[2]) if len(arguments) == 3 else None
     if target is not None:
         member = replica.configuration.member(target)
@@ -291,14 +281,14 @@ def handle_transfer(connection: ClientConnection, arguments: list[bytes]) -> obj
             raise CommandError(f"ERR {target} is not a voter")
         if replica.is_leader and target == replica.node_id:
             raise CommandError(f"ERR {target} leads already")
-    return _by_leader(connection, lambda slot: replica.transfer_leadership(target, slot))
+    return _by_leader(context, lambda slot: replica.transfer_leadership(target, slot))
 
 
 _CHANGES = {kind.value.encode(): kind for kind in ChangeKind}
 _WITH_ADDRESSES = (ChangeKind.ADD, ChangeKind.MOVE)
 
 
-def handle_member(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT MEMBER ADD|PROMOTE|DEMOTE|REMOVE|MOVE node [client peer]"""
     kind = _CHANGES.get(arguments[2].lower())
     if kind is None:
@@ -309,13 +299,13 @@ def handle_member(connection: ClientConnection, arguments: list[bytes]) -> objec
     change = MembershipChange(
         kind=kind, node=_node_id(arguments[3]), client=addresses[0], peer=addresses[1]
     )
-    replica = connection.service.replica
+    replica = context.node.replica
     if (
         any(".:" in address for address in addresses)
         and replica.status().level < cluster_version.SAID
     ):
         raise CommandError("ERR not all members take host names that end with a dot: upgrade them")
-    return _by_leader(connection, lambda slot: replica.change_membership(change, slot))
+    return _by_leader(context, lambda slot: replica.change_membership(change, slot))
 
 
 def _node_id(word: bytes) -> NodeId:
@@ -334,7 +324,7 @@ def _address(word: bytes) -> str:
     return text
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT HELP"""
     return HELP.split("\n")
 

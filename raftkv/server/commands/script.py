@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 
 HELP: Final = """SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 DEBUG (YES|SYNC|NO)
@@ -43,24 +43,24 @@ HELP
     Print this help."""
 
 
-def handle_kill(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_kill(context: CommandContext, arguments: list[bytes]) -> object:
     """SCRIPT KILL, FUNCTION KILL"""
     raise CommandError("NOTBUSY No scripts in execution right now.")
 
 
-def handle_debug(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_debug(context: CommandContext, arguments: list[bytes]) -> object:
     """SCRIPT DEBUG YES | SYNC | NO"""
     if arguments[2].upper() == b"NO":
         return "OK"
     raise CommandError("ERR there is no debugger for scripts")
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """SCRIPT HELP"""
     return HELP.split("\n")
 
 
-def handle_functions_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_functions_help(context: CommandContext, arguments: list[bytes]) -> object:
     """FUNCTION HELP"""
     return FUNCTION_HELP.split("\n")
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from raftkv.errors import CommandError
 from raftkv.resp.encoder import NULL_ARRAY
-from raftkv.server.cluster.topology import ShardNode, shard_nodes
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.cluster.topology import ShardNode
+from raftkv.server.commands.context import CommandContext
 from raftkv.server.push.sentinel_events import MASTER_NAME
 
 HELP = """SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
@@ -48,12 +48,12 @@ def _fields(node: ShardNode, name: bytes, flags: bytes) -> dict[bytes, object]:
     }
 
 
-def _master_fields(connection: ClientConnection) -> dict[bytes, object]:
-    nodes = shard_nodes(connection.service.situation, tls=connection.session.is_tls)
-    quorum = connection.service.replica.configuration.quorum
+def _master_fields(context: CommandContext) -> dict[bytes, object]:
+    nodes = context.shard_nodes()
+    quorum = context.node.replica.configuration.quorum
     return _fields(nodes[0], MASTER_NAME, b"master") | {
         b"role-reported": b"master",
-        b"config-epoch": b"%d" % connection.service.replica.status().term,
+        b"config-epoch": b"%d" % context.node.replica.status().term,
         b"num-slaves": b"%d" % (len(nodes) - 1),
         b"num-other-sentinels": b"%d" % (len(nodes) - 1),
         b"quorum": b"%d" % quorum,
@@ -62,35 +62,35 @@ def _master_fields(connection: ClientConnection) -> dict[bytes, object]:
     }
 
 
-def _require_master(connection: ClientConnection, name: bytes) -> None:
-    if name != MASTER_NAME or not connection.service.replica.configuration.members:
+def _require_master(context: CommandContext, name: bytes) -> None:
+    if name != MASTER_NAME or not context.node.replica.configuration.members:
         raise CommandError("ERR No such master with that name")
 
 
-def handle_get_master(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_get_master(context: CommandContext, arguments: list[bytes]) -> object:
     """SENTINEL GET-MASTER-ADDR-BY-NAME name"""
-    nodes = shard_nodes(connection.service.situation, tls=connection.session.is_tls)
+    nodes = context.shard_nodes()
     if not nodes or arguments[2] != MASTER_NAME:
         return NULL_ARRAY
     return [nodes[0].host.encode(), b"%d" % nodes[0].port]
 
 
-def handle_masters(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_masters(context: CommandContext, arguments: list[bytes]) -> object:
     """SENTINEL MASTERS"""
-    _require_master(connection, MASTER_NAME)
-    return [_master_fields(connection)]
+    _require_master(context, MASTER_NAME)
+    return [_master_fields(context)]
 
 
-def handle_master(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_master(context: CommandContext, arguments: list[bytes]) -> object:
     """SENTINEL MASTER name"""
-    _require_master(connection, arguments[2])
-    return _master_fields(connection)
+    _require_master(context, arguments[2])
+    return _master_fields(context)
 
 
-def handle_replicas(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_replicas(context: CommandContext, arguments: list[bytes]) -> object:
     """SENTINEL REPLICAS name"""
-    _require_master(connection, arguments[2])
-    master, *others = shard_nodes(connection.service.situation, tls=connection.session.is_tls)
+    _require_master(context, arguments[2])
+    master, *others = context.shard_nodes()
     replicas: list[object] = [
         _fields(node, f"{node.host}:{node.port}".encode(), b"slave")
         | {
@@ -105,28 +105,28 @@ def handle_replicas(connection: ClientConnection, arguments: list[bytes]) -> obj
     return replicas
 
 
-def handle_sentinels(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_sentinels(context: CommandContext, arguments: list[bytes]) -> object:
     """SENTINEL SENTINELS name"""
-    _require_master(connection, arguments[2])
+    _require_master(context, arguments[2])
     sentinels: list[object] = [
         _fields(node, node.cluster_id.encode(), b"sentinel")
-        for node in shard_nodes(connection.service.situation, tls=connection.session.is_tls)
+        for node in context.shard_nodes()
         if not node.is_self
     ]
     return sentinels
 
 
-def handle_ckquorum(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_ckquorum(context: CommandContext, arguments: list[bytes]) -> object:
     """SENTINEL CKQUORUM name"""
-    _require_master(connection, arguments[2])
-    replica = connection.service.replica
+    _require_master(context, arguments[2])
+    replica = context.node.replica
     count = len(replica.configuration.members)
     if not (replica.is_leader or replica.has_leader):
         raise CommandError(f"NOQUORUM {count} members. No leader is known")
     return f"OK {count} usable Sentinels. Quorum and failover authorization can be reached"
 
 
-def handle_help(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """SENTINEL HELP"""
     return HELP.split("\n")
 

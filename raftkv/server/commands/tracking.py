@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, integer_argument
-from raftkv.server.clients.runs import Later
-from raftkv.server.net.connection import ClientConnection
+from raftkv.server.commands.context import CommandContext
 from raftkv.server.push.client_tracking import check_prefixes
 from raftkv.server.push.tracked_client import Modes, TrackedClient
 from raftkv.types import Members
@@ -25,24 +23,20 @@ _OPTIONS: Final = {
 }
 
 
-def handle_tracking(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_tracking(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT TRACKING ON | OFF [REDIRECT id] [BCAST] [PREFIX prefix ...] [OPTIN] ..."""
-    modes, prefixes = _parse(connection, arguments[3:])
-    tracking = connection.service.tracking
+    modes, prefixes = _parse(context, arguments[3:])
     switch = arguments[2].lower()
     if switch == b"off":
-        tracking.end(connection)
+        context.client.stop_tracking()
         return "OK"
     if switch != b"on":
         raise CommandError(SYNTAX_ERROR)
-    client = tracking.of(connection)
-    _check(client, modes, prefixes)
-    # Reads that arrive together with a SELECT have to be registered by their stored names.
-    connection.translate_keys()
-    return Later(partial(tracking.begin, connection, modes, prefixes))
+    _check(context.client.tracking, modes, prefixes)
+    return context.client.start_tracking(modes, prefixes)
 
 
-def _parse(connection: ClientConnection, words: list[bytes]) -> tuple[Modes, list[bytes]]:
+def _parse(context: CommandContext, words: list[bytes]) -> tuple[Modes, list[bytes]]:
     redirect = 0
     options: dict[str, bool] = {}
     prefixes: list[bytes] = []
@@ -60,59 +54,59 @@ def _parse(connection: ClientConnection, words: list[bytes]) -> tuple[Modes, lis
             if redirect:
                 raise CommandError("ERR A client can only redirect to a single other client")
             redirect = integer_argument(words[position])
-            if redirect not in connection.service.clients.by_number:
+            if context.node.clients.find(redirect) is None:
                 raise CommandError("ERR The client ID you want redirect to does not exist")
         else:
             raise CommandError(SYNTAX_ERROR)
         position += 1
     # To itself is to nobody else.
-    return Modes(redirect * (redirect != connection.number), **options), prefixes
+    return Modes(redirect * (redirect != context.client.id), **options), prefixes
 
 
-def _check(client: TrackedClient | None, modes: Modes, prefixes: list[bytes]) -> None:
+def _check(tracked: TrackedClient | None, modes: Modes, prefixes: list[bytes]) -> None:
     """Refuse modes that do not go together, in the order of Redis."""
     if prefixes and not modes.broadcasts:
         raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
-    if client is not None and client.modes.broadcasts != modes.broadcasts:
+    if tracked is not None and tracked.modes.broadcasts != modes.broadcasts:
         raise CommandError(_SWITCHED.format("BCAST", " on/off"))
     if modes.broadcasts and (modes.opts_in or modes.opts_out):
         raise CommandError("ERR OPTIN and OPTOUT are not compatible with BCAST")
     if modes.opts_in and modes.opts_out:
         raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
-    if client is not None and (
-        (modes.opts_in and client.modes.opts_out) or (modes.opts_out and client.modes.opts_in)
+    if tracked is not None and (
+        (modes.opts_in and tracked.modes.opts_out) or (modes.opts_out and tracked.modes.opts_in)
     ):
         raise CommandError(_SWITCHED.format("OPTIN/OPTOUT", ""))
-    check_prefixes(client, prefixes)
+    check_prefixes(tracked, prefixes)
 
 
-def handle_info(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT TRACKINGINFO"""
-    client = connection.service.tracking.of(connection)
-    if client is None:
+    tracked = context.client.tracking
+    if tracked is None:
         return {b"flags": Members([b"off"]), b"redirect": -1, b"prefixes": []}
-    modes = client.modes
+    modes = tracked.modes
     flags = {
         b"on": True,
         b"bcast": modes.broadcasts,
         b"optin": modes.opts_in,
-        b"caching-yes": modes.opts_in and client.caching,
+        b"caching-yes": modes.opts_in and tracked.caching,
         b"optout": modes.opts_out,
-        b"caching-no": modes.opts_out and client.caching,
+        b"caching-no": modes.opts_out and tracked.caching,
         b"noloop": modes.skips_own,
-        b"broken_redirect": client.is_redirect_broken,
+        b"broken_redirect": tracked.is_redirect_broken,
     }
     return {
         b"flags": Members([name for name, holds in flags.items() if holds]),
         b"redirect": modes.redirect,
-        b"prefixes": list(client.prefixes),
+        b"prefixes": list(tracked.prefixes),
     }
 
 
-def handle_caching(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_caching(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT CACHING YES | NO; the client was marked when its requests were read"""
-    client = connection.service.tracking.of(connection)
-    if client is None:
+    tracked = context.client.tracking
+    if tracked is None:
         raise CommandError(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN "
             "or OPTOUT mode enabled"
@@ -120,7 +114,7 @@ def handle_caching(connection: ClientConnection, arguments: list[bytes]) -> obje
     choice = arguments[2].lower()
     if choice not in (b"yes", b"no"):
         raise CommandError(SYNTAX_ERROR)
-    if not client.modes.accepts(choice):
+    if not tracked.modes.accepts(choice):
         word, mode = ("YES", "OPTIN") if choice == b"yes" else ("NO", "OPTOUT")
         raise CommandError(
             f"ERR CLIENT CACHING {word} is only valid when tracking is enabled in {mode} mode."
@@ -128,10 +122,10 @@ def handle_caching(connection: ClientConnection, arguments: list[bytes]) -> obje
     return "OK"
 
 
-def handle_getredir(connection: ClientConnection, arguments: list[bytes]) -> object:
+def handle_getredir(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT GETREDIR"""
-    client = connection.service.tracking.of(connection)
-    return -1 if client is None else client.modes.redirect
+    tracked = context.client.tracking
+    return -1 if tracked is None else tracked.modes.redirect
 
 
 HANDLERS = {

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from raftkv.server.clients.multi import Transaction
 from raftkv.server.clients.session import Session
 from raftkv.server.pipeline.request_pipeline import RequestStream
 from raftkv.server.push.mailbox import Mailbox
+from raftkv.server.push.tracked_client import TrackedClient
 
 
 class Buffers(NamedTuple):
@@ -31,7 +32,6 @@ class Buffers(NamedTuple):
 class Described(Protocol):
     """A connection, as far as it is shown."""
 
-    service: Any
     session: Session
     transaction: Transaction
     stream: RequestStream
@@ -55,12 +55,11 @@ class Described(Protocol):
         ...
 
 
-def _flags(connection: Described) -> bytes:
+def _flags(connection: Described, tracked: TrackedClient | None, *, is_monitor: bool) -> bytes:
     """Return the letters that Redis has for the state of a client."""
     session = connection.session
-    tracked = connection.service.tracking.of(connection)
     states = {
-        b"O": connection in connection.service.monitors,
+        b"O": is_monitor,
         b"P": session.is_subscribed,
         b"r": session.readonly,
         b"x": connection.transaction.queue is not None,
@@ -73,23 +72,17 @@ def _flags(connection: Described) -> bytes:
     return b"".join(letter for letter, holds in states.items() if holds) or b"N"
 
 
-def _last_command(connection: Described) -> bytes:
-    """Return the name of the newest request, if it is a command."""
-    word = connection.last_word.lower()
-    return word if word in connection.service.table.by_word else b"NULL"
-
-
-def describe(connection: Described, command: bytes = b"") -> bytes:
-    """Return the line of CLIENT LIST for one connection.
-
-    Args:
-        connection: Any of this node.
-        command: What it asks now, with its subcommand; of others only the first word is known.
-    """
+def describe(
+    connection: Described,
+    command: bytes,
+    *,
+    seconds: int,
+    is_monitor: bool,
+    tracked: TrackedClient | None,
+) -> bytes:
+    """Return the CLIENT LIST line of a connection at the clock second `seconds`."""
     session, mailbox = connection.session, connection.mailbox
-    seconds = connection.service.clients.seconds
     queue = connection.transaction.queue
-    tracked = connection.service.tracking.of(connection)
     buffers = connection.buffers()
     events = b"r" * buffers.is_read + b"w" * (buffers.unsent_bytes > 0)
     fields: dict[str, int | bytes] = {
@@ -100,7 +93,7 @@ def describe(connection: Described, command: bytes = b"") -> bytes:
         "name": session.name,
         "age": seconds - connection.opened_second,
         "idle": seconds - connection.active_second,
-        "flags": _flags(connection),
+        "flags": _flags(connection, tracked, is_monitor=is_monitor),
         "db": session.database,
         "sub": len(mailbox.channels),
         "psub": len(mailbox.patterns),
@@ -117,7 +110,7 @@ def describe(connection: Described, command: bytes = b"") -> bytes:
         "omem": buffers.unsent_bytes,
         "tot-mem": connection.held_bytes() + connection.transaction.queued_bytes,
         "events": events,
-        "cmd": command or _last_command(connection),
+        "cmd": command,
         "user": session.user,
         "redir": -1 if tracked is None else tracked.modes.redirect,
         "resp": session.protocol,

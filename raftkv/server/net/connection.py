@@ -31,7 +31,7 @@ from raftkv.server.clients.multi import Transaction
 from raftkv.server.clients.request_hooks import Place, Stage, StagedParser, with_stage
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.clients.session import Session
-from raftkv.server.diagnostics.client_info import Buffers, describe
+from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.push.mailbox import Mailbox
@@ -417,7 +417,7 @@ class ClientConnection(asyncio.Protocol):
 
     def describe(self) -> bytes:
         """Return the line of CLIENT LIST, without its end."""
-        return describe(self).rstrip()
+        return self.service.client_services.describe(self).rstrip()
 
     def send(self, parts: Sequence[bytes]) -> None:
         """Write replies, unless the client has left too many unread."""

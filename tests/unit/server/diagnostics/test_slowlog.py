@@ -117,7 +117,7 @@ class Times:
 def test_the_histogram_is_that_of_all_writes() -> None:
     client = Node().client()
     assert client.ask("LATENCY HISTOGRAM") == []
-    client.node.service.write_times = Times()
+    client.node.service.info.write_times = Times()
     expected = [b"write", [b"calls", 4, b"histogram_usec", [1000, 3]]]
     assert client.ask("LATENCY HISTOGRAM") == expected
     assert client.ask("LATENCY HISTOGRAM set") == []

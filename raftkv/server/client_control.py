@@ -1,0 +1,313 @@
+"""The operations that commands perform on client connections: log in, reset, list, kill, pause.
+
+Most of them involve several components (accounts, quotas, monitors, tracking). This module
+coordinates those, so that a command handler sees neither them nor the connection.
+
+Called only on the thread that owns the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Protocol
+
+from raftkv.errors import CommandError
+from raftkv.kv.acl.checker import AUTH, Refusal
+from raftkv.kv.acl.users import DEFAULT
+from raftkv.resp.encoder import encode_error
+from raftkv.server.auth.accounts import Accounts
+from raftkv.server.auth.acl_log import Denials
+from raftkv.server.auth.logins import WRONG_PASSWORD, Login, Logins
+from raftkv.server.auth.quotas import Quotas
+from raftkv.server.auth.rate_limiter import Limited
+from raftkv.server.blocking.blocked_clients import BlockedClients
+from raftkv.server.clients.client_pause import Paused, Pauses
+from raftkv.server.clients.flush_queue import Agenda
+from raftkv.server.clients.registry import Clients, OpenClient
+from raftkv.server.clients.reply_queue import Replies
+from raftkv.server.clients.runs import Later, Run
+from raftkv.server.command_table import CommandTable
+from raftkv.server.diagnostics.client_info import Described, describe
+from raftkv.server.diagnostics.traces import Step, Trace
+from raftkv.server.push.client_tracking import Tracking
+from raftkv.server.push.monitor import Monitors
+from raftkv.server.push.tracked_client import Modes, TrackedClient
+
+NO_PASSWORD_SET: Final = (
+    "ERR AUTH <password> called without any password configured for the default user. "
+    "Are you sure your configuration is correct?"
+)
+
+
+class ManagedConnection(OpenClient, Described, Limited, Paused, Protocol):
+    """What the service and `ClientHandle` need from `net.connection.ClientConnection`."""
+
+    certificate_name: str
+    trace: Trace | None
+
+    def send(self, parts: Sequence[bytes]) -> None: ...
+
+    def select(self, database: int) -> None: ...
+
+    def translate_keys(self) -> object: ...
+
+    def rename(self, name: bytes) -> None: ...
+
+    def send_away(self) -> None: ...
+
+    def abort(self) -> None: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientServices:
+    """The node-wide components that hold state about clients. Handlers never see this object."""
+
+    clients: Clients[Any]
+    accounts: Accounts
+    logins: Logins
+    denials: Denials
+    quotas: Quotas
+    blocked: BlockedClients
+    monitors: Monitors
+    pauses: Pauses
+    tracking: Tracking
+    agenda: Agenda
+    table: CommandTable
+
+    def assign_initial_user(self, connection: ManagedConnection) -> None:
+        """Log a connection in as the user that its certificate names, or else as `default`.
+
+        The connection is closed if it exceeds the connection limit of its user or address.
+        """
+        name = connection.certificate_name.encode()
+        user = self.accounts.find(name) if name else None
+        if user is not None and user.is_on:
+            self.accounts.log_in(connection.session, name, user.number)
+        else:
+            self.accounts.admit(connection.session)
+        if refusal := self.quotas.place(connection):
+            connection.stream.farewell = encode_error(refusal)
+            connection.stream.finish_soon()
+
+    def describe(self, connection: ManagedConnection, command: bytes = b"") -> bytes:
+        """Return the connection's CLIENT LIST line."""
+        return describe(
+            connection,
+            command or self._last_command(connection),
+            seconds=self.clients.seconds,
+            is_monitor=connection in self.monitors,
+            tracked=self.tracking.of(connection),
+        )
+
+    def _last_command(self, connection: ManagedConnection) -> bytes:
+        name = connection.last_word.lower()
+        return name if name in self.table.by_word else b"NULL"
+
+
+def close_after_replies(connection: ManagedConnection) -> None:
+    """Drop the requests that have not started, and close once the others have their replies."""
+    connection.stream.quit()
+    connection.stream.flush_soon()
+
+
+class ClientHandle:
+    """One client as a command sees it: the caller, or another client of this node.
+
+    Attributes:
+        session: The client's settings.
+        transaction: Its MULTI queue and watched keys.
+        mailbox: Its subscriptions and watches.
+        id: Its CLIENT ID.
+    """
+
+    __slots__ = ("_connection", "_services", "id", "mailbox", "session", "transaction")
+
+    def __init__(self, connection: ManagedConnection, services: ClientServices) -> None:
+        self._connection = connection
+        self._services = services
+        self.session = connection.session
+        self.transaction = connection.transaction
+        self.mailbox = connection.mailbox
+        self.id = connection.number
+
+    @property
+    def address(self) -> str:
+        return self._connection.client_address
+
+    @property
+    def local_address(self) -> str:
+        return self._connection.local_address
+
+    def describe(self, command: bytes = b"") -> bytes:
+        """Return the CLIENT LIST line; `command` overrides its `cmd` field."""
+        return self._services.describe(self._connection, command)
+
+    # ------------------------------------------------------------ settings
+
+    def set_name(self, name: bytes) -> None:
+        self._connection.rename(name)
+
+    def select(self, database: int) -> None:
+        self._connection.select(database)
+
+    @property
+    def reply_mode(self) -> type[Replies]:
+        """The class of the reply queue, which CLIENT REPLY selects."""
+        return type(self._connection.stream.replies)
+
+    def set_reply_mode(self, mode: type[Replies]) -> None:
+        """Replace the reply queue. No earlier request may still be waiting for its result."""
+        stream = self._connection.stream
+        before = stream.replies
+        if type(before) is mode is Replies:
+            return
+        if before.ready:
+            self._connection.send(before.take_ready())
+        stream.replies = before.empty_copy(mode)
+        stream.replies.has_messages = before.has_messages
+
+    def reset(self) -> None:
+        """Restore the state of a new connection (RESET)."""
+        connection, services = self._connection, self._services
+        self.mailbox.clear()
+        services.monitors.remove(connection, [*services.clients.all()])
+        services.tracking.end(connection)
+        self.set_reply_mode(Replies)
+        self.transaction.discard()
+        self.session.reset()
+        services.assign_initial_user(connection)
+
+    def log_in(
+        self, name: bytes | None, password: bytes, run: Run, reply: Callable[[Run], object]
+    ) -> None:
+        """Check a password, switch the connection to that user, and resolve `run`.
+
+        Args:
+            name: None for `AUTH password`, which fails if `default` needs no password.
+            password: As the client sent it.
+            run: Receives the result or the error.
+            reply: Called after a successful login; returns the result.
+        """
+        connection, services = self._connection, self._services
+        user = DEFAULT if name is None else name
+
+        def on_checked(outcome: int | CommandError) -> None:
+            if name is None and services.accounts.users.by_name[DEFAULT].needs_no_password:
+                run.resolve([CommandError(NO_PASSWORD_SET)])
+                return
+            if isinstance(outcome, int):
+                services.accounts.log_in(self.session, user, outcome)
+                if refusal := services.quotas.place(connection):
+                    run.resolve([CommandError(refusal)])
+                    close_after_replies(connection)
+                else:
+                    run.resolve([reply(run)])
+                return
+            if outcome.message == WRONG_PASSWORD:
+                services.denials.add(
+                    Refusal(AUTH, user),
+                    user=user,
+                    context="toplevel",
+                    describe=lambda: self.describe().rstrip(),
+                )
+            run.resolve([outcome])
+
+        services.logins.begin(Login(self.address.rpartition(":")[0], user, password, on_checked))
+
+    # ------------------------------------------------------------ MONITOR, tracking, traces
+
+    def start_monitor(self) -> None:
+        self._services.monitors.add(self._connection, [*self._services.clients.all()])
+
+    @property
+    def tracking(self) -> TrackedClient | None:
+        """The CLIENT TRACKING state; None while tracking is off."""
+        return self._services.tracking.of(self._connection)
+
+    def start_tracking(self, modes: Modes, prefixes: list[bytes]) -> Later:
+        """Return the deferred result that turns tracking on or changes its modes."""
+        connection, tracking = self._connection, self._services.tracking
+        # Reads that arrive together with a SELECT must be registered by their stored names.
+        connection.translate_keys()
+        return Later(lambda slot: tracking.begin(connection, modes, prefixes, slot))
+
+    def stop_tracking(self) -> None:
+        self._services.tracking.end(self._connection)
+
+    def trace_next_request(self) -> None:
+        connection = self._connection
+        if connection.trace is not None:
+            connection.trace.end()
+        connection.trace = Trace(connection.stream)
+
+    @property
+    def trace_steps(self) -> list[Step]:
+        """The steps of the last traced request, once it has its reply."""
+        trace = self._connection.trace
+        return [] if trace is None else trace.steps
+
+    # ------------------------------------------------------------ requests in progress
+
+    @property
+    def was_forwarded(self) -> bool:
+        """Whether another node has served any of this client's requests."""
+        return self._connection.stream.was_forwarded
+
+    @property
+    def leader_wait_expired(self) -> bool:
+        """Whether the current request may no longer wait for a leader."""
+        return self._connection.stream.gives_up
+
+    def unblock(self, result: object) -> bool:
+        """End the client's blocking command with `result`; return False if there is none."""
+        run = self._connection.stream.blocked
+        if run is None:
+            return False
+        self._services.blocked.end(run, result)
+        self._services.agenda.flush_soon()
+        return True
+
+    def quit(self) -> None:
+        """Close the connection after the reply to the current request."""
+        self._connection.stream.quit()
+
+    def kill(self) -> None:
+        """Close the connection at once, dropping unsent replies."""
+        self._connection.abort()
+
+
+class ClientControl:
+    """All clients of this node as a command sees them."""
+
+    __slots__ = ("_services",)
+
+    def __init__(self, services: ClientServices) -> None:
+        self._services = services
+
+    def all(self) -> list[ClientHandle]:
+        services = self._services
+        return [ClientHandle(connection, services) for connection in services.clients.all()]
+
+    def find(self, client_id: int) -> ClientHandle | None:
+        connection = self._services.clients.by_number.get(client_id)
+        return None if connection is None else ClientHandle(connection, self._services)
+
+    def subscriber_count(self) -> int:
+        return sum(one.session.is_subscribed for one in self._services.clients.all())
+
+    def user_exists(self, name: bytes) -> bool:
+        return self._services.accounts.find(name) is not None
+
+    @property
+    def default_needs_password(self) -> bool:
+        """Whether the `default` user needs a password, by the state this node has applied."""
+        return not self._services.accounts.users.by_name[DEFAULT].needs_no_password
+
+    def pause(self, until_ms: int, *, all_requests: bool) -> None:
+        """Hold back all requests, or only writes, until the clock time `until_ms`."""
+        clients = self._services.clients.all()
+        self._services.pauses.begin(clients, until_ms, all_requests=all_requests)
+
+    def unpause(self) -> None:
+        self._services.pauses.end()

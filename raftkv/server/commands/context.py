@@ -1,0 +1,80 @@
+"""The context that a command handler receives instead of the connection and the service.
+
+It offers no socket, request pipeline, forwarder, peer link or timer, and no way to propose a
+write. To give a command something new, add an operation to `ClientHandle` or a field to
+`NodeContext`. See docs/internals/server.md.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from raftkv.config.schema import Config
+from raftkv.seams import Clock
+from raftkv.server.auth.acl_log import Denials
+from raftkv.server.client_control import ClientControl, ClientHandle
+from raftkv.server.cluster.bgsave import Saves
+from raftkv.server.cluster.leader_tracker import Situation
+from raftkv.server.cluster.topology import ShardNode, shard_nodes
+from raftkv.server.command_table import CommandTable
+from raftkv.server.commands.config_parameters import ConfigParameters
+from raftkv.server.diagnostics.node_info import NodeInfo
+from raftkv.server.diagnostics.slowlog_sampler import SlowRuns
+from raftkv.server.pipeline.acl_reset import Resets
+from raftkv.server.ports import ReplicaControl
+from raftkv.server.push.pubsub import Subscriptions
+from raftkv.server.push.pubsub_relay import Publications
+from raftkv.types import Member
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeContext:
+    """The parts of a node that commands may use, built once by the service.
+
+    Attributes:
+        replica: Raft status, local reads and administration.
+        situation: The current leader and the members' client addresses.
+        clients: Lists and pauses this node's clients.
+        parameters: For CONFIG GET and CONFIG SET.
+        info: Counters and gauges for INFO, MEMORY and LATENCY.
+        subscriptions: For PUBSUB.
+        publications: For PUBLISH.
+        slow_runs: For SLOWLOG and LATENCY.
+        saves: For SAVE, BGSAVE and LASTSAVE.
+        denials: For ACL LOG.
+        resets: For RAFT RESETUSER.
+    """
+
+    config: Config
+    clock: Clock
+    table: CommandTable
+    replica: ReplicaControl
+    situation: Situation
+    clients: ClientControl
+    parameters: ConfigParameters
+    info: NodeInfo
+    subscriptions: Subscriptions
+    publications: Publications
+    slow_runs: SlowRuns
+    saves: Saves
+    denials: Denials
+    resets: Resets
+
+
+@dataclass(slots=True)
+class CommandContext:
+    """The calling client and its node.
+
+    Created per call of a handler, so commands of the store such as GET and SET never pay for it.
+    """
+
+    client: ClientHandle
+    node: NodeContext
+
+    def shard_nodes(self) -> list[ShardNode]:
+        """Return the members that the caller can reach, master first."""
+        return shard_nodes(self.node.situation, tls=self.client.session.is_tls)
+
+    def address_of(self, member: Member) -> str:
+        """Return the member's TLS or plain address, whichever the caller uses; empty if none."""
+        return self.node.situation.addresses.of(member, tls=self.client.session.is_tls)
