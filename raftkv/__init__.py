@@ -1,11 +1,7 @@
 """A replicated key-value store on Raft that speaks the Redis protocol.
 
-Owns the names that a user of the library imports. They are loaded when they
-are first asked for, so that `raftkv --help` does not pay for the client and
-the client does not pay for the server.
-
-The list is pinned by tests/house/test_public_names.py; what the names do is
-told in docs/reference/python-api.md.
+Exports the public API, documented in docs/reference/python-api.md. Names are imported on first use,
+so that `raftkv --help` does not load the client and the client does not load the server.
 """
 
 from __future__ import annotations
@@ -103,7 +99,7 @@ __all__ = [
     "__version__",
 ]
 
-_HOMES = {
+_MODULES = {
     "AsyncBarrier": "raftkv.client._async.recipes",
     "AsyncClient": "raftkv.client._async.client",
     "AsyncCounter": "raftkv.client._async.recipes",
@@ -133,14 +129,14 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> object:
-    """Load a public name at its first use."""
+    """Import a public name on first use."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(importlib.import_module(_HOMES.get(name, "raftkv.errors")), name)
+    value: object = getattr(importlib.import_module(_MODULES.get(name, "raftkv.errors")), name)
     globals()[name] = value
     return value
 
 
 def __dir__() -> list[str]:
-    """Show the public names, loaded or not."""
+    """List the public names, including those not imported yet."""
     return sorted({*globals(), *__all__})

@@ -1,8 +1,7 @@
-"""The entry point of the command `raftkv`, and of `python -m raftkv`.
+"""Entry point of `raftkv` and `python -m raftkv`.
 
-Loads the command line, which takes a moment, so that Ctrl-C in that moment ends it without
-a word, as it ends any other program. A node handles its signals from here on. The commands are
-in raftkv/cli.
+Importing `raftkv.cli` takes a moment, so it happens inside `main`, where Ctrl-C exits without a
+traceback. `raftkv start` installs its signal handlers before that import.
 """
 
 import os
@@ -11,7 +10,7 @@ import sys
 
 
 def main() -> None:
-    """Load the command line and run it."""
+    """Import the CLI and run it."""
     if sys.argv[1:2] == ["start"]:
         from raftkv.node_signals import handle_until_serving
 

@@ -1,29 +1,29 @@
-"""Every error that crosses a layer.
+"""The exceptions that cross package boundaries.
 
     RaftKvError
     +-- ConfigError                    bad settings; lists all problems at once
-    +-- ProtocolError                  bytes from outside that are not the protocol
-    +-- RequestError                   what a client of the cluster gets
+    +-- ProtocolError                  received data violates the protocol
+    +-- RequestError                   raised to clients of the cluster
     |   +-- DefiniteError              certainly not executed: a retry is safe
-    |   |   +-- CommandError           the reply of Redis: ERR, WRONGTYPE, ...
-    |   |   +-- NotLeaderError         MOVED: another node leads
-    |   |   +-- NoLeaderError          CLUSTERDOWN: nobody leads, nothing was proposed
+    |   |   +-- CommandError           a Redis error reply: ERR, WRONGTYPE, ...
+    |   |   +-- NotLeaderError         MOVED: another node is the leader
+    |   |   +-- NoLeaderError          CLUSTERDOWN: no leader, nothing was proposed
     |   |   +-- NotAppliedError        NOTAPPLIED <reason>
-    |   |   +-- CompactedError         a revision that is not held any more
+    |   |   +-- CompactedError         the revision is no longer available
     |   |   +-- ConnectFailedError     no node could be reached; nothing was sent
-    |   +-- IndefiniteError            perhaps executed: the caller must decide
+    |   +-- IndefiniteError            possibly executed: the caller must decide
     |       +-- OutcomeUnknownError    UNKNOWN <reason>
     |       +-- ConnectionLostError    the connection ended before the reply
     |       +-- DeadlineExceededError  no reply in time after the request was sent
     +-- StorageError                   stops the node
         +-- DamagedDataError           file, position and advice; exit code 3
         +-- DiskFailedError            a write or fsync failed; exit code 6
-        |   +-- NoSpaceAtSyncError     for want of space, noticed too late
+        |   +-- NoSpaceAtSyncError     the sync itself ran out of space
         +-- DirectoryInUseError        another process holds it; exit code 4
-        +-- DiskFullError              no space to take; a state, not a failure
+        +-- DiskFullError              allocation failed; recoverable
     +-- IdentityRefusedError           not a member, or another cluster; exit code 7
-    +-- LeaseLostError                 what was held depends on a lease that is over
-    +-- LockTimeoutError               others held it all the time that was waited
+    +-- LeaseLostError                 a lease has ended
+    +-- LockTimeoutError               a lock was not acquired in time
 
 A definite error promises that the command has not been executed and never will
 be. An indefinite one promises nothing. Source: the distinction follows the
@@ -32,19 +32,19 @@ error vocabulary of Maelstrom's protocol.
 
 from __future__ import annotations
 
-# Limit: calls in a logged traceback, which must fit one field of a line.
+# Maximum frames in a logged traceback, which must fit in one log field.
 _TRACEBACK_CALLS_MAX = 14
 
 
 class RaftKvError(Exception):
-    """Base of all errors of this package."""
+    """Base class of all raftkv errors."""
 
 
 class ConfigError(RaftKvError):
-    """Settings that cannot be used.
+    """The configuration is invalid.
 
     Attributes:
-        problems: One sentence each, starting with the key path.
+        problems: One message per problem, starting with the setting's key.
     """
 
     def __init__(self, problems: list[str]) -> None:
@@ -53,15 +53,15 @@ class ConfigError(RaftKvError):
 
 
 class ProtocolError(RaftKvError):
-    """Bytes from a client or a peer that do not follow the protocol."""
+    """Data received over a connection violates the protocol."""
 
 
 class RequestError(RaftKvError):
-    """A request was not answered with a result.
+    """A request failed or returned no result.
 
     Attributes:
-        session: Of the write, where its outcome is unknown and can be asked for.
-        number: Of the write in that session.
+        session: Session id of the write, if its outcome is unknown and can be queried.
+        number: Sequence number of the write in that session.
     """
 
     session: int | None = None
@@ -69,14 +69,14 @@ class RequestError(RaftKvError):
 
 
 class DefiniteError(RequestError):
-    """The request was certainly not executed; sending it again is safe."""
+    """The request was not executed and never will be, so retrying is safe."""
 
 
 class CommandError(DefiniteError):
-    """The cluster refused the command with an error of Redis.
+    """The cluster rejected the command with a Redis error reply.
 
     Attributes:
-        message: Whole text, starting with the code word (`ERR`, `WRONGTYPE`, ...).
+        message: The full error text, starting with the code (`ERR`, `WRONGTYPE`, ...).
     """
 
     def __init__(self, message: str) -> None:
@@ -85,12 +85,12 @@ class CommandError(DefiniteError):
 
     @property
     def code(self) -> str:
-        """First word of the text."""
+        """The error code: the first word of the message."""
         return self.message.split(" ", 1)[0]
 
 
 class NotLeaderError(DefiniteError):
-    """The node asked does not lead.
+    """The node that received the request is not the leader.
 
     Attributes:
         address: `host:port` of the leader, as far as that node knows.
@@ -106,15 +106,15 @@ class NoLeaderError(DefiniteError):
 
 
 class NotAppliedError(DefiniteError):
-    """The cluster says that the command was not and will not be applied."""
+    """The cluster reports that the command was not and will not be applied."""
 
 
 class CompactedError(DefiniteError):
-    """What is asked for, or was still to be told, is no longer in the history.
+    """A revision that a read or watch needs has been compacted.
 
     Attributes:
-        oldest: First revision that is held.
-        reached: Last revision that was told before.
+        oldest: Oldest revision that is still available.
+        reached: Last revision delivered before the error.
     """
 
     def __init__(self, oldest: int, *, reached: int = 0) -> None:
@@ -132,29 +132,29 @@ class IndefiniteError(RequestError):
 
 
 class OutcomeUnknownError(IndefiniteError):
-    """The cluster says that it cannot know whether the command was applied."""
+    """The cluster cannot determine whether the command was applied."""
 
 
 class ConnectionLostError(IndefiniteError):
-    """The connection ended after the request was sent and before its reply."""
+    """The connection closed after the request was sent and before the reply arrived."""
 
 
 class DeadlineExceededError(IndefiniteError):
-    """No reply came before the deadline although the request was sent."""
+    """The request was sent, but no reply arrived before the deadline."""
 
 
 class StorageError(RaftKvError):
-    """The disk or what is on it cannot be trusted; the node stops."""
+    """The disk or its contents cannot be trusted; the node stops."""
 
 
 class DamagedDataError(StorageError):
-    """Data that was durable has changed or is missing.
+    """Durable data is corrupt or missing.
 
     Attributes:
         file: Path of the damaged file.
-        position: Byte position in it.
-        detail: What is wrong there.
-        advice: What the operator can do.
+        position: Byte offset of the damage.
+        detail: Description of the damage.
+        advice: Recovery instructions for the operator.
     """
 
     def __init__(self, file: str, position: int, detail: str, advice: str = "") -> None:
@@ -166,37 +166,37 @@ class DamagedDataError(StorageError):
 
 
 class DiskFailedError(StorageError):
-    """A write or fsync failed. It is never retried: the page may be gone."""
+    """A write or fsync failed. It is never retried: the kernel may have dropped the page."""
 
 
 class NoSpaceAtSyncError(DiskFailedError):
-    """A sync failed for want of space: a failure, unless the file counts for nothing yet."""
+    """A sync failed for lack of space. Fatal, unless nothing depends on the file yet."""
 
 
 class DirectoryInUseError(StorageError):
-    """Another process holds the data directory."""
+    """Another process has locked the data directory."""
 
 
 class DiskFullError(StorageError):
-    """No space could be taken; nothing was written."""
+    """Disk space could not be allocated; nothing was written."""
 
 
 class LeaseLostError(RaftKvError):
-    """A lease is over, and whatever was held by it: somebody else may hold it by now."""
+    """A lease has ended, so another client may now hold whatever it protected."""
 
 
 class LockTimeoutError(RaftKvError):
-    """Others held a lock, or all permits, as long as was waited."""
+    """A lock or semaphore permit could not be acquired before the timeout."""
 
 
 class IdentityRefusedError(RaftKvError):
-    """The cluster refuses this node: removed, another disk, or another cluster."""
+    """The cluster rejects this node: it was removed, or its disk id or cluster id is wrong."""
 
 
 def format_traceback(error: BaseException) -> str:
-    """Return the innermost calls that led to an exception, for one line of the log.
+    """Format the innermost frames of an exception's traceback as one log line.
 
-    The exception's message is left out, because it may quote a user's data.
+    The exception's message is omitted because it may contain user data.
     """
     calls = []
     trace = error.__traceback__

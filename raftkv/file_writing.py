@@ -1,4 +1,4 @@
-"""Writes files that a user names: atomically, through symbolic links, and privately.
+"""Atomic, owner-only writes to user-specified paths, following symbolic links.
 
 Renaming over a symbolic link would replace the link and leave its target outdated, so every
 function here that replaces a file resolves links first.

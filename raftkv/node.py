@@ -1,11 +1,8 @@
-"""The composition root: builds every object of one node, starts and stops it in order.
+"""The composition root: builds all components of a node, and starts and stops them in order.
 
-Owns the order of start and stop and the exit code; nothing else knows all
-layers. On SIGTERM or SIGINT the node answers what is in flight, syncs, writes a
-sync mark and exits 0 within five seconds. A replica that stops itself (damaged
-data, failed disk, refused identity) ends the node at once.
-
-Who calls: cli.main (`raftkv start`). Tests: tests/integration.
+On SIGTERM or SIGINT the node finishes in-flight requests, syncs, writes a sync mark and exits with
+0 within five seconds. If the replica stops itself (damaged data, failed disk, rejected identity),
+the node exits immediately.
 """
 
 from __future__ import annotations
@@ -79,49 +76,45 @@ EXIT_IN_USE = 4
 EXIT_INTERNAL = 6
 EXIT_REFUSED = 7
 
-# How long a thread that wants the interpreter waits for the loop while that is busy. A
-# worker wants it four or five times for each piece of a snapshot and once for each sync,
-# for some microseconds; at Python's 5 ms snapshots of a busy node took seconds longer.
+# How long a thread waits for the GIL while the event loop is busy. A worker needs the GIL for a few
+# microseconds, four or five times per snapshot piece and once per sync. With Python's default of 5
+# ms, snapshots on a busy node took seconds longer.
 _SWITCH_INTERVAL_S = 0.001
-# A larger read and its turn would together hold up the loop for too long.
+# Running a turn right after a larger socket read would block the event loop for too long.
 _HURRY_BYTES_MAX = 1 << 14
-# The whole stop takes at most five seconds; these are its parts.
-_HAND_OVER_S = 1.0
+# Time limits for the phases of a shutdown, which takes at most five seconds in total.
+_TRANSFER_S = 1.0
 _DRAIN_S = 2.0
 _SETTLE_S = 1.0
 
 
 def run(config: Config) -> int:
-    """Run one node until it is told to stop or stops itself.
-
-    Args:
-        config: Validated settings.
+    """Run a node until it receives a stop signal or stops itself.
 
     Returns:
-        The exit code of the process, as docs/reference/cli.md lists them.
+        The process exit code, as listed in docs/reference/cli.md.
     """
     logger = configure_logging(config.log.level, config.log.format)
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     code = EXIT_INTERNAL
     try:
-        with _without_certificates(), asyncio.Runner(loop_factory=_loop_factory()) as runner:
+        with _without_system_certificates(), asyncio.Runner(loop_factory=_loop_factory()) as runner:
             journal = Journal(SystemClock().wall_ms)
             code = runner.run(Node(config, LogObserver(logger, journal=journal), journal).run())
     except Exception:
-        # A defect of ours, or no memory left to close the loop with. What is durable stays
-        # so; the code says how the node ended, or that it was no stop.
+        # A bug, or too little memory to close the loop. Durable data is unaffected. `code` is the
+        # node's exit code if it had already stopped, and `EXIT_INTERNAL` otherwise.
         logger.critical("internal_error", exc_info=True)
     return code
 
 
 @contextlib.contextmanager
-def _without_certificates() -> Iterator[None]:
-    """Let nothing read the system's certificates meanwhile.
+def _without_system_certificates() -> Iterator[None]:
+    """Prevent the system's CA certificates from being loaded inside the block.
 
-    aiohttp reads them as it is loaded, twice, for clients that no node has: 45 ms in which
-    no other thread has the interpreter, and in which a node serves already. Whatever a node
-    may trust is named by its config. In force before there are other threads, which could
-    look at the environment while it changes.
+    On import, aiohttp loads them twice for HTTP clients, which a node never uses. That holds the
+    GIL for 45 ms while the node is already serving. A node trusts only the CAs in its config. Enter
+    this before starting other threads, which could read the environment as it changes.
     """
     names = ("SSL_CERT_FILE", "SSL_CERT_DIR")
     before = {name: os.environ[name] for name in names if name in os.environ}
@@ -135,15 +128,15 @@ def _without_certificates() -> Iterator[None]:
 
 
 async def _open(key: str, address: str, start: Callable[[], Awaitable[None]]) -> None:
-    """Open one of the three sockets; a failure names the setting and the address."""
+    """Open a listening socket, adding the setting and the address to any error."""
     try:
         await start()
     except OSError as error:
         raise OSError(error.errno, f"{key} = {address}: {error.strerror or error}") from error
 
 
-def _tell(text: str) -> None:
-    """Say why the node ends, in words, after what the log has so far."""
+def _print_exit_reason(text: str) -> None:
+    """Flush the log, then print the reason for exiting to standard error."""
     for handler in logging.getLogger().handlers:
         handler.flush()
     sys.stderr.write(f"raftkv: {text}\n")
@@ -157,8 +150,8 @@ def _loop_factory() -> type[asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop  # type: ignore[return-value]
 
 
-class _Done:
-    """A slot for somebody who only wants to know that it is over."""
+class _EventCompletion:
+    """A `Slot` that only sets an event, on success or failure."""
 
     def __init__(self, done: asyncio.Event) -> None:
         self._done = done
@@ -171,7 +164,7 @@ class _Done:
 
 
 class Node:
-    """One node: its parts, from start to exit."""
+    """A node's components and their lifecycle."""
 
     def __init__(self, config: Config, observer: LogObserver, journal: Journal) -> None:
         self._config = config
@@ -186,8 +179,8 @@ class Node:
         self._stopped: Stopped | None = None
         self.admin: AdminServer | None = None
         self._live: Live | None = None
-        # What each member asked for its live page before there was anybody to answer.
-        self._early_questions: dict[NodeId, bytes] = {}
+        # Each member's latest live page request that arrived before the admin server was ready.
+        self._early_page_requests: dict[NodeId, bytes] = {}
 
     async def run(self) -> int:
         """Start, serve, stop; return the exit code."""
@@ -198,7 +191,7 @@ class Node:
         except DirectoryInUseError as error:
             return self._report(EXIT_IN_USE, "directory_in_use", error)
         except DamagedDataError as error:
-            _tell(f"{error}\n{error.advice}")
+            _print_exit_reason(f"{error}\n{error.advice}")
             return self._report(EXIT_DAMAGED, "damaged_data", error)
         except IdentityRefusedError as error:
             return self._report(EXIT_REFUSED, "identity_refused", error)
@@ -206,7 +199,9 @@ class Node:
             return self._report(EXIT_CONFIG, "config_refused", error)
         except DiskFullError as error:
             needed_mib = -(-self._config.limits.wal_segment_bytes >> 20)
-            _tell(f"{error}\nmake room for {needed_mib} MiB there, and start the node again")
+            _print_exit_reason(
+                f"{error}\nfree {needed_mib} MiB on that disk, then restart the node"
+            )
             return self._report(EXIT_INTERNAL, "disk_failed", error)
         except StorageError as error:
             return self._report(EXIT_INTERNAL, "disk_failed", error)
@@ -218,7 +213,7 @@ class Node:
         soon = loop.call_soon_threadsafe
         with (
             handled_by(
-                stop=lambda: soon(self._ended.set), reload=lambda: soon(self._look_at_files)
+                stop=lambda: soon(self._ended.set), reload=lambda: soon(self._reload_credentials)
             ),
             ticking(loop, self.replica.stalls),
         ):
@@ -228,17 +223,17 @@ class Node:
         try:
             await self._start()
         except OSError as error:
-            await self._abandon()
+            await self._abort()
             return self._report(EXIT_IN_USE, "address_in_use", error)
         await self._ended.wait()
         if self._stopped is not None:
             if not self._stopped.orderly:
                 try:
-                    await self._abandon()
+                    await self._abort()
                 finally:
-                    _tell(self._stopped.reason)
+                    _print_exit_reason(self._stopped.reason)
                 return self._stopped.exit_code
-            _tell(self._stopped.reason)
+            _print_exit_reason(self._stopped.reason)
         await self._stop()
         return EXIT_DONE if self._stopped is None else self._stopped.exit_code
 
@@ -250,14 +245,14 @@ class Node:
 
     def _build(self) -> None:
         config, observer = self._config, self._observer
-        # Loading makes a million objects and no garbage.
+        # Loading allocates millions of objects and creates no garbage.
         gc.disable()
-        # Why not SystemRandom itself: every batch takes a seed, and a system
-        # call for it. Nothing here has to be unpredictable, only unique.
+        # Not `SystemRandom` itself, which would cost a system call for each batch's seed. These
+        # values must be unique, but need not be unpredictable.
         source = random.Random(random.SystemRandom().getrandbits(256))
         if ensure_local_peer_secret(config):
             observer.event("peer_secret_created", path=config.security.peer_secret_file)
-        self._renewal = renewal = Renewal(config, observer, self._clock.wall_ms)
+        self._credentials = credentials = Renewal(config, observer, self._clock.wall_ms)
         self._disk.keys = load_data_keys(config.security.data_key_file)
         recovered = recover(config, self._disk, clock=self._clock, observer=observer, random=source)
         if config.security.data_key_file:
@@ -274,17 +269,17 @@ class Node:
         self.mesh = PeerMesh(
             node_id=config.node.id,
             listen=config.listen.peer,
-            secret=renewal.secrets.known[0],
+            secret=credentials.secrets.known[0],
             hello=self._hello,
             on_up=self._peer_up,
             on_down=self._peer_down,
-            on_frames=self._frames,
-            on_refused=self._refused,
+            on_frames=self._on_frames,
+            on_refused=self._on_refused,
             observer=observer,
             limits=config.limits,
             random_source=random.Random(source.getrandbits(64)),
             is_news=self._is_news,
-            tls=renewal.peers,
+            tls=credentials.peers,
         )
         self.replica = Replica(
             config=config,
@@ -301,7 +296,7 @@ class Node:
             collector=self._collector,
             stopwatches=Stopwatches(timings.write, timings.read, timings.commit, timings.apply),
         )
-        renewal.serve(self.mesh)
+        credentials.serve(self.mesh)
         self.mesh.set_members(self.replica.contacts)
         self._members = self.replica.configuration
         self.listener = ClientListener(
@@ -311,7 +306,7 @@ class Node:
             self._clock,
             observer,
             write_times=timings.write,
-            tls=renewal.context_for("clients"),
+            tls=credentials.context_for("clients"),
         )
         self.listener.service.situation.addresses.learn(
             config.node.id, self._client_tls, is_plain=bool(config.listen.client)
@@ -321,24 +316,24 @@ class Node:
             clients.memory.bytes_max = min(clients.memory.bytes_max, clients_memory_possible())
         possible = clients.clients_possible = clients_possible()
         if possible < config.limits.clients_max:
-            reason = "the process may have too few descriptors (LimitNOFILE, ulimit -Hn)"
+            reason = "the file descriptor limit is too low (LimitNOFILE, ulimit -Hn)"
             observer.event("clients_limited", possible=possible, reason=reason)
         self._admin_listener = Listener(
             config.listen.admin,
             asyncio.Protocol,
             observer,
             failure_event="admin_accept_failed",
-            tls=renewal.context_for("admin"),
+            tls=credentials.context_for("admin"),
         )
 
     async def _make_admin(self) -> AdminServer:
-        """Build the admin server; its packages take longer to load than all else together.
+        """Build the admin server.
 
-        So they are loaded by a thread, while this node serves already; whoever asks
-        meanwhile waits in the queue of the socket.
+        Its imports take longer than all others together, so a thread loads them while the node is
+        already serving. Until then, admin connections wait in the listen backlog.
         """
         loop = asyncio.get_running_loop()
-        # Not the loop's own threads: closing those takes another one, which there may not be.
+        # Not the loop's default executor: shutting that down starts a thread, which may fail.
         with ThreadPoolExecutor(1, "raftkv-imports") as threads:
             await loop.run_in_executor(
                 threads, importlib.import_module, "raftkv.observe.admin_http"
@@ -381,8 +376,8 @@ class Node:
             wall_ms=self._clock.wall_ms,
             visitors=visitors,
         )
-        while self._early_questions:
-            live.exchange.received(*self._early_questions.popitem())
+        while self._early_page_requests:
+            live.exchange.received(*self._early_page_requests.popitem())
         channels = Channels(
             PageEntrance(self.listener.service),
             names=live.names,
@@ -405,7 +400,7 @@ class Node:
         )
 
     def _tls_counters(self) -> Mapping[str, int]:
-        counts = self._renewal.counters()
+        counts = self._credentials.counters()
         if self.listener.encrypted is not None:
             counts["handshakes_failed_total"] = self.listener.encrypted.handshakes_failed_count
         return counts
@@ -457,7 +452,7 @@ class Node:
         self.replica.peer_down(node)
         self.listener.peer_down(node)
 
-    def _frames(self, node: NodeId, frames: list[Frame]) -> None:
+    def _on_frames(self, node: NodeId, frames: list[Frame]) -> None:
         for kind, body in frames:
             if kind in (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE, PEER_BUSY):
                 try:
@@ -466,22 +461,22 @@ class Node:
                     self._observer.event("peer_protocol_error", peer=node, reason=str(error))
             elif kind == PEER_OBSERVE:
                 if self._live is None:
-                    self._early_questions[node] = bytes(body)
+                    self._early_page_requests[node] = bytes(body)
                 else:
                     self._live.exchange.received(node, bytes(body))
             else:
                 self.listener.received(node, kind, body)
-        # A follower gets all its entries from this one link: waiting gains no larger batch.
+        # A follower gets all entries from this link, so waiting would not enlarge the batch.
         if self.replica.follows(node) and sum(len(body) for _, body in frames) < _HURRY_BYTES_MAX:
             self._scheduler.hurry()
 
-    def _refused(self, node: NodeId, refusal: Refusal) -> None:
-        """Let the replica judge what a proven member says about this node's belonging."""
+    def _on_refused(self, node: NodeId, refusal: Refusal) -> None:
+        """Notify the replica if an authenticated peer disputes this node's membership."""
         reasons = (RefusalReason.OTHER_CLUSTER, RefusalReason.UNKNOWN_NODE)
         if not refusal.proven or refusal.reason not in reasons:
             return
-        # Which side sees first that the clusters differ is chance; who does not
-        # know whom is not.
+        # Either side may notice a cluster id mismatch first. An unknown node matters only if the
+        # peer is the one that does not know us.
         if refusal.by_peer or refusal.reason is RefusalReason.OTHER_CLUSTER:
             self.replica.peer_refused(node, refusal.reason)
 
@@ -495,8 +490,8 @@ class Node:
         self._stopped = stopped
         self._ended.set()
 
-    def _unexpected(self, _loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """An exception that nobody caught: say so; turns and workers' reports guard their own."""
+    def _on_uncaught(self, _loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
+        """Log an uncaught exception. Turns and worker callbacks handle their own."""
         self._observer.event(
             "unexpected_error",
             message=context.get("message", ""),
@@ -507,14 +502,14 @@ class Node:
 
     async def _start(self) -> None:
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(self._unexpected)
+        loop.set_exception_handler(self._on_uncaught)
         listen = self._config.listen
         await _open("listen.peer", listen.peer, self.mesh.start)
         await _open("listen.client", listen.client, self.listener.start)
         await _open("listen.client_tls", listen.client_tls, self.listener.start_encrypted)
         await _open("listen.admin", listen.admin, self._admin_listener.bind)
         loop.call_soon(self._tick)
-        # Before the first turn, which would walk over all that was loaded.
+        # Before the first turn, whose garbage collection would scan everything just loaded.
         self._collector.start()
         self._loop_lag.start()
         self._scheduler.start(self.replica)
@@ -532,19 +527,19 @@ class Node:
         )
 
     def _tick(self) -> None:
-        """Look from time to time whether certificates or the secret have changed."""
-        self._look_at_files(at_once=False)
+        """Poll the certificate and peer secret files for changes."""
+        self._reload_credentials(at_once=False)
         asyncio.get_running_loop().call_later(LOOK_S, self._tick)
 
-    def _look_at_files(self, *, at_once: bool = True) -> None:
-        self._renewal.look(at_once=at_once)
-        self.replica.certificate_warning = self._renewal.warning
+    def _reload_credentials(self, *, at_once: bool = True) -> None:
+        self._credentials.look(at_once=at_once)
+        self.replica.certificate_warning = self._credentials.warning
 
     async def _stop(self) -> None:
-        """Answer what is in flight, make everything durable, say goodbye."""
+        """Finish in-flight requests, make everything durable, and close all connections."""
         self._draining = True
         self._observer.event("stopping")
-        await self._hand_over()
+        await self._transfer_leadership()
         await self.listener.drain(_DRAIN_S)
         self.replica.drain()
         await self._until_settled()
@@ -563,14 +558,14 @@ class Node:
         self._disk.unlock()
         self._observer.event("stopped_cleanly")
 
-    async def _hand_over(self) -> None:
-        """Give leadership to another node first, so that clients lose no time."""
+    async def _transfer_leadership(self) -> None:
+        """Transfer leadership before stopping, so that clients need not wait for an election."""
         if not self.replica.is_leader:
             return
         done = asyncio.Event()
-        self.replica.transfer_leadership(None, _Done(done))
+        self.replica.transfer_leadership(None, _EventCompletion(done))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_HAND_OVER_S):
+            async with asyncio.timeout(_TRANSFER_S):
                 await done.wait()
 
     async def _until_settled(self) -> None:
@@ -579,8 +574,8 @@ class Node:
         while self.replica.busy and self.replica.stopped is None and loop.time() < deadline:
             await asyncio.sleep(0.005)
 
-    async def _abandon(self) -> None:
-        """Close everything without another word to anybody."""
+    async def _abort(self) -> None:
+        """Close everything immediately, without draining or syncing."""
         self._scheduler.stop()
         self._collector.stop()
         self._loop_lag.stop()

@@ -1,10 +1,10 @@
-"""The signals of a node's process, from its first line to its exit.
+"""Signal handling for a node's process, from startup to exit.
 
 SIGTERM and SIGINT stop the node. SIGHUP reloads its files, unless standard input is a terminal:
-then the terminal was closed, and the node stops too. The default action of all three would kill
-the process, which systemd takes for a clean exit and does not restart.
+then the terminal was closed, and the node stops too. The default action of all three would kill the
+process, which systemd treats as a clean exit and does not restart.
 
-Loaded before everything else, so it imports next to nothing.
+This module is loaded first, so it keeps its imports minimal.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ _SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 def handle_until_serving() -> None:
-    """Handle the signals while the node loads and recovers.
+    """Install the signal handlers for the loading and recovery phase.
 
-    A stop takes effect at once, since recovery may take minutes and can be cut off anywhere.
-    A reload is dropped: the node checks its files when it begins to serve.
+    A stop takes effect immediately, since recovery may take minutes and is safe to interrupt. A
+    reload is ignored: the node checks its files when it begins to serve.
     """
     for number in _SIGNALS:
         signal.signal(number, _exit_at_once if _stops(number) else signal.SIG_IGN)
@@ -29,10 +29,10 @@ def handle_until_serving() -> None:
 
 @contextlib.contextmanager
 def handled_by(*, stop: Callable[[], object], reload: Callable[[], object]) -> Iterator[None]:
-    """Call these from the signal handlers while the node serves.
+    """Route signals to `stop` and `reload` while the node serves.
 
-    Afterwards a process that `handle_until_serving` prepared ignores the signals, so that a
-    late one cannot replace its exit code.
+    Afterwards, a process that called `handle_until_serving` ignores the signals, so that a late one
+    cannot replace its exit code.
     """
 
     def handler_of(action: Callable[[], object]) -> Callable[[int, object], object]:

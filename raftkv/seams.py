@@ -1,11 +1,10 @@
-"""The only doors to the world: clock, disk, network, workers, observer.
+"""Interfaces to the outside: clock, disk, network, workers and observer.
 
-Everything that runs in production and in the simulator takes these as
-arguments. The real ones are in `storage.disk`, `transport.mesh`,
-`replica.event_loop` and `observe`; the simulated ones in `tests/sim`.
+Code that runs both in production and in the simulator takes these seams as arguments. The real
+implementations are in `storage.disk`, `transport.mesh`, `replica.event_loop` and `observe`; the
+simulated ones are in `tests/support/sim`.
 
-Who calls: the one thread that owns the state, except where a method says that
-a worker may call it.
+Only the thread that owns the state may call them, unless a method says that a worker may.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from raftkv.types import NodeId
 
 T = TypeVar("T")
 
-# Kinds of frames between members. Those from 240 on belong to the link itself.
+# Peer frame kinds. Kinds 240 and above are reserved for the link layer.
 PEER_RAFT = 1
 PEER_SNAPSHOT = 2
 PEER_STATE = 3
@@ -28,10 +27,10 @@ PEER_PUBLISH = 18
 
 
 class Clock(Protocol):
-    """Time as a node sees it."""
+    """A node's monotonic and wall clocks."""
 
     def now_ms(self) -> int:
-        """Milliseconds since boot, suspend included; never goes back."""
+        """Milliseconds since boot, including suspended time; never decreases."""
         ...
 
     def wall_ms(self) -> int:
@@ -39,7 +38,7 @@ class Clock(Protocol):
         ...
 
     def boot(self) -> str:
-        """Name of the time since the machine was started; empty where it has none."""
+        """Unique id of the machine's current boot; empty if the system has none."""
         ...
 
 
@@ -50,7 +49,7 @@ class DiskFile(Protocol):
         """Write all of `data` without making it durable.
 
         Raises:
-            DiskFullError: There is no space; the file may hold a part.
+            DiskFullError: The disk is full; the write may be partial.
             DiskFailedError: The write failed; the node must stop.
         """
         ...
@@ -72,7 +71,7 @@ class DiskFile(Protocol):
         ...
 
     def take(self, size: int) -> None:
-        """Take the space of a file of `size` bytes without writing it.
+        """Reserve disk space for `size` bytes without writing them.
 
         Raises:
             DiskFullError: There is no space; the file may have grown.
@@ -80,16 +79,16 @@ class DiskFile(Protocol):
         ...
 
     def truncate(self, size: int) -> None:
-        """Cut the file."""
+        """Truncate the file to `size` bytes."""
         ...
 
     def sync(self) -> None:
         """Make all earlier writes durable. May run on a worker.
 
         Raises:
-            NoSpaceAtSyncError: The same, unless nothing has been promised about this
-                file and it is deleted: then the disk is full.
-            DiskFailedError: Never to be retried; the node must stop.
+            NoSpaceAtSyncError: Fatal too, unless nothing depends on this file and the caller
+                deletes it. Then it only means that the disk is full.
+            DiskFailedError: Must not be retried; the node must stop.
         """
         ...
 
@@ -99,43 +98,43 @@ class DiskFile(Protocol):
 
 
 class Cipher(Protocol):
-    """Encrypts the pieces of one file."""
+    """Encrypts and decrypts the blocks of one file."""
 
     @property
     def label(self) -> bytes:
-        """What the file says of its key, in the clear."""
+        """Key id and salt, which the file stores unencrypted."""
         ...
 
-    def seal(self, data: bytes | bytearray | memoryview, place: bytes) -> bytes:
-        """Encrypt a piece, which can be opened with the same `place` only."""
+    def seal(self, data: bytes | bytearray | memoryview, associated_data: bytes) -> bytes:
+        """Encrypt `data`, binding it to `associated_data`."""
         ...
 
-    def unseal(self, sealed: bytes | memoryview, place: bytes) -> bytes:
-        """Decrypt a piece.
+    def unseal(self, encrypted: bytes | memoryview, associated_data: bytes) -> bytes:
+        """Decrypt and authenticate the output of `seal`.
 
         Raises:
-            ValueError: It was not made by `seal` for this place and file.
+            ValueError: It was modified, or encrypted for another file or `associated_data`.
         """
         ...
 
 
 class DataKeys(Protocol):
-    """Keys of a data directory; without any, its files are plain."""
+    """Encryption keys of a data directory. Without any, its files are unencrypted."""
 
     @property
     def newest_id(self) -> str:
-        """Id of the key of new files, or `plain`."""
+        """Id of the key used for new files, or `plain`."""
         ...
 
     def new_cipher(self) -> Cipher | None:
-        """Return what encrypts a new file; None where it is to be plain."""
+        """Return the cipher for a new file, or None if new files are unencrypted."""
         ...
 
     def cipher_of(self, label: bytes, path: str) -> Cipher | None:
-        """Return what encrypts a file with this label; None where it is empty: a plain one.
+        """Return the cipher for a file with this label, or None if the label is empty.
 
         Raises:
-            ConfigError: Its key is missing.
+            ConfigError: The file's key is missing.
         """
         ...
 
@@ -144,46 +143,46 @@ class DataKeys(Protocol):
         ...
 
     def is_newest(self, label: bytes) -> bool:
-        """Whether a file with this label is encrypted, or plain, as new ones are."""
+        """Whether a file with this label uses the same key as new files, or both use none."""
         ...
 
     def hide(self, name: str) -> str:
-        """Return what stands for a name that would tell something of the data."""
+        """Return a substitute for a name that would reveal something about the data."""
         ...
 
 
 class Disk(Protocol):
-    """The data directory of one node. Names are relative, with `/`.
+    """A node's data directory. File names are relative and use `/`.
 
     Attributes:
-        keys: What its files are encrypted with.
+        keys: Encryption keys for its files.
     """
 
     keys: DataKeys
 
     def path(self, name: str) -> str:
-        """Full path, for messages to people."""
+        """Return the full path, for use in messages."""
         ...
 
     def open(self, name: str, *, create: bool = False) -> DiskFile:
-        """Open for reading and writing; `create` makes a new, empty file.
+        """Open a file for reading and writing; `create` makes a new, empty one.
 
         Raises:
-            FileNotFoundError: `create` is false and there is none.
-            FileExistsError: `create` is true and there is one.
+            FileNotFoundError: `create` is false and the file does not exist.
+            FileExistsError: `create` is true and the file exists.
         """
         ...
 
     def exists(self, name: str) -> bool:
-        """Whether a file of that name is there."""
+        """Whether the file exists."""
         ...
 
     def names(self, directory: str) -> list[str]:
-        """Sorted names of the files in a directory; empty where there is none."""
+        """Return the sorted file names in a directory; empty if it does not exist."""
         ...
 
     def make_directory(self, name: str) -> None:
-        """Create a directory and make it durable; fine if it exists."""
+        """Durably create a directory, unless it exists."""
         ...
 
     def rename(self, source: str, target: str) -> None:
@@ -199,43 +198,43 @@ class Disk(Protocol):
         ...
 
     def free_bytes(self) -> int:
-        """Space that a file could still take."""
+        """Free space available to files, in bytes."""
         ...
 
 
 class Network(Protocol):
-    """Links to the other members. Loses messages only with the connection."""
+    """Links to the other members. Messages are lost only when a connection is."""
 
     def send(self, node: NodeId, kind: int, body: bytes) -> None:
-        """Queue one frame for a peer; dropped silently where no link is up."""
+        """Queue one frame for a peer, or drop it silently if no link is up."""
         ...
 
     def flush(self) -> None:
-        """Hand everything queued to the operating system, one write a peer."""
+        """Pass all queued frames to the operating system, with one write per peer."""
         ...
 
     def announce(self, kind: int, body: bytes) -> None:
-        """Send one small frame to every peer at once; it may overtake others, or be lost."""
+        """Send a small frame to every peer immediately. It may overtake others, or be lost."""
         ...
 
     def drop(self, node: NodeId, reason: str) -> None:
-        """End the link with a peer soon; the next one begins with a new handshake."""
+        """Close the link to a peer soon; the next link begins with a new handshake."""
         ...
 
 
 class Worker(Protocol):
-    """Runs blocking jobs one after the other, off the owning thread."""
+    """Runs blocking jobs one at a time, off the owning thread."""
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        """Run `job` elsewhere, then call `done` with its result on the owning thread.
+        """Run `job` on the worker, then call `done` with its result on the owning thread.
 
-        An exception of the job is handed to `done` as a value.
+        If the job raises, `done` receives the exception as its argument.
         """
         ...
 
 
 class Observer(Protocol):
-    """Where low layers report what happened, for logs and metrics."""
+    """Receives events from the lower layers, for logs and metrics."""
 
     def event(self, name: str, /, **fields: object) -> None:
         """Report one rare event. Never called per command or per batch."""
@@ -243,23 +242,23 @@ class Observer(Protocol):
 
 
 class Slot(Protocol):
-    """Where the answers of one run of commands go; filled exactly once."""
+    """Receives the outcome of one run of commands. Completed exactly once."""
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take one result a command, in order."""
+        """Complete with one result per command, in order."""
         ...
 
     def fail(self, failure: Failure) -> None:
-        """Take the reason why the whole run has no result."""
+        """Complete with a failure that applies to the whole run."""
         ...
 
 
 class Failure:
-    """Why a run of commands has no result.
+    """The reason why a run of commands has no result.
 
     Attributes:
-        definite: True when certainly not executed.
-        reason: Words for people and for the error text; stable, documented.
+        definite: True if the commands were certainly not executed.
+        reason: Text for the error reply. It is documented and must not change.
     """
 
     __slots__ = ("definite", "reason")

@@ -21,7 +21,7 @@ PASSWORD_BYTES_MAX: Final = 4096
 FILE_BYTES_MAX: Final = 256 * 1024
 
 _FORBIDDEN_MODES: Final = stat.S_IWGRP | stat.S_IXGRP | stat.S_IRWXO
-# The mark of UTF-32 begins with that of UTF-16.
+# UTF-32 comes first because its byte order mark begins with that of UTF-16.
 _WIDE_ENCODINGS: Final = {
     "utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
     "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
@@ -33,8 +33,8 @@ class SecretFile(NamedTuple):
 
     Attributes:
         setting: The setting or option that names the file, for messages.
-        path: As given there.
-        raw: The bytes in the file.
+        path: The path as the user gave it.
+        raw: The undecoded content.
     """
 
     setting: str
@@ -42,7 +42,7 @@ class SecretFile(NamedTuple):
     raw: bytes
 
     def __repr__(self) -> str:
-        """Leave out the content, also in a traceback."""
+        """Omit the content, so that it cannot appear in a traceback."""
         return f"SecretFile({self.path!r})"
 
     @property
@@ -66,15 +66,15 @@ class SecretFile(NamedTuple):
         return lines if len(lines) == 1 else [line for line in lines if not is_comment(line)]
 
     def message(self, text: str) -> str:
-        """Return a sentence about this file that names it and its setting."""
+        """Prefix `text` with the setting and the path of this file."""
         return f"{self.setting}: {self.path} {text}"
 
     def error(self, text: str) -> ConfigError:
-        """Return the error that refuses this file."""
+        """Return a `ConfigError` about this file."""
         return ConfigError([self.message(text)])
 
     def lone_comment_warnings(self) -> list[str]:
-        """Warn of a template that left a comment and no secret, which is taken as the secret."""
+        """Warn if the file's only line looks like a comment, since it is used as the secret."""
         if any(line.split()[0] == b"#" for line in self.lines()):
             return [self.message("has only one line, which is used though it looks like a comment")]
         return []
@@ -88,28 +88,28 @@ def is_comment(line: bytes) -> bool:
 def read_node_file(
     setting: str, path: str, *, is_secret: bool = True, bytes_max: int = FILE_BYTES_MAX
 ) -> SecretFile:
-    """Read a file that a node's config names.
+    """Read a file named in a node's config.
 
     Args:
-        setting: The setting that names it.
-        path: Its value.
+        setting: The setting that names the file.
+        path: The value of that setting.
         is_secret: False for a certificate, which may have any mode.
-        bytes_max: The largest file that is accepted.
+        bytes_max: Maximum file size.
 
     Raises:
-        ConfigError: The file is missing, unreadable, too large, not a regular file, or
-            accessible to others.
+        ConfigError: The file is missing, unreadable, too large, not a regular file, or accessible
+            to others.
     """
     empty = SecretFile(setting, path, b"")
     try:
-        # Nonblocking, so that a pipe in its place does not hang the node.
+        # Open without blocking, so that a FIFO at this path cannot hang the node.
         with open(path, "rb", opener=_open_nonblocking) as file:
             mode = os.fstat(file.fileno()).st_mode
             if not stat.S_ISREG(mode):
                 raise empty.error("is not a regular file")
             if is_secret and os.name == "posix" and mode & _FORBIDDEN_MODES:
                 raise empty.error(
-                    f"has mode {stat.S_IMODE(mode):04o}, so others may use it; "
+                    f"has mode {stat.S_IMODE(mode):04o}, which is too permissive; "
                     f"run `chmod 600 {path}`, or mount it with mode 0440"
                 )
             return _bounded(empty, file.read(bytes_max + 1), bytes_max)
@@ -137,7 +137,7 @@ def _open_nonblocking(path: str, flags: int) -> int:
 
 def _bounded(empty: SecretFile, raw: bytes, bytes_max: int) -> SecretFile:
     if len(raw) > bytes_max:
-        raise empty.error(f"holds more than {bytes_max} bytes")
+        raise empty.error(f"is larger than {bytes_max} bytes")
     return empty._replace(raw=raw)
 
 
@@ -145,29 +145,29 @@ def _bounded(empty: SecretFile, raw: bytes, bytes_max: int) -> SecretFile:
 
 
 def password_of(file: SecretFile) -> bytes:
-    """Return the password in a file: its first line that is not a comment, spaces included.
+    """Return the password in a file: its first non-comment line, including spaces.
 
     Raises:
-        ConfigError: There is none, or it is too long.
+        ConfigError: The password is missing or too long.
     """
     # A password may consist of spaces.
     lines = file.lines() or [b"" if file.text.strip() else file.text.strip(b"\r\n")]
     if not 0 < len(lines[0]) <= PASSWORD_BYTES_MAX:
-        raise file.error(f"holds no password of 1 to {PASSWORD_BYTES_MAX} bytes")
+        raise file.error(f"must contain a password of 1 to {PASSWORD_BYTES_MAX} bytes")
     return lines[0]
 
 
 def older_passwords_of(file: SecretFile) -> list[bytes]:
-    """Return what version 0.2.0 took for the password, where that differs.
+    """Return the passwords that version 0.2.0 read from this file, if they differ.
 
-    Its nodes took the first line and its command line the whole file, both undecoded.
+    Its nodes used the first line and its CLI the whole file, both undecoded.
     """
     readings = (file.raw.split(b"\n")[0].rstrip(b"\r"), file.raw.rstrip(b"\r\n"))
     return [one for one in dict.fromkeys(readings) if one and one != password_of(file)]
 
 
 def password_warnings(file: SecretFile) -> list[str]:
-    """Say where a password file may not mean what its author thinks."""
+    """Return warnings about likely mistakes in a password file."""
     warnings = file.lone_comment_warnings()
     lines = file.lines()
     if len(lines) > 1:

@@ -1,9 +1,8 @@
-"""Limits that have to hold others: how they follow those that are set, and what is wrong.
+"""Constraints between limits: an outer limit must fit the inner ones that it contains.
 
-A file that sets one limit means the others to fit it. So limits that nobody has set grow with
-what they have to hold, and give way where something that is set is too small for their defaults;
-a problem is left only where two that are set do not fit. Pure. Used by `setting_rules` and
-`settings`.
+Limits that are not set explicitly adapt to those that are. An unset outer limit grows to fit its
+inner limits, and an unset inner limit shrinks to fit a smaller outer limit. An error remains only
+if explicit values conflict.
 """
 
 from __future__ import annotations
@@ -17,49 +16,50 @@ from raftkv.config.schema import ARGUMENT_OVERHEAD_BYTES, OVERHEAD_BYTES
 
 
 @dataclass(frozen=True, slots=True)
-class _Holding:
-    """A limit that has to hold others.
+class _Constraint:
+    """An outer limit and the inner limits that it must fit.
 
     Attributes:
-        whole: Its name.
-        parts: Names of the others; the first gives way where nobody has set it.
-        needed: What the whole has to be, at least, for these parts. Grows as fast as the first.
-        rule: What must hold, for people.
+        outer: Name of the outer limit.
+        inner: Names of the inner limits. The first one shrinks if it is not set explicitly.
+        needed: Returns the minimum outer value for the inner values. Grows one for one with the
+            first.
+        rule: The constraint as shown to users.
     """
 
-    whole: str
-    parts: tuple[str, ...]
+    outer: str
+    inner: tuple[str, ...]
     needed: Callable[..., int]
     rule: str
 
 
-# What is held stands above what holds it.
-_HOLDINGS = (
-    _Holding(
+# Ordered from the innermost limit to the outermost.
+_CONSTRAINTS = (
+    _Constraint(
         "request_bytes_max",
         ("value_bytes_max", "key_bytes_max"),
         lambda value, key: value + key + OVERHEAD_BYTES,
-        "must hold a key of limits.key_bytes_max, a value of limits.value_bytes_max and 64 KiB",
+        "must be at least limits.key_bytes_max + limits.value_bytes_max + 64 KiB",
     ),
-    _Holding(
+    _Constraint(
         "output_buffer_bytes_max",
         ("value_bytes_max",),
         lambda value: value + OVERHEAD_BYTES,
-        "must hold a value of limits.value_bytes_max and 64 KiB",
+        "must be at least limits.value_bytes_max + 64 KiB",
     ),
-    _Holding(
+    _Constraint(
         "uncommitted_bytes_max",
         ("request_bytes_max", "batch_bytes_max"),
         lambda request, batch: request + batch,
-        "must hold limits.request_bytes_max and limits.batch_bytes_max together",
+        "must be at least limits.request_bytes_max + limits.batch_bytes_max",
     ),
-    _Holding(
+    _Constraint(
         "wal_segment_bytes",
         ("batch_bytes_max",),
         lambda batch: batch + 4 * OVERHEAD_BYTES,
-        "must hold limits.batch_bytes_max and 256 KiB together",
+        "must be at least limits.batch_bytes_max + 256 KiB",
     ),
-    _Holding(
+    _Constraint(
         "peer_frame_bytes_max",
         (
             "request_bytes_max",
@@ -71,17 +71,17 @@ _HOLDINGS = (
         lambda request, arguments, *others: (
             request + max(arguments * ARGUMENT_OVERHEAD_BYTES, *others) + OVERHEAD_BYTES
         ),
-        "must hold limits.request_bytes_max, the largest of limits.batch_bytes_max, "
-        "limits.append_bytes_max, limits.snapshot_chunk_bytes and 16 bytes for each of "
-        "limits.request_arguments_max, and 64 KiB together",
+        "must be at least limits.request_bytes_max + 64 KiB + the largest of "
+        "limits.batch_bytes_max, limits.append_bytes_max, limits.snapshot_chunk_bytes and "
+        "16 * limits.request_arguments_max",
     ),
-    _Holding(
+    _Constraint(
         "peer_queue_bytes_max",
         ("peer_frame_bytes_max",),
         lambda frame: frame,
-        "must hold one message of limits.peer_frame_bytes_max",
+        "must be at least limits.peer_frame_bytes_max",
     ),
-    _Holding(
+    _Constraint(
         "snapshot_log_bytes",
         ("snapshot_keep_log_bytes",),
         lambda keep: keep,
@@ -95,38 +95,42 @@ def _key(name: str) -> str:
 
 
 def fit_limits(values: Mapping[str, Any], given: Container[str]) -> dict[str, int]:
-    """Return the limits that are not as their defaults, because others are set.
+    """Return the limits whose defaults must change to fit the explicit settings.
 
     Args:
-        values: By key, defaults included.
-        given: Keys that somebody has set.
+        values: Settings by key, including defaults.
+        given: Keys that were set explicitly.
     """
     found: dict[str, int] = {
         name: values[_key(name)] for name in Limits.__dataclass_fields__ if _key(name) in values
     }
-    known = [one for one in _HOLDINGS if found.keys() >= {one.whole, *one.parts}]
+    known = [
+        constraint
+        for constraint in _CONSTRAINTS
+        if found.keys() >= {constraint.outer, *constraint.inner}
+    ]
     fixed = {name for name in found if _key(name) in given}
     _keep_old_configs(found, fixed)
-    for one in reversed(known):
-        first, *others = one.parts
-        if one.whole in fixed and first not in fixed:
-            room = found[one.whole] - one.needed(0, *(found[name] for name in others))
+    for constraint in reversed(known):
+        first, *others = constraint.inner
+        if constraint.outer in fixed and first not in fixed:
+            room = found[constraint.outer] - constraint.needed(0, *(found[name] for name in others))
             if 0 < room < found[first]:
                 found[first] = room
                 fixed.add(first)
-    for one in known:
-        if _key(one.whole) not in given:
-            needed = one.needed(*(found[name] for name in one.parts))
-            found[one.whole] = max(found[one.whole], needed)
+    for constraint in known:
+        if _key(constraint.outer) not in given:
+            needed = constraint.needed(*(found[name] for name in constraint.inner))
+            found[constraint.outer] = max(found[constraint.outer], needed)
     return {_key(name): value for name, value in found.items() if value != values[_key(name)]}
 
 
 def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:
-    """Adjust the defaults that have risen since 0.2.0, so that its configs mean what they did."""
+    """Adjust defaults that have risen since 0.2.0, so that its configs keep their meaning."""
     if len(found) < len(Limits.__dataclass_fields__):
         return
     if "transaction_commands_max" not in fixed:
-        # It used to be the limit of transactions.
+        # In 0.2.0, `batch_commands_max` also limited transactions.
         found["transaction_commands_max"] = max(
             found["transaction_commands_max"], found["batch_commands_max"]
         )
@@ -146,11 +150,11 @@ def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:
 
 
 def check_limits(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield the key of each limit that is too small, and what is wrong with it."""
-    for one in _HOLDINGS:
-        parts = {_key(name): values.get(_key(name)) for name in one.parts}
-        whole = values.get(_key(one.whole))
-        if whole is None or None in parts.values() or whole >= one.needed(*parts.values()):
+    """Yield the key and an error message for each limit that is too small."""
+    for constraint in _CONSTRAINTS:
+        inner = {_key(name): values.get(_key(name)) for name in constraint.inner}
+        outer = values.get(_key(constraint.outer))
+        if outer is None or None in inner.values() or outer >= constraint.needed(*inner.values()):
             continue
-        others = ", ".join(f"{key} = {value}" for key, value in parts.items())
-        yield _key(one.whole), f"{whole} {one.rule} ({others})"
+        others = ", ".join(f"{key} = {value}" for key, value in inner.items())
+        yield _key(constraint.outer), f"{outer} {constraint.rule} ({others})"

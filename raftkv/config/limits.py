@@ -1,8 +1,4 @@
-"""[limits]: how large and how many things may be, on each node.
-
-Owns every limit with its default, its range and its meaning, and how exceptions are written. Pure.
-A part of `config.Config`.
-"""
+"""The [limits] section of `Config`, and the parser for per-user overrides."""
 
 from __future__ import annotations
 
@@ -16,9 +12,9 @@ OLD_REQUEST_ARGUMENTS_MAX = 65_536
 
 
 class Caps(NamedTuple):
-    """What one user or one address may take; 0 for no limit.
+    """Limits for one user or one client address; 0 means no limit.
 
-    The settings of all of them have these names behind `user_` and `address_`.
+    Each field corresponds to two settings, with the prefixes `user_` and `address_`.
     """
 
     clients_max: int = 0
@@ -29,33 +25,34 @@ class Caps(NamedTuple):
 
 
 def exceptions_in(text: str) -> dict[str, dict[str, int]]:
-    """Read `USER LIMIT=NUMBER ...; USER unlimited`.
+    """Parse per-user overrides: `USER LIMIT=NUMBER ...; USER unlimited`.
 
     Returns:
-        For each user his limits by their names in `Caps`; the others are those of everybody.
+        The overridden limits of each user, keyed by field name of `Caps`.
 
     Raises:
-        ValueError: It has another form; the text says what is wrong.
+        ValueError: The text is malformed.
     """
     found: dict[str, dict[str, int]] = {}
     for part in filter(str.strip, text.split(";")):
-        user, *words = part.split()
+        user, *items = part.split()
         if user in found:
-            raise ValueError(f"names {user!r} twice")
-        found[user] = dict.fromkeys(Caps._fields, 0) if words == ["unlimited"] else {}
-        for word in [] if words == ["unlimited"] else words or [""]:
-            name, _, number = word.partition("=")
+            raise ValueError(f"user {user!r} is listed twice")
+        found[user] = dict.fromkeys(Caps._fields, 0) if items == ["unlimited"] else {}
+        for item in [] if items == ["unlimited"] else items or [""]:
+            name, _, number = item.partition("=")
             if name not in Caps._fields:
-                raise ValueError(f"has {word!r} for {user!r}; limits are {', '.join(Caps._fields)}")
+                known = ", ".join(Caps._fields)
+                raise ValueError(f"unknown limit {item!r} for user {user!r}; limits are {known}")
             if not (number.isascii() and number.isdigit() and int(number) <= 1 << 50):
-                raise ValueError(f"has no number up to {1 << 50} in {word!r}")
+                raise ValueError(f"the value in {item!r} must be an integer from 0 to {1 << 50}")
             found[user][name] = int(number)
     return found
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """[limits]: every queue and size. Exceeding one is an error or back-pressure, never growth."""
+    """[limits]: bounds on sizes and queues. Exceeding one causes an error or back-pressure."""
 
     clients_max: Annotated[
         int,
@@ -63,25 +60,30 @@ class Limits:
             1,
             1_000_000,
             "connections",
-            "Client connections at a time; fewer if the process has too few file descriptors.",
+            "Maximum number of client connections. Lowered if the process has too few file "
+            "descriptors.",
         ),
     ] = 10_000
     key_bytes_max: Annotated[
         int,
-        Number(1, 16 * MIB, "bytes", "Length of a key. Delete longer keys before you lower it."),
+        Number(1, 16 * MIB, "bytes", "Maximum key size. Delete longer keys before you lower it."),
     ] = 64 * KIB
-    value_bytes_max: Annotated[int, Number(1, 512 * MIB, "bytes", "Length of a value.")] = 32 * MIB
+    value_bytes_max: Annotated[int, Number(1, 512 * MIB, "bytes", "Maximum value size.")] = 32 * MIB
     request_bytes_max: Annotated[
         int,
         Number(
             KIB,
             GIB,
             "bytes",
-            "Length of one request with all its arguments. Holds a largest key and value.",
+            "Maximum size of a request, including all arguments. Must fit the largest key and "
+            "value.",
         ),
     ] = 40 * MIB
     request_arguments_max: Annotated[
-        int, Number(16, 8_388_608, "arguments", "Arguments of one request, or of one transaction.")
+        int,
+        Number(
+            16, 8_388_608, "arguments", "Maximum number of arguments in a request or a transaction."
+        ),
     ] = 1_048_576
     transaction_commands_max: Annotated[
         int,
@@ -89,8 +91,8 @@ class Limits:
             1,
             1_048_576,
             "commands",
-            "Commands of one transaction. It must also fit one request. Follows a higher "
-            "`batch_commands_max` unless it is set.",
+            "Maximum number of commands in a transaction, which must also fit the request limits. "
+            "If unset, it is at least `batch_commands_max`.",
         ),
     ] = 131_072
     pipeline_commands_max: Annotated[
@@ -99,7 +101,8 @@ class Limits:
             1,
             1_048_576,
             "commands",
-            "Unanswered commands of one connection, above which it is not read.",
+            "Maximum number of pending commands per connection. Above it, the node stops reading "
+            "from the connection.",
         ),
     ] = 1024
     output_buffer_bytes_max: Annotated[
@@ -108,7 +111,7 @@ class Limits:
             64 * KIB,
             4 * GIB,
             "bytes",
-            "Replies that a slow client may leave unread before it is disconnected. Holds a "
+            "Maximum size of a client's unread replies before it is disconnected. Must fit the "
             "largest value.",
         ),
     ] = 64 * MIB
@@ -118,8 +121,8 @@ class Limits:
             64 * KIB,
             4 * GIB,
             "bytes",
-            "Messages that a slow subscriber may leave unread before it is told so and "
-            "disconnected; a single one may be larger.",
+            "Maximum size of a subscriber's unread messages before it is notified and "
+            "disconnected. A single message may be larger.",
         ),
     ] = 8 * MIB
     maxmemory: Annotated[
@@ -128,9 +131,8 @@ class Limits:
             0,
             1 << 50,
             "bytes",
-            "What all keys and values may count for before commands that may make them more are "
-            "refused with `OOM`; 0 for no limit. The leader's setting holds on all nodes: the "
-            "same on every node.",
+            "Dataset size at which commands that can add data are rejected with `OOM`; 0 for no "
+            "limit. The leader's value applies to all nodes, so set the same value on each.",
         ),
     ] = 0
     maxmemory_clients: Annotated[
@@ -139,9 +141,9 @@ class Limits:
             0,
             1 << 50,
             "bytes",
-            "What all clients together may hold of unfinished requests and unread replies before "
-            "those that hold the most are disconnected; 0 for no limit. At most a quarter of "
-            "the memory that the process may have.",
+            "Maximum memory for incomplete requests and unread replies of all clients. Above it, "
+            "the clients that use the most are disconnected; 0 for no limit. Capped at a quarter "
+            "of the memory available to the process.",
         ),
     ] = 1 * GIB
     blocked_keys_max: Annotated[
@@ -150,13 +152,13 @@ class Limits:
             1,
             16_777_216,
             "keys",
-            "Keys that the clients of a leader wait for, together; a blocking pop beyond them "
-            "is refused when it finds nothing.",
+            "Maximum total number of keys that clients block on at the leader. Above it, a "
+            "blocking pop that would have to wait is rejected.",
         ),
     ] = 100_000
     idle_seconds_max: Annotated[
         int,
-        Number(0, 31_536_000, "s", "Silence after which a client is disconnected; 0 for never."),
+        Number(0, 31_536_000, "s", "Idle time after which a client is disconnected; 0 for never."),
     ] = 0
     address_clients_max: Annotated[
         int,
@@ -164,8 +166,8 @@ class Limits:
             0,
             1_000_000,
             "connections",
-            "Client connections of one address at a time; 0 for any number. Behind a proxy or "
-            "NAT, all clients have one address.",
+            "Maximum number of connections per client address; 0 for no limit. Clients behind a "
+            "proxy or NAT share one address.",
         ),
     ] = 0
     address_commands_per_second_max: Annotated[
@@ -174,8 +176,8 @@ class Limits:
             0,
             1 << 50,
             "1/s",
-            "Commands a second of one address, above which its clients are read later, and "
-            "refused if they are a second behind; 0 for any number.",
+            "Maximum command rate per client address; 0 for no limit. Excess requests are "
+            "delayed, and rejected once the backlog reaches one second.",
         ),
     ] = 0
     address_input_bytes_per_second_max: Annotated[
@@ -184,7 +186,8 @@ class Limits:
             0,
             1 << 50,
             "bytes/s",
-            "The same for bytes that clients of one address send.",
+            "Maximum input rate per client address, enforced like the command rate; 0 for no "
+            "limit.",
         ),
     ] = 0
     address_output_bytes_per_second_max: Annotated[
@@ -193,8 +196,8 @@ class Limits:
             0,
             1 << 50,
             "bytes/s",
-            "The same for bytes that are sent to clients of one address: their next requests wait "
-            "for it. Messages to subscribers count, and are never held back.",
+            "Maximum output rate per client address, enforced by delaying later requests; 0 for "
+            "no limit. Messages to subscribers count, but are never delayed.",
         ),
     ] = 0
     address_buffer_bytes_max: Annotated[
@@ -203,8 +206,8 @@ class Limits:
             0,
             1 << 50,
             "bytes",
-            "What the clients of one address may hold together of unfinished requests and unread "
-            "replies before those that hold the most are disconnected; 0 for no limit.",
+            "Maximum memory for incomplete requests and unread replies per client address. Above "
+            "it, the clients that use the most are disconnected; 0 for no limit.",
         ),
     ] = 0
     user_clients_max: Annotated[
@@ -213,8 +216,8 @@ class Limits:
             0,
             1_000_000,
             "connections",
-            "Client connections of one user at a time; 0 for any number. Whoever needs no "
-            "password is the user `default`.",
+            "Maximum number of connections per user; 0 for no limit. Clients that need no "
+            "password count as the `default` user.",
         ),
     ] = 0
     user_commands_per_second_max: Annotated[
@@ -223,8 +226,8 @@ class Limits:
             0,
             1 << 50,
             "1/s",
-            "Commands a second of one user, above which its clients are read later, and refused "
-            "if they are a second behind; 0 for any number.",
+            "Maximum command rate per user; 0 for no limit. Excess requests are delayed, and "
+            "rejected once the backlog reaches one second.",
         ),
     ] = 0
     user_input_bytes_per_second_max: Annotated[
@@ -233,7 +236,7 @@ class Limits:
             0,
             1 << 50,
             "bytes/s",
-            "The same for bytes that clients of one user send.",
+            "Maximum input rate per user, enforced like the command rate; 0 for no limit.",
         ),
     ] = 0
     user_output_bytes_per_second_max: Annotated[
@@ -242,8 +245,8 @@ class Limits:
             0,
             1 << 50,
             "bytes/s",
-            "The same for bytes that are sent to clients of one user: their next requests wait "
-            "for it. Messages to subscribers count, and are never held back.",
+            "Maximum output rate per user, enforced by delaying later requests; 0 for no limit. "
+            "Messages to subscribers count, but are never delayed.",
         ),
     ] = 0
     user_buffer_bytes_max: Annotated[
@@ -252,15 +255,15 @@ class Limits:
             0,
             1 << 50,
             "bytes",
-            "What the clients of one user may hold together of unfinished requests and unread "
-            "replies before those that hold the most are disconnected; 0 for no limit.",
+            "Maximum memory for incomplete requests and unread replies per user. Above it, the "
+            "clients that use the most are disconnected; 0 for no limit.",
         ),
     ] = 0
     user_exceptions: Annotated[
         str,
         Exceptions(
-            "Users with other limits than `user_...`, such as `batch commands_per_second_max=100 "
-            "clients_max=5; admin unlimited`."
+            "Per-user overrides of the `user_...` limits, such as `batch "
+            "commands_per_second_max=100 clients_max=5; admin unlimited`."
         ),
     ] = ""
     batch_bytes_max: Annotated[
@@ -269,12 +272,13 @@ class Limits:
             4 * KIB,
             256 * MIB,
             "bytes",
-            "Commands gathered into one log entry; a larger command comes in parts of "
-            "`append_bytes_max`, between those of others.",
+            "Maximum size of the commands batched into one log entry. A larger command is split "
+            "into chunks of `append_bytes_max`, interleaved with other commands.",
         ),
     ] = 1 * MIB
     batch_commands_max: Annotated[
-        int, Number(1, 1_048_576, "commands", "Commands gathered into one log entry.")
+        int,
+        Number(1, 1_048_576, "commands", "Maximum number of commands batched into one log entry."),
     ] = 4096
     uncommitted_bytes_max: Annotated[
         int,
@@ -282,8 +286,8 @@ class Limits:
             64 * KIB,
             16 * GIB,
             "bytes",
-            "Log not yet committed, above which the leader takes no request. Holds a largest "
-            "request and a batch.",
+            "Size of the uncommitted log above which the leader stops accepting requests. Must "
+            "fit the largest request plus one batch.",
         ),
     ] = 64 * MIB
     history_revisions: Annotated[
@@ -292,8 +296,8 @@ class Limits:
             0,
             10_000_000,
             "revisions",
-            "Newest revisions that can be watched and read, at least; 0 for as few as possible. "
-            "The leader's setting counts for all nodes.",
+            "Minimum number of recent revisions kept for watches and historical reads; 0 keeps as "
+            "few as possible. The leader's value applies to all nodes.",
         ),
     ] = 10_000
     history_bytes_max: Annotated[
@@ -302,8 +306,8 @@ class Limits:
             64 * KIB,
             16 * GIB,
             "bytes",
-            "Keys and replaced values in those revisions, with 160 bytes for each change, above "
-            "which there are fewer. The leader's setting counts for all nodes.",
+            "Maximum size of that history: keys, replaced values and 160 bytes per change. Above "
+            "it, fewer revisions are kept. The leader's value applies to all nodes.",
         ),
     ] = 64 * MIB
     append_bytes_max: Annotated[
@@ -312,9 +316,8 @@ class Limits:
             4 * KIB,
             256 * MIB,
             "bytes",
-            "Entries in one message to a peer, of which there are 512 at most; a larger single "
-            "entry makes its own. The peer takes and writes it in one piece, which holds up "
-            "its clients.",
+            "Maximum size of the entries (at most 512) in one append message; a larger entry is "
+            "sent alone. A follower processes each message in one step, while its clients wait.",
         ),
     ] = 256 * KIB
     peer_frame_bytes_max: Annotated[
@@ -323,8 +326,8 @@ class Limits:
             256 * KIB,
             2 * GIB,
             "bytes",
-            "One message on a peer link. Holds a largest request with all that frames its "
-            "arguments, or with one batch, append or snapshot chunk.",
+            "Maximum size of a message between peers. Must fit the largest request plus the "
+            "largest of its argument overhead, a batch, an append and a snapshot chunk.",
         ),
     ] = 57 * MIB
     peer_queue_bytes_max: Annotated[
@@ -333,7 +336,8 @@ class Limits:
             256 * KIB,
             16 * GIB,
             "bytes",
-            "Messages waiting for a slow peer before its link is closed. Holds a largest message.",
+            "Maximum size of the messages queued for a slow peer before its link is closed. Must "
+            "fit the largest message.",
         ),
     ] = 64 * MIB
     wal_segment_bytes: Annotated[
@@ -342,12 +346,12 @@ class Limits:
             64 * KIB,
             2 * GIB,
             "bytes",
-            "One file of the WAL, taken from the disk at once. Holds a batch.",
+            "Size of a WAL segment file, which is preallocated. Must fit one batch.",
         ),
     ] = 16 * MIB
     snapshot_log_bytes: Annotated[
         int,
-        Number(64 * KIB, 64 * GIB, "bytes", "Log after which a snapshot is taken."),
+        Number(64 * KIB, 64 * GIB, "bytes", "Amount of new log that triggers a snapshot."),
     ] = 32 * MIB
     snapshot_keep_log_bytes: Annotated[
         int,
@@ -355,7 +359,7 @@ class Limits:
             0,
             64 * GIB,
             "bytes",
-            "Log kept after a snapshot for followers that are a little late. At most "
+            "Amount of log kept after a snapshot for slightly lagging followers. At most "
             "`snapshot_log_bytes`.",
         ),
     ] = 4 * MIB
@@ -365,10 +369,10 @@ class Limits:
             0,
             1 << 50,
             "bytes",
-            "Disk space kept for the snapshot that frees log when there is no other: as much as "
-            "the data counts for and a WAL segment, but never more than a quarter of what is "
-            "free besides four segments. 0 for none: a full disk then stays full until somebody "
-            "makes room.",
+            "Maximum disk space reserved so that a node with a full disk can still take a "
+            "snapshot and compact its log. The reserve is the dataset size plus one WAL segment, "
+            "but at most a quarter of the free space beyond four segments. 0 disables it; a full "
+            "disk then stays full until you free space.",
         ),
     ] = 4 * GIB
     log_memory_bytes_max: Annotated[
@@ -377,18 +381,24 @@ class Limits:
             64 * KIB,
             64 * GIB,
             "bytes",
-            "Newest part of the log that is kept in memory; older entries are read from the "
-            "disk for a follower that needs them. What is not yet durable or not yet applied "
-            "stays beyond it.",
+            "Amount of recent log kept in memory. Older entries are read from disk when a "
+            "follower needs them. Entries that are not yet durable or applied stay in memory "
+            "regardless.",
         ),
     ] = 4 * MIB
     snapshot_chunk_bytes: Annotated[
         int,
-        Number(4 * KIB, 64 * MIB, "bytes", "Piece in which a snapshot is written and sent."),
+        Number(4 * KIB, 64 * MIB, "bytes", "Chunk size for writing and sending snapshots."),
     ] = 256 * KIB
     leases_max: Annotated[
-        int, Number(1, 100_000, "leases", "Leases at a time; each takes about 500 bytes.")
+        int, Number(1, 100_000, "leases", "Maximum number of leases. Each uses about 500 bytes.")
     ] = 50_000
     lease_keys_max: Annotated[
-        int, Number(1, 10_000, "keys", "Keys bound to one lease, which end with it.")
+        int,
+        Number(
+            1,
+            10_000,
+            "keys",
+            "Maximum number of keys attached to one lease. They are deleted when it ends.",
+        ),
     ] = 10_000

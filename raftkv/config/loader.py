@@ -1,15 +1,10 @@
-"""Makes a valid `Config` out of a file, the environment and flags.
+"""Builds a validated `Config` from a file, the environment and flags.
 
-Owns the syntax of the three sources, their order (flag over environment over
-file over default) and the story of every value. Every problem is found in one
-go: a person who starts a node should not have to start it once a mistake.
+Flags override the environment, which overrides the file, which overrides the defaults. The loader
+records the origin of each value. It reports all problems at once, so that an operator need not
+restart the node once per mistake.
 
-Does not own ranges and meanings (`raftkv.config.schema`), the judgement of values
-(`raftkv.config.validation`), nor the decision what to do about a bad config (the
-command line prints the problems and exits 2). Reads the one file it is given;
-the environment arrives as an argument.
-
-Callers: the command line, and whatever starts nodes in tests.
+The only I/O is reading the given file; the environment is passed in.
 """
 
 from __future__ import annotations
@@ -49,9 +44,9 @@ from raftkv.config.schema import (
 from raftkv.config.validation import (
     MEMBERS,
     check_relations,
+    check_value,
     did_you_mean,
     find_warnings,
-    judge,
     one_line,
     type_name,
 )
@@ -72,19 +67,19 @@ SECTIONS: Mapping[str, type] = {
 }
 MEMBER_KEYS: Mapping[str, SettingKind] = {
     "id": Name("Name of the member."),
-    "client": Address("Where clients reach it; told to them by redirects."),
-    "peer": Address("Where the other members reach it."),
+    "client": Address("Advertised client address, used in redirects."),
+    "peer": Address("Advertised peer address, which the other members dial."),
 }
 ENVIRONMENT_PREFIX = "RAFTKV_"
-# How the variables end that Kubernetes puts into every pod for each Service: one called
-# `raftkv-node` makes names that begin as those of settings do.
+# Suffixes of the variables that Kubernetes adds to every pod for each Service. For a Service named
+# `raftkv-node`, they have the same prefix as settings.
 _SERVICE_VARIABLE = re.compile(
     r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)$"
 )
 
 
 class _Missing:
-    """Type of the mark for a setting that must be given."""
+    """Type of the sentinel for a required setting."""
 
 
 MISSING = _Missing()
@@ -95,12 +90,12 @@ FITTED = "default, to fit others"
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One row of the table of settings.
+    """The definition of one setting.
 
     Attributes:
         key: `section.name`.
-        kind: Range, unit and meaning.
-        default: Value where no source gives one; `MISSING` where one has to.
+        kind: Range, unit and description.
+        default: Default value, or `MISSING` if the setting is required.
     """
 
     key: str
@@ -109,7 +104,7 @@ class Setting:
 
     @property
     def environment_name(self) -> str:
-        """Name of the variable that overrides the file."""
+        """Name of the environment variable that overrides the file."""
         return ENVIRONMENT_PREFIX + self.key.replace(".", "_").upper()
 
 
@@ -129,11 +124,11 @@ class SettingValue:
 
 @dataclass(frozen=True, slots=True)
 class LoadedConfig:
-    """A valid config with the story of every value.
+    """A validated config with the origin of each value.
 
     Attributes:
-        values: In the order of the reference page; `members` last.
-        warnings: What is allowed and probably not meant, a sentence each.
+        values: Effective values in the order of the reference page, with `members` last.
+        warnings: Messages about settings that are valid but probably unintended.
     """
 
     config: Config
@@ -142,7 +137,7 @@ class LoadedConfig:
 
 
 def list_settings() -> tuple[Setting, ...]:
-    """Return the whole table, made from the annotations in `raftkv.config.schema`."""
+    """Return all settings, derived from the annotations in `raftkv.config.schema`."""
     settings = []
     for section, values_type in SECTIONS.items():
         hints = typing.get_type_hints(values_type, include_extras=True)
@@ -165,12 +160,12 @@ def load_config(
     environment: Mapping[str, str] | None = None,
     overrides: Sequence[str] = (),
 ) -> LoadedConfig:
-    """Read one config file and judge it together with the other sources.
+    """Read a config file, merge it with the other sources, and validate the result.
 
     Args:
-        path: A TOML file, UTF-8 or UTF-16 with its mark.
-        environment: Usually `os.environ`; names that do not start with
-            `RAFTKV_<SECTION>_` are ignored. None for no environment.
+        path: A TOML file in UTF-8, or in UTF-16 with a byte order mark.
+        environment: Usually `os.environ`, or None. Names that do not start with `RAFTKV_<SECTION>_`
+            are ignored.
         overrides: `section.key=value`, as given to `--set`.
 
     Raises:
@@ -178,7 +173,7 @@ def load_config(
     """
     try:
         data = Path(path).read_bytes()
-        # Editors on Windows save either, with a mark in front.
+        # Windows editors may save UTF-8 or UTF-16 with a byte order mark.
         marked = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
         text = data.decode("utf-16" if marked else "utf-8-sig")
     except OSError as error:
@@ -196,11 +191,11 @@ def parse_config(
     environment: Mapping[str, str] | None = None,
     overrides: Sequence[str] = (),
 ) -> LoadedConfig:
-    """Judge the text of a config file together with the other sources.
+    """Parse config text, merge it with the other sources, and validate the result.
 
     Args:
-        text: TOML.
-        source: Name of the file, for messages.
+        text: The TOML document.
+        source: File name for messages.
         environment: As in `load_config`.
         overrides: As in `load_config`.
 
@@ -210,11 +205,11 @@ def parse_config(
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError([one_line(f"{source}: is not TOML: {error}")]) from None
+        raise ConfigError([one_line(f"{source}: is not valid TOML: {error}")]) from None
     reader = _Reader()
-    reader.take_file(document, source)
-    reader.take_environment(environment or {})
-    reader.take_overrides(overrides)
+    reader.read_file(document, source)
+    reader.read_environment(environment or {})
+    reader.read_overrides(overrides)
     reader.fill_defaults()
     reader.fit_limits()
     reader.problems += check_relations(reader.values)
@@ -227,10 +222,10 @@ def parse_config(
 
 
 class _Reader:
-    """Gathers the value of every key, later sources over earlier ones, and all problems.
+    """Collects values and problems from all sources; later sources override earlier ones.
 
-    A key whose value is refused has no entry in `values`, so that no relation is
-    judged, and no default is assumed, on top of a known mistake.
+    A key with an invalid value has no entry in `values`, so that a known mistake causes no
+    follow-on errors and is not replaced by a default.
     """
 
     def __init__(self) -> None:
@@ -239,12 +234,12 @@ class _Reader:
         self.problems: list[str] = []
         self.warnings: list[str] = []
 
-    def take_file(self, document: Mapping[str, object], source: str) -> None:
-        """Take a parsed TOML document."""
+    def read_file(self, document: Mapping[str, object], source: str) -> None:
+        """Read settings from a parsed TOML document."""
         origin = f"file {source}"
         for section, table in document.items():
             if section == MEMBERS:
-                self._take(MEMBERS, table, origin)
+                self._set(MEMBERS, table, origin)
             elif section not in SECTIONS:
                 advice = did_you_mean(section, [*SECTIONS, MEMBERS])
                 self.problems.append(f"{section}: unknown section{advice}")
@@ -252,17 +247,17 @@ class _Reader:
                 self.problems.append(f"{section}: is {type_name(table)}, not a table")
             else:
                 for name, value in table.items():
-                    self._take(f"{section}.{name}", value, origin)
+                    self._set(f"{section}.{name}", value, origin)
 
-    def take_environment(self, environment: Mapping[str, str]) -> None:
-        """Take the variables `RAFTKV_<SECTION>_<KEY>` and `RAFTKV_MEMBERS`."""
+    def read_environment(self, environment: Mapping[str, str]) -> None:
+        """Read the variables `RAFTKV_<SECTION>_<KEY>` and `RAFTKV_MEMBERS`."""
         keys = {setting.environment_name: setting.key for setting in SETTINGS.values()}
         keys[ENVIRONMENT_PREFIX + MEMBERS.upper()] = MEMBERS
         prefixes = tuple(f"{ENVIRONMENT_PREFIX}{section.upper()}_" for section in SECTIONS)
         services = []
         for name in sorted(environment):
             if name in keys:
-                self._take_text(keys[name], environment[name], f"environment {name}")
+                self._set_from_text(keys[name], environment[name], f"environment {name}")
             elif not name.startswith(prefixes):
                 continue
             elif _SERVICE_VARIABLE.search(name):
@@ -272,21 +267,21 @@ class _Reader:
         if services:
             others = f" and {len(services) - 1} more" if len(services) > 1 else ""
             self.warnings.append(
-                f"{services[0]}{others}: ignored; Kubernetes made it for a Service, "
-                "and `enableServiceLinks: false` in the pod leaves it out"
+                f"{services[0]}{others}: ignored; Kubernetes created it for a Service. "
+                "Set `enableServiceLinks: false` in the pod spec to omit it"
             )
 
-    def take_overrides(self, overrides: Sequence[str]) -> None:
-        """Take the arguments of `--set`."""
+    def read_overrides(self, overrides: Sequence[str]) -> None:
+        """Read the arguments of `--set`."""
         for override in overrides:
             key, equals, text = override.partition("=")
             if not equals:
                 self.problems.append(f"{override}: `--set` takes section.key=value")
             else:
-                self._take_text(key.strip(), text.strip(), "flag --set")
+                self._set_from_text(key.strip(), text.strip(), "flag --set")
 
     def fill_defaults(self) -> None:
-        """Give every key that no source mentioned its default, and miss the others."""
+        """Give unset keys their defaults, and report missing required keys."""
         for key, setting in SETTINGS.items():
             if key in self.origins:
                 continue
@@ -296,24 +291,24 @@ class _Reader:
                 self.values[key] = setting.default
             self.origins[key] = DEFAULT
         if MEMBERS not in self.origins:
-            self.problems.append(f"{MEMBERS}: is missing; allowed: one [[members]] table a node")
+            self.problems.append(f"{MEMBERS}: is missing; allowed: one [[members]] table per node")
 
     def fit_limits(self) -> None:
-        """Let limits that nobody has set follow those that are."""
+        """Adapt unset limits to those that were set explicitly."""
         given = {key for key, origin in self.origins.items() if origin != DEFAULT}
         for key, value in fit_limits(self.values, given).items():
             self.values[key] = value
             self.origins[key] = FITTED
 
     def finish(self) -> LoadedConfig:
-        """Build the frozen values; call only when there is no problem."""
+        """Build the frozen config. Call only if there are no problems."""
         sections: dict[str, Any] = {}
         for section, values_type in SECTIONS.items():
             names = [one.name for one in dataclasses.fields(values_type)]
             sections[section] = values_type(
                 **{name: self.values[f"{section}.{name}"] for name in names}
             )
-        # Every node must found the same cluster whatever the order in its file.
+        # Every node must bootstrap the same cluster, whatever the order in its file.
         members = tuple(sorted(self.values[MEMBERS], key=lambda member: member.id))
         config = Config(members=members, **sections)
         values = tuple(
@@ -323,41 +318,41 @@ class _Reader:
         warnings = (*self.warnings, *find_warnings(self.values, given))
         return LoadedConfig(config, values, warnings)
 
-    def _take_text(self, key: str, text: str, origin: str) -> None:
-        """Take a value from a source that knows only text."""
+    def _set_from_text(self, key: str, text: str, origin: str) -> None:
+        """Read a value that was given as a string, in a flag or an environment variable."""
         setting = SETTINGS.get(key)
         if key == MEMBERS:
             try:
                 value: object = tomllib.loads(f"value = {text}")["value"]
             except tomllib.TOMLDecodeError as error:
-                self._refuse(key, origin, f"is not a TOML array of tables: {error}")
+                self._reject(key, origin, f"is not a TOML array of tables: {error}")
                 return
         elif setting is not None:
             value = _value_of_text(setting.kind, text)
         else:
             value = text
-        self._take(key, value, origin)
+        self._set(key, value, origin)
 
-    def _take(self, key: str, value: object, origin: str) -> None:
-        """Judge one value and remember it, or its problem."""
+    def _set(self, key: str, value: object, origin: str) -> None:
+        """Validate one value, and record either the value or the problem."""
         if key == MEMBERS:
-            self._take_members(value, origin)
+            self._set_members(value, origin)
             return
         setting = SETTINGS.get(key)
         if setting is None:
-            self._refuse(key, origin, f"unknown setting{_suggest_key(key)}")
+            self._reject(key, origin, f"unknown setting{_suggest_key(key)}")
             return
-        problem = judge(setting.kind, value)
+        problem = check_value(setting.kind, value)
         if problem:
-            self._refuse(key, origin, f"{problem}; allowed: {setting.kind.allowed}")
+            self._reject(key, origin, f"{problem}; allowed: {setting.kind.allowed}")
             return
         is_pair = isinstance(setting.kind, NumberPair)
         self._accept(key, tuple(typing.cast("list[int]", value)) if is_pair else value, origin)
 
-    def _take_members(self, value: object, origin: str) -> None:
+    def _set_members(self, value: object, origin: str) -> None:
         found = _read_members(value)
         if isinstance(found, list):
-            self._refuse(MEMBERS, origin)
+            self._reject(MEMBERS, origin)
             self.problems += found
         else:
             self._accept(MEMBERS, found, origin)
@@ -366,7 +361,7 @@ class _Reader:
         self.values[key] = value
         self.origins[key] = origin
 
-    def _refuse(self, key: str, origin: str, problem: str = "") -> None:
+    def _reject(self, key: str, origin: str, problem: str = "") -> None:
         self.values.pop(key, None)
         self.origins[key] = origin
         if problem:
@@ -375,7 +370,7 @@ class _Reader:
 
 
 def _value_of_text(kind: SettingKind, text: str) -> object:
-    """Read a number where one is expected; anything else stays text and is judged as such."""
+    """Parse numbers where `kind` expects them; leave other text for validation to check."""
     if isinstance(kind, Number) and re.fullmatch(r"-?\d[\d_]*", text):
         return int(text)
     if isinstance(kind, NumberPair):
@@ -386,11 +381,11 @@ def _value_of_text(kind: SettingKind, text: str) -> object:
 
 
 def _read_members(value: object) -> tuple[Member, ...] | list[str]:
-    """Return the members, or the problems of their tables."""
+    """Return the members, or a list of error messages."""
     if not isinstance(value, list) or not all(isinstance(table, dict) for table in value):
-        return [f"{MEMBERS}: is {type_name(value)}; allowed: one [[members]] table a node"]
+        return [f"{MEMBERS}: is {type_name(value)}; allowed: one [[members]] table per node"]
     if not 1 <= len(value) <= MEMBERS_MAX:
-        return [f"{MEMBERS}: there are {len(value)}; allowed: 1..{MEMBERS_MAX} members"]
+        return [f"{MEMBERS}: has {len(value)} entries; allowed: 1..{MEMBERS_MAX} members"]
     problems: list[str] = []
     members = []
     for position, table in enumerate(value):
@@ -399,7 +394,7 @@ def _read_members(value: object) -> tuple[Member, ...] | list[str]:
             if name not in MEMBER_KEYS:
                 advice = did_you_mean(name, list(MEMBER_KEYS))
                 problems.append(f"{path}.{name}: unknown setting{advice}")
-        problems += _judge_member(path, table)
+        problems += _check_member(path, table)
         members.append(table)
     if problems:
         return problems
@@ -409,27 +404,27 @@ def _read_members(value: object) -> tuple[Member, ...] | list[str]:
     )
 
 
-def _judge_member(path: str, table: Mapping[str, object]) -> list[str]:
-    """Return what is wrong with the values of one member."""
+def _check_member(path: str, table: Mapping[str, object]) -> list[str]:
+    """Return the error messages for one member's table."""
     problems = []
     for name, kind in MEMBER_KEYS.items():
         if name not in table:
             problems.append(f"{path}.{name}: is missing; allowed: {kind.allowed}")
             continue
-        problem = judge(kind, table[name])
+        problem = check_value(kind, table[name])
         if not problem and isinstance(kind, Address) and is_wildcard(str(table[name])):
-            problem = f"{table[name]!r} names every interface and cannot be dialled"
+            problem = f"{table[name]!r} is a wildcard address and cannot be dialed"
         if problem:
             problems.append(f"{path}.{name}: {problem}; allowed: {kind.allowed}")
     return problems
 
 
 def _suggest_key(key: str) -> str:
-    """Look for the same name in another section first, then for a similar one in this section."""
+    """Suggest the same name in another section, or else a similar name in this section."""
     section, _, name = key.rpartition(".")
-    namesakes = [known for known in SETTINGS if known.rpartition(".")[2] == name]
-    if namesakes:
-        return f"; did you mean {namesakes[0]}?"
+    same_name = [known for known in SETTINGS if known.rpartition(".")[2] == name]
+    if same_name:
+        return f"; did you mean {same_name[0]}?"
     siblings = [known.partition(".")[2] for known in SETTINGS if known.startswith(f"{section}.")]
     if not siblings:
         return did_you_mean(key, list(SETTINGS))

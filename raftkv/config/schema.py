@@ -1,16 +1,11 @@
-"""Settings of one node: frozen values, defaults, meanings and allowed ranges.
+"""Node settings as frozen dataclasses, with defaults, descriptions and allowed ranges.
 
-Owns every number a user may set, with its unit in the name. What stands in the
-`Annotated` of a field is the only place where a range or a meaning is written:
-`raftkv.config.loader` judges files by it and makes docs/reference/config.md from
-it. The limits are in `limits`, and what forms a value may have in `setting_kinds`; both can be
-imported from here.
+A field's `Annotated` metadata is the only source of its range and description.
+`raftkv.config.loader` validates against it, and docs/reference/config.md is generated from it.
+Numeric settings carry their unit in the name. This module re-exports `limits` and `value_types`.
 
-Does not own the reading of files, the environment and flags (`raftkv.config.loader`),
-nor the writing of new files (`raftkv.deploy.cluster_files`). Pure: no I/O.
-
-Invariant: a `Config` that came out of `raftkv.config.loader` satisfies every range
-here and every relation there, so that no other module checks a setting again.
+Invariant: a `Config` returned by the loader satisfies every range and every relation between
+settings, so no other module checks a setting again.
 """
 
 from __future__ import annotations
@@ -69,15 +64,14 @@ __all__ = [
     "split_address",
 ]
 
-# Limit: common Redis clients give up after 5 s and some of them send again, so
-# every answer has to leave earlier.
+# Common Redis clients time out after 5 s, and some then retry, so every reply must be sent earlier.
 REQUEST_TIMEOUT_MS_MAX = 4999
-# Limit: a quorum of more than eight is slower than any failure it survives.
+# A quorum of more than eight costs more in speed than it gains in fault tolerance.
 MEMBERS_MAX = 15
-# Room in a WAL segment, a peer frame or a request beside the bytes that a limit counts.
+# Headroom in a WAL segment, peer frame or request beyond the bytes that a limit counts.
 OVERHEAD_BYTES = 64 * KIB
-# What an argument costs in a message beside its own bytes, at most: in a forward `$`, ten
-# digits and two line ends; less in a log entry, where it may become a number of eight bytes.
+# Maximum encoding overhead per argument. A forwarded request adds `$`, ten digits and two CRLFs. A
+# log entry adds less, even if the argument becomes an 8-byte integer.
 ARGUMENT_OVERHEAD_BYTES = 16
 
 # ---------------------------------------------------------------------- values
@@ -85,93 +79,95 @@ ARGUMENT_OVERHEAD_BYTES = 16
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """[node]: who this node is and where its data is."""
+    """[node]: this node's name and data directory."""
 
-    id: Annotated[NodeId, Name("Name of this node; one of the members.")]
+    id: Annotated[NodeId, Name("Name of this node. Must be one of the members.")]
     data_dir: Annotated[
         str,
-        FilePath("Directory of WAL, snapshots and identity; made if absent, used by one process."),
+        FilePath(
+            "Directory for the WAL, snapshots and identity file. Created if missing; only one "
+            "process may use it."
+        ),
     ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListenConfig:
-    """[listen]: addresses to bind, which may differ from the advertised ones of the members."""
+    """[listen]: addresses to bind, which may differ from the members' advertised addresses."""
 
     client: Annotated[
         str,
         Address(
-            "Where clients connect with the Redis protocol. May be left out where "
-            "`listen.client_tls` is given.",
+            "Address for Redis protocol clients. Optional if `listen.client_tls` is set.",
             may_be_empty=True,
         ),
     ] = ""
     client_tls: Annotated[
         str,
-        Address("Where clients connect with the same protocol over TLS.", may_be_empty=True),
+        Address("Address for Redis protocol clients over TLS.", may_be_empty=True),
     ] = ""
-    peer: Annotated[str, Address("Where the other members connect.")]
-    admin: Annotated[str, Address("HTTP for health checks and metrics.")]
+    peer: Annotated[str, Address("Address for connections from other members.")]
+    admin: Annotated[str, Address("HTTP address for health checks and metrics.")]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DurabilityConfig:
-    """[durability]: when a write is on the disk before it is acknowledged."""
+    """[durability]: when writes are synced to disk."""
 
     sync: Annotated[
         str,
         Choice(
             ("always", "interval", "never"),
-            "`always`: before every acknowledgement. `interval`: every `sync_interval_ms`. "
-            "`never`: when the operating system likes. The last two survive the loss of "
-            "processes, not of power.",
+            "`always`: sync before every acknowledgement. `interval`: sync every "
+            "`sync_interval_ms`. `never`: leave it to the operating system. The last two survive "
+            "a process crash, but not a power loss.",
         ),
     ] = "always"
     sync_interval_ms: Annotated[
-        int, Number(10, 60_000, "ms", 'Time between two syncs with `sync = "interval"`.')
+        int, Number(10, 60_000, "ms", 'Time between syncs when `sync = "interval"`.')
     ] = 1000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadsConfig:
-    """[reads]: what a read may miss."""
+    """[reads]: the default read consistency."""
 
     level: Annotated[
         str,
         Choice(
             ("linearizable", "lease", "bounded", "stale"),
-            "`linearizable`: sees every write acknowledged before the read began. `lease`: the "
-            "same, at once on the leader, as long as clocks run at rates that differ by less "
-            "than a tenth. `bounded`: what the asked node has applied, if nothing older than "
-            "`staleness_ms_max` can be missing. `stale`: what the asked node has applied. A "
-            "connection may choose with `RAFT READS`.",
+            "`linearizable`: a read sees every write acknowledged before it began. `lease`: the "
+            "same, but the leader replies without a quorum round; clock rates must differ by less "
+            "than 10%. `bounded`: reads the node's applied state if it is at most "
+            "`staleness_ms_max` out of date. `stale`: reads the node's applied state, however "
+            "old. A connection can override this with `RAFT READS`.",
         ),
     ] = "linearizable"
     staleness_ms_max: Annotated[
-        int, Number(1, 3_600_000, "ms", "How old what a read at the level `bounded` sees may be.")
+        int, Number(1, 3_600_000, "ms", "Maximum staleness of a read at the `bounded` level.")
     ] = 1000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WritesConfig:
-    """[writes]: what a node that does not lead does with a request for the leader."""
+    """[writes]: how a follower handles requests that need the leader."""
 
     on_follower: Annotated[
         str,
         Choice(
             ("redirect", "proxy"),
-            "`redirect`: answer `MOVED` with the leader's address. `proxy`: forward to the "
-            "leader and relay its reply. A connection may choose with `RAFT ROUTING`.",
+            "`redirect`: reply `MOVED` with the leader's address. `proxy`: forward the request to "
+            "the leader and relay its reply. A connection can override this with `RAFT ROUTING`.",
         ),
     ] = "redirect"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimingConfig:
-    """[timing]: milliseconds of the protocol. The same on every node."""
+    """[timing]: timeouts and intervals in milliseconds. Use the same values on every node."""
 
     heartbeat_ms: Annotated[
-        int, Number(5, 10_000, "ms", "Time between two signs of life of the leader.")
+        int, Number(5, 10_000, "ms", "Time between the leader's heartbeats.")
     ] = 50
     election_timeout_ms: Annotated[
         tuple[int, int],
@@ -179,8 +175,9 @@ class TimingConfig:
             20,
             60_000,
             "ms",
-            "A follower that hears no leader for a random time in this range stands for "
-            "election. At least three heartbeats, and apart by at least one.",
+            "A follower starts an election after a random time in this range without contact from "
+            "a leader. The range must start at three heartbeats or more, and be at least one "
+            "heartbeat wide.",
         ),
     ] = (300, 600)
     checkpoint_interval_ms: Annotated[
@@ -189,8 +186,8 @@ class TimingConfig:
             0,
             86_400_000,
             "ms",
-            "How often the nodes compare all that they hold in memory, and not only before "
-            "a snapshot. 0: only then.",
+            "How often the nodes compare hashes of their in-memory data. They also compare before "
+            "each snapshot; 0 disables the periodic check.",
         ),
     ] = 600_000
     leader_wait_ms: Annotated[
@@ -199,8 +196,8 @@ class TimingConfig:
             0,
             REQUEST_TIMEOUT_MS_MAX - 1,
             "ms",
-            "How long a request is held while no leader is known, before `CLUSTERDOWN`. "
-            "Below `request_timeout_ms`.",
+            "How long a request waits for a leader before it fails with `CLUSTERDOWN`. Must be "
+            "less than `request_timeout_ms`.",
         ),
     ] = 2000
     request_timeout_ms: Annotated[
@@ -209,8 +206,8 @@ class TimingConfig:
             50,
             REQUEST_TIMEOUT_MS_MAX,
             "ms",
-            "Deadline of a request in the cluster. Below the 5 s after which common clients "
-            "give up and may send again.",
+            "Server-side request timeout. Kept below 5 s, after which common clients time out and "
+            "may retry.",
         ),
     ] = 4000
     script_timeout_ms: Annotated[
@@ -219,37 +216,39 @@ class TimingConfig:
             1,
             60_000,
             "ms",
-            "How long a Lua script may run before it fails without effect; the scripts of one "
-            "transaction may take three times as long together. Other clients wait meanwhile.",
+            "How long a Lua script may run before it fails with no effect. The scripts of one "
+            "transaction may take three times as long in total. Other clients wait meanwhile.",
         ),
     ] = 3000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SecurityConfig:
-    """[security]: how peers prove who they are, and who can read the disk."""
+    """[security]: peer authentication, the initial password and encryption at rest."""
 
     peer_secret_file: Annotated[
         str,
         FilePath(
-            "File with the secret that all members share, not readable by others. May be "
-            "empty only while every peer address is a loopback address.",
+            "File with the secret shared by all members; must not be world-readable. Required "
+            "unless every peer address is a loopback address.",
             may_be_empty=True,
         ),
     ] = ""
     password_file: Annotated[
         str,
         FilePath(
-            "File with the password that the user `default` of a new cluster has, not readable "
-            "by others and the same on every node. `ACL SETUSER default` changes it later.",
+            "File with the initial password of the `default` user in a new cluster. Must be the "
+            "same on every node, and not world-readable. Use `ACL SETUSER default` to change the "
+            "password later.",
             may_be_empty=True,
         ),
     ] = ""
     data_key_file: Annotated[
         str,
         FilePath(
-            "File with the keys of this node's data on the disk, not readable by others; "
-            "`raftkv data-key add FILE` makes one. Empty: the data is not encrypted.",
+            "File with the keys that encrypt this node's data at rest; must not be "
+            "world-readable. Create it with `raftkv data-key add FILE`. If unset, data is not "
+            "encrypted.",
             may_be_empty=True,
         ),
     ] = ""
@@ -257,26 +256,26 @@ class SecurityConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsConfig:
-    """[tls]: certificates, and which connections have to be encrypted."""
+    """[tls]: certificates, and which connections use TLS."""
 
     cert_file: Annotated[
         str,
         FilePath(
-            "Certificate of this node as PEM, with those between it and its CA behind it.",
+            "This node's certificate in PEM format, followed by any intermediate certificates.",
             may_be_empty=True,
         ),
     ] = ""
     key_file: Annotated[
         str,
         FilePath(
-            "Key of that certificate, without a password, readable by its owner only.",
+            "Private key for `cert_file`. Must have no passphrase, and not be world-readable.",
             may_be_empty=True,
         ),
     ] = ""
     ca_file: Annotated[
         str,
         FilePath(
-            "Certificates of the CAs, one or several, whose nodes and clients are let in.",
+            "One or more CA certificates for verifying peers and clients.",
             may_be_empty=True,
         ),
     ] = ""
@@ -284,15 +283,15 @@ class TlsConfig:
         str,
         Choice(
             ("off", "optional", "required"),
-            "Whether clients on `listen.client_tls` show a certificate. `optional`: one that is "
-            "shown must be valid.",
+            "Whether clients on `listen.client_tls` must present a certificate. With `optional`, "
+            "a certificate is verified if the client presents one.",
         ),
     ] = "off"
     client_address: Annotated[
         str,
         Address(
-            "Where clients reach `listen.client_tls` from outside; if empty, at the host of this "
-            "member's `client`.",
+            "Advertised address of `listen.client_tls`. If empty, the host comes from this "
+            "member's `client` address.",
             may_be_empty=True,
         ),
     ] = ""
@@ -300,32 +299,36 @@ class TlsConfig:
         str,
         Choice(
             ("off", "optional", "required"),
-            "Whether members talk to each other over TLS, with certificates that name the "
-            "cluster and the node. `optional`: with those that can; on the way from one to the "
-            "other.",
+            "Whether peer connections use TLS, with certificates that name the cluster and the "
+            "node. `optional` uses TLS with peers that support it, for migrating between `off` "
+            "and `required`.",
         ),
     ] = "off"
     admin: Annotated[
         str,
-        Choice(("off", "required"), "Whether `listen.admin` speaks HTTPS instead of HTTP."),
+        Choice(("off", "required"), "Whether `listen.admin` serves HTTPS instead of HTTP."),
     ] = "off"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogConfig:
-    """[log]: what a node writes on standard error."""
+    """[log]: logging to standard error."""
 
     level: Annotated[
-        str, Choice(("debug", "info", "warning", "error"), "Least severe line that is written.")
+        str, Choice(("debug", "info", "warning", "error"), "Minimum severity to log.")
     ] = "info"
     format: Annotated[
-        str, Choice(("text", "json"), "`text` for people, `json` for machines; one line an event.")
+        str,
+        Choice(
+            ("text", "json"),
+            "`text` is human-readable, `json` machine-readable. Both write one line per event.",
+        ),
     ] = "text"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """Everything a node is started with; validated as a whole."""
+    """The complete, validated configuration of a node."""
 
     node: NodeConfig
     listen: ListenConfig

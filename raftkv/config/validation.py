@@ -1,11 +1,7 @@
-"""What a setting may be: each by its own kind, and together by their relations.
+"""Validation of individual settings and of the relations between them, for the loader.
 
-Owns the judgement and the words of every problem and warning. Does not own the
-ranges and meanings (`raftkv.config.schema`) nor where a value came from
-(`raftkv.config.loader`, the only caller). Pure.
-
-Invariant: a problem starts with the key it is about and names what is allowed,
-so that it can be mended without opening the manual.
+Invariant: every error starts with the setting's key and says what is allowed, so that users can fix
+it without opening the manual.
 """
 
 from __future__ import annotations
@@ -34,26 +30,26 @@ from raftkv.types import Member
 
 MEMBERS = "members"
 
-# ------------------------------------------------------------------- judging
+# ------------------------------------------------------------- single values
 
 
-def judge(kind: SettingKind, value: object) -> str:
-    """Say what is wrong with a value of that kind; empty when nothing is."""
+def check_value(kind: SettingKind, value: object) -> str:
+    """Return why `value` is invalid for `kind`, or an empty string if it is valid."""
     if isinstance(kind, Number):
-        return _judge_number(kind.low, kind.high, value)
+        return _check_number(kind.low, kind.high, value)
     if isinstance(kind, NumberPair):
         if not isinstance(value, list | tuple) or len(value) != 2:
-            return f"{_shown(value)} is not a pair of numbers"
-        problem = _judge_number(kind.low, kind.high, value[0]) or _judge_number(
+            return f"{_short_repr(value)} is not a pair of numbers"
+        problem = _check_number(kind.low, kind.high, value[0]) or _check_number(
             kind.low, kind.high, value[1]
         )
         if problem:
             return problem
-        return "" if value[0] < value[1] else f"{_shown(value)} is not in rising order"
+        return "" if value[0] < value[1] else f"{_short_repr(value)} is not in ascending order"
     if not isinstance(value, str):
-        return f"{_shown(value)} is {type_name(value)}, not text"
+        return f"{_short_repr(value)} is {type_name(value)}, not a string"
     if isinstance(kind, Choice):
-        return _judge_choice(kind, value)
+        return _check_choice(kind, value)
     if isinstance(kind, Address):
         if not value and kind.may_be_empty:
             return ""
@@ -69,51 +65,50 @@ def judge(kind: SettingKind, value: object) -> str:
             return str(error)
         return ""
     if isinstance(kind, Name):
-        return "" if is_node_id(value) else f"{value!r} is no name"
-    return _judge_path(kind, value)
+        return "" if is_node_id(value) else f"{value!r} is not a valid name"
+    return _check_path(kind, value)
 
 
-def _judge_number(low: int, high: int, value: object) -> str:
+def _check_number(low: int, high: int, value: object) -> str:
     # bool is an int in Python, and `true` in TOML is never meant as 1.
     if isinstance(value, bool) or not isinstance(value, int):
-        return f"{_shown(value)} is {type_name(value)}, not a whole number"
+        return f"{_short_repr(value)} is {type_name(value)}, not an integer"
     return "" if low <= value <= high else f"{value} is out of range"
 
 
-def _judge_choice(kind: Choice, value: str) -> str:
+def _check_choice(kind: Choice, value: str) -> str:
     if value in kind.values:
         return ""
-    return f"{value!r} is not one of them{did_you_mean(value, list(kind.values))}"
+    return f"{value!r} is not a valid choice{did_you_mean(value, list(kind.values))}"
 
 
-def _judge_path(kind: FilePath, value: str) -> str:
+def _check_path(kind: FilePath, value: str) -> str:
     if "\0" in value:
-        return "holds a zero byte"
+        return "contains a NUL byte"
     return "" if value or kind.may_be_empty else "is empty"
 
 
-def _shown(value: object) -> str:
+def _short_repr(value: object) -> str:
     text = repr(value)
     return text if len(text) <= 80 else text[:77] + "..."
 
 
 def one_line(problem: str) -> str:
-    """Write a problem so that a terminal shows it as it is, whatever name it quotes."""
+    """Escape non-printable characters, so that a message prints as one literal line."""
     return "".join(
-        letter if letter.isprintable() else letter.encode("unicode_escape").decode()
-        for letter in problem
+        char if char.isprintable() else char.encode("unicode_escape").decode() for char in problem
     )
 
 
 def type_name(value: object) -> str:
-    """Name the type of a TOML value, for people."""
-    names = {bool: "true or false", dict: "a table", list: "an array", str: "text"}
-    names |= {int: "a whole number", float: "a fraction"}
+    """Return the user-facing name of a TOML value's type."""
+    names = {bool: "a boolean", dict: "a table", list: "an array", str: "a string"}
+    names |= {int: "an integer", float: "a float"}
     return names.get(type(value), f"a {type(value).__name__}")
 
 
 def did_you_mean(word: str, known: list[str]) -> str:
-    """Return `; did you mean X?` for the nearest known word, or nothing."""
+    """Return `; did you mean X?` for the closest match, or an empty string."""
     close = difflib.get_close_matches(word, known, n=1, cutoff=0.6)
     return f"; did you mean {close[0]}?" if close else ""
 
@@ -123,12 +118,12 @@ def did_you_mean(word: str, known: list[str]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _Relation:
-    """Two or more settings that must fit each other.
+    """A constraint between two or more settings.
 
     Attributes:
-        keys: The first is the one that a problem names.
-        holds: Called with the values of `keys`.
-        rule: What must hold, for people.
+        keys: The settings involved. Errors are reported against the first.
+        holds: Predicate, called with the values of `keys`.
+        rule: The constraint as shown to users.
     """
 
     keys: tuple[str, ...]
@@ -140,32 +135,32 @@ _RELATIONS = (
     _Relation(
         ("timing.election_timeout_ms", "timing.heartbeat_ms"),
         lambda election, heartbeat: election[0] >= 3 * heartbeat,
-        "must begin at three times timing.heartbeat_ms or later, "
+        "must start at three times timing.heartbeat_ms or more, "
         "or a single late heartbeat starts an election",
     ),
     _Relation(
         ("timing.election_timeout_ms", "timing.heartbeat_ms"),
         lambda election, heartbeat: election[1] - election[0] >= heartbeat,
         "must be a range at least timing.heartbeat_ms wide, "
-        "or candidates keep standing against each other",
+        "or elections keep ending in split votes",
     ),
     _Relation(
         ("timing.leader_wait_ms", "timing.request_timeout_ms"),
         lambda wait, timeout: wait < timeout,
-        "must be below timing.request_timeout_ms, of which it is a part",
+        "must be below timing.request_timeout_ms, which includes this wait",
     ),
 )
 
 
 def check_relations(values: Mapping[str, Any]) -> list[str]:
-    """Judge what no single value shows.
+    """Check the constraints that involve several settings.
 
     Args:
-        values: By key, with `members` as a tuple of `Member`. Relations with a
-            key that is absent are skipped.
+        values: Settings by key, with `members` as a tuple of `Member`. A constraint is skipped if
+            one of its keys is absent.
 
     Returns:
-        A sentence a problem, starting with the key.
+        One message per problem, starting with the key.
     """
     problems = []
     for relation in _RELATIONS:
@@ -211,7 +206,7 @@ def _check_members(values: Mapping[str, Any]) -> list[str]:
     known = [str(member.id) for member in members]
     node_id = values.get("node.id")
     if node_id is not None and node_id not in known:
-        advice = did_you_mean(node_id, known) or f"; they are {', '.join(known)}"
+        advice = did_you_mean(node_id, known) or f"; the members are {', '.join(known)}"
         problems.append(f"node.id: {node_id!r} is not one of the members{advice}")
     return problems
 
@@ -221,7 +216,7 @@ def _check_unique(pairs: Iterable[tuple[str, str]]) -> list[str]:
     owners: dict[str, str] = {}
     for key, value in pairs:
         if value in owners:
-            problems.append(f"{key}: {value!r} is already {owners[value]}")
+            problems.append(f"{key}: {value!r} is already used by {owners[value]}")
         owners.setdefault(value, key)
     return problems
 
@@ -241,8 +236,8 @@ def _check_secret(values: Mapping[str, Any]) -> list[str]:
 
 
 def _check_tls(values: Mapping[str, Any]) -> list[str]:
-    """Find which settings need certificates that no file gives."""
-    needing = {"tls.cert_file": _uses_tls(values), "tls.ca_file": _uses_authorities(values)}
+    """Report certificate files that are missing although a TLS setting needs them."""
+    needing = {"tls.cert_file": _uses_tls(values), "tls.ca_file": _uses_ca(values)}
     needing["tls.key_file"] = needing["tls.cert_file"]
     return [
         f"{key}: is missing; it is required because of {users[0]}"
@@ -253,39 +248,39 @@ def _check_tls(values: Mapping[str, Any]) -> list[str]:
 
 def _uses_tls(values: Mapping[str, Any]) -> list[str]:
     users = ["listen.client_tls"] if values.get("listen.client_tls") else []
-    return users + _switched_on(values, "tls.peers", "tls.admin")
+    return users + _enabled(values, "tls.peers", "tls.admin")
 
 
-def _uses_authorities(values: Mapping[str, Any]) -> list[str]:
-    """Return the settings by which somebody else has to show a certificate."""
-    return _switched_on(values, "tls.client_certificates", "tls.peers")
+def _uses_ca(values: Mapping[str, Any]) -> list[str]:
+    """Return the enabled settings that verify the other side's certificate."""
+    return _enabled(values, "tls.client_certificates", "tls.peers")
 
 
-def _switched_on(values: Mapping[str, Any], *keys: str) -> list[str]:
-    """Return those of some settings that are not `off`, as they stand in a file."""
+def _enabled(values: Mapping[str, Any], *keys: str) -> list[str]:
+    """Return `key = "value"` for each of `keys` that is not `off`."""
     return [f'{key} = "{values[key]}"' for key in keys if values.get(key, "off") != "off"]
 
 
 def find_warnings(values: Mapping[str, Any], given: Container[str]) -> Iterator[str]:
-    """Say what is allowed and probably not meant.
+    """Find settings that are valid but probably unintended.
 
     Args:
         values: Every setting, as in `check_relations`.
-        given: Keys that a source mentioned.
+        given: Keys that were set explicitly.
 
     Yields:
-        A sentence each, starting with the key.
+        One message per warning, starting with the key.
     """
     members: tuple[Member, ...] = values[MEMBERS]
     if len(members) % 2 == 0:
         yield (
-            f"{MEMBERS}: {len(members)} members survive the loss of {len(members) // 2 - 1}, "
-            f"no more than {len(members) - 1} would"
+            f"{MEMBERS}: a cluster of {len(members)} tolerates no more failures "
+            f"({len(members) // 2 - 1}) than a cluster of {len(members) - 1}; use an odd number"
         )
     if values["tls.peers"] == "optional":
         yield (
-            'tls.peers: "optional" lets nodes in without TLS; it is the way to "required", once '
-            "every node has it"
+            'tls.peers: "optional" accepts peers without TLS; switch to "required" once '
+            "every node uses TLS"
         )
     sync = values["durability.sync"]
     if sync != "always":

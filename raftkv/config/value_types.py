@@ -1,7 +1,7 @@
-"""Kinds of settings: what forms a value may have, and how people are told.
+"""Value types of settings, and address parsing.
 
-The form of an address is here too. Pure. Used by `config` and `limits`, which say what each
-setting means, and by `setting_rules`, which judges values.
+`schema` and `limits` annotate each setting with one of these types, and `validation` checks values
+against it. The `allowed` property of a type describes its valid values to users.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ MIB = 1024 * KIB
 GIB = 1024 * MIB
 
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-# A dot at the end says that the name is whole, and no domain is to be tried behind it.
+# A trailing dot marks a fully qualified name, to which no search domain is appended.
 _HOST_NAME = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,251}[A-Za-z0-9_])?\.?")
 
 # ------------------------------------------------------------------ addresses
@@ -25,28 +25,28 @@ def split_address(text: str) -> tuple[str, int]:
     """Split `host:port` or `[IPv6]:port` into a bare host and a port.
 
     Raises:
-        ValueError: It has another form; the text says which part is wrong.
+        ValueError: The address is malformed. The message is a phrase to follow the address.
     """
     host, colon, port_text = text.rpartition(":")
     if not colon:
         raise ValueError("has no port")
     if not (port_text.isascii() and port_text.isdigit() and 1 <= int(port_text) <= 65535):
-        raise ValueError(f"has the port {port_text!r} outside 1..65535")
+        raise ValueError(f"has port {port_text!r}, which must be in 1..65535")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
         try:
             ipaddress.IPv6Address(host)
         except ValueError:
-            raise ValueError(f"has {host!r} in brackets, which is no IPv6 address") from None
+            raise ValueError(f"has {host!r} in brackets, which is not an IPv6 address") from None
     elif ":" in host:
         raise ValueError("has an IPv6 address without brackets")
     elif not _HOST_NAME.fullmatch(host):
-        raise ValueError(f"has {host!r}, which is no host name")
+        raise ValueError(f"has an invalid host name {host!r}")
     return host, int(port_text)
 
 
 def is_loopback(text: str) -> bool:
-    """Whether a well-formed address can be reached from the same machine only."""
+    """Whether a well-formed address is reachable only from this machine."""
     host, _ = split_address(text)
     if host == "localhost":
         return True
@@ -57,7 +57,7 @@ def is_loopback(text: str) -> bool:
 
 
 def is_wildcard(text: str) -> bool:
-    """Whether a well-formed address names every interface, which nobody can dial."""
+    """Whether a well-formed address is a wildcard, which can be bound but not dialed."""
     host, _ = split_address(text)
     try:
         return ipaddress.ip_address(host).is_unspecified
@@ -65,12 +65,12 @@ def is_wildcard(text: str) -> bool:
         return False
 
 
-# ----------------------------------------------------------- kinds of settings
+# ----------------------------------------------------------------- value types
 
 
 @dataclass(frozen=True, slots=True)
 class Number:
-    """A whole number from `low` to `high`, both included, in `unit`."""
+    """An integer from `low` to `high` inclusive, in `unit`."""
 
     low: int
     high: int
@@ -79,13 +79,12 @@ class Number:
 
     @property
     def allowed(self) -> str:
-        """The range, for people."""
         return f"{self.low}..{self.high} {self.unit}"
 
 
 @dataclass(frozen=True, slots=True)
 class NumberPair:
-    """Two whole numbers within `low` to `high`, the first below the second."""
+    """Two integers from `low` to `high`, the first less than the second."""
 
     low: int
     high: int
@@ -94,13 +93,12 @@ class NumberPair:
 
     @property
     def allowed(self) -> str:
-        """The range, for people."""
         return f"two numbers in {self.low}..{self.high} {self.unit}, the first below the second"
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """One of some words."""
+    """One of a fixed set of strings."""
 
     values: tuple[str, ...]
     meaning: str
@@ -108,7 +106,6 @@ class Choice:
 
     @property
     def allowed(self) -> str:
-        """The words, for people."""
         return " | ".join(self.values)
 
 
@@ -122,26 +119,24 @@ class Address:
 
     @property
     def allowed(self) -> str:
-        """The form, for people."""
         return "host:port, or empty" if self.may_be_empty else "host:port"
 
 
 @dataclass(frozen=True, slots=True)
 class Name:
-    """The name of a node."""
+    """A node name."""
 
     meaning: str
     unit: str = ""
 
     @property
     def allowed(self) -> str:
-        """The form, for people."""
         return "1..63 letters, digits, `.`, `_` or `-`, the first a letter or digit"
 
 
 @dataclass(frozen=True, slots=True)
 class FilePath:
-    """A path; relative ones start at the working directory."""
+    """A file path, absolute or relative to the working directory."""
 
     meaning: str
     may_be_empty: bool = False
@@ -149,20 +144,18 @@ class FilePath:
 
     @property
     def allowed(self) -> str:
-        """The form, for people."""
         return "path, or empty" if self.may_be_empty else "path"
 
 
 @dataclass(frozen=True, slots=True)
 class Exceptions:
-    """Limits of single users, as `limits.exceptions_in` reads them."""
+    """Per-user limit overrides, as parsed by `limits.exceptions_in`."""
 
     meaning: str
     unit: str = ""
 
     @property
     def allowed(self) -> str:
-        """The form, for people."""
         return "`USER LIMIT=NUMBER ...` or `USER unlimited`, with `;` between users"
 
 
@@ -170,5 +163,5 @@ SettingKind = Number | NumberPair | Choice | Address | Name | FilePath | Excepti
 
 
 def is_node_id(text: str) -> bool:
-    """Whether a text may name a node."""
+    """Whether `text` is a valid node name."""
     return _NODE_ID.fullmatch(text) is not None

@@ -1,12 +1,8 @@
-"""Makes a CA of a cluster's own, and the certificates that it gives to nodes and clients.
+"""Creates a cluster's private CA and issues node and client certificates.
 
-Owns what stands in them: the names by which `transport.tls_certificates` and clients know
-their owners, the times, and the modes of the files. A CA that exists is kept, so that the
-same call renews the certificates of its nodes. Every file is replaced as a whole, the key
-before its certificate: who reads between the two finds a pair that does not fit, and has
-to look again.
-
-Who calls: `cli.commands.certs`. Tests make their certificates with it, too.
+An existing CA is kept, so repeating a call renews the certificates. Each file is replaced
+atomically, the key before its certificate. A reader between the two steps finds a mismatched pair
+and must retry.
 """
 
 from __future__ import annotations
@@ -31,30 +27,29 @@ from raftkv.transport.tls_certificates import NODE_URI
 
 CA_NAME = "ca"
 CA_DAYS = 3650
-# Clocks of other machines may be behind.
-_EARLIER = timedelta(hours=1)
+# Certificates are backdated because other machines' clocks may be behind.
+_BACKDATE = timedelta(hours=1)
 
 
 @dataclass(frozen=True, slots=True)
 class CertificateFiles:
-    """One certificate and its key."""
+    """Paths of a certificate and its private key."""
 
     certificate: Path
     key: Path
 
 
 def files_of(directory: Path, name: str) -> CertificateFiles:
-    """Return where the certificate of that name is."""
     return CertificateFiles(directory / f"{name}.pem", directory / f"{name}-key.pem")
 
 
 def node_uri(cluster: str, node_id: str) -> str:
-    """Return the name that proves a node to the others; see `transport.tls_certificates`."""
+    """Return the URI that identifies a node to its peers; see `transport.tls_certificates`."""
     return f"{NODE_URI}{cluster}/{node_id}"
 
 
-class Authority:
-    """A CA, and the key that signs for it."""
+class CertificateAuthority:
+    """A CA certificate and its signing key."""
 
     def __init__(self, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
         self.certificate = certificate
@@ -71,12 +66,12 @@ class Authority:
     ) -> tuple[bytes, bytes]:
         """Return a new certificate and its key, both as PEM."""
         key = ec.generate_private_key(ec.SECP256R1())
-        # Nodes are on both ends of their links.
+        # A node acts as both TLS client and TLS server on peer links.
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if is_node:
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
         builder = (
-            _begun(name, self.certificate.subject, key, now, days, is_authority=False)
+            _base_builder(name, self.certificate.subject, key, now, days, is_authority=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()),
@@ -98,21 +93,21 @@ def write_certificates(
     days: int,
     now: datetime,
 ) -> list[CertificateFiles]:
-    """Write the certificates of nodes and clients, and their CA unless there is one.
+    """Write node and client certificates, creating the CA if it does not exist.
 
     Args:
-        directory: For all files; made if absent.
-        hosts: Names or addresses of the machines of n1, n2, ..., as for `raftkv init`.
-        cluster: Its name: nodes accept only those of the same one.
+        directory: Output directory; created if missing.
+        hosts: Host names or IP addresses of n1, n2, ..., as for `raftkv init`.
+        cluster: Cluster name. Nodes accept only peers with the same name.
         clients: Names of clients or users.
-        days: How long the certificates are valid.
-        now: The time.
+        days: Validity period of the certificates.
+        now: The current time.
 
     Returns:
-        The files of the CA, then those of each node and of each client.
+        The files of the CA, then those of each node and each client.
 
     Raises:
-        ConfigError: A name is none, or a file cannot be read or written.
+        ConfigError: A name is invalid, or a file cannot be read or written.
     """
     _check(hosts, cluster, clients)
     try:
@@ -142,19 +137,23 @@ def _check(hosts: Sequence[str], cluster: str, clients: Sequence[str]) -> None:
         try:
             split_address(f"[{host.strip('[]')}]:1" if ":" in host else f"{host}:1")
         except ValueError:
-            problems.append(f"{host}: is no name or address of a machine")
-    problems += [f"{name}: is no name" for name in (cluster, *clients) if not is_node_id(name)]
+            problems.append(f"{host}: is not a valid host name or IP address")
+    problems += [
+        f"{name}: is not a valid name" for name in (cluster, *clients) if not is_node_id(name)
+    ]
     taken = {CA_NAME, *(f"node{number}" for number in range(1, len(hosts) + 1))}
-    problems += [f"{name}: is the name of another file" for name in clients if name in taken]
+    problems += [
+        f"{name}: is reserved for a CA or node certificate" for name in clients if name in taken
+    ]
     if problems:
         raise ConfigError(problems)
 
 
-def _open_authority(files: CertificateFiles, cluster: str, now: datetime) -> Authority:
-    """Read the CA that is there, or make one.
+def _open_authority(files: CertificateFiles, cluster: str, now: datetime) -> CertificateAuthority:
+    """Load the existing CA, or create one.
 
     Raises:
-        ConfigError: What is there is none.
+        ConfigError: The existing files are not a valid CA.
     """
     if files.certificate.exists() or files.key.exists():
         try:
@@ -166,18 +165,18 @@ def _open_authority(files: CertificateFiles, cluster: str, now: datetime) -> Aut
             raise ConfigError([f"{files.certificate}, {files.key}: {error}"]) from None
         if certificate.public_key() != key.public_key():
             raise ConfigError([f"{files.key}: is not the key of {files.certificate}"])
-        return Authority(certificate, cast(ec.EllipticCurvePrivateKey, key))
+        return CertificateAuthority(certificate, cast(ec.EllipticCurvePrivateKey, key))
     key = ec.generate_private_key(ec.SECP256R1())
-    # Two CAs of one name would be taken for each other when one replaces the other.
+    # A random suffix keeps an old and a new CA distinct during rotation.
     name = f"{cluster} CA {secrets.token_hex(4)}"
-    certificate = _begun(name, None, key, now, CA_DAYS, is_authority=True).sign(
+    certificate = _base_builder(name, None, key, now, CA_DAYS, is_authority=True).sign(
         key, hashes.SHA256()
     )
     _write(files, certificate.public_bytes(serialization.Encoding.PEM), _pem_of(key))
-    return Authority(certificate, key)
+    return CertificateAuthority(certificate, key)
 
 
-def _begun(
+def _base_builder(
     name: str,
     issuer: x509.Name | None,
     key: ec.EllipticCurvePrivateKey,
@@ -186,7 +185,7 @@ def _begun(
     *,
     is_authority: bool,
 ) -> x509.CertificateBuilder:
-    """Return what all certificates have: owner, times, and what the key may do."""
+    """Return a builder with the common fields: subject, validity period and key usage."""
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     return (
         x509.CertificateBuilder()
@@ -194,7 +193,7 @@ def _begun(
         .issuer_name(issuer or subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _EARLIER)
+        .not_valid_before(now - _BACKDATE)
         .not_valid_after(now + timedelta(days=days))
         .add_extension(
             x509.BasicConstraints(ca=is_authority, path_length=0 if is_authority else None),

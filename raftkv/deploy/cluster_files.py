@@ -1,13 +1,10 @@
-"""Writes the files of a new cluster: one config a node and the secret of the peers.
+"""Writes the config files and the peer secret of a new cluster.
 
-Owns the template of a config file, the ports of a local cluster and the places
-of data and secret. `raftkv init` and `raftkv up` use it, and the files in
-cluster-configs/ are what it writes: an installed package carries no such folder,
-so the template lives here.
+`raftkv init` and `raftkv up` use this module, and the local examples in cluster-configs/ are its
+output. The template lives here because an installed package does not include that folder.
 
-Invariants: nothing that exists is overwritten unless asked; the secret is never
-readable by others, not even for a moment; a rendered file loads without a
-problem or a warning (tests/unit/deploy/test_cluster_files.py).
+Invariants: existing files are overwritten only on request; the secret is never readable by others,
+even briefly; a rendered file loads without errors or warnings.
 """
 
 from __future__ import annotations
@@ -25,33 +22,33 @@ from raftkv.types import Member, NodeId
 
 LOCAL_HOST = "127.0.0.1"
 BASE_PORT = 7001
-# Distance of the three ports of one node: 7001 for clients, 7101 for peers, 7201 for HTTP.
+# Offsets from a node's client port: 7001 for clients, 7101 for peers, 7201 for HTTP.
 PEER_PORT_STEP = 100
 ADMIN_PORT_STEP = 200
 DATA_DIRECTORY = "data"
 PEER_SECRET_NAME = "peer.secret"
-# Limit: the sum of the base port, the admin step and the nodes stays a port.
+# The admin port of the last node must still be a valid port.
 BASE_PORT_MAX = 65535 - ADMIN_PORT_STEP - MEMBERS_MAX
-# Where the files and the data of a node are on a machine of its own.
+# Paths for a node that runs on its own machine.
 HOST_CONFIG = "/etc/raftkv/node.toml"
 HOST_SECRET = "/etc/raftkv/peer.secret"
 HOST_PASSWORD = "/etc/raftkv/password"
 HOST_DATA = "/var/lib/raftkv"
 PASSWORD_NAME = "password"
-# Strength of the secret: as long as the digest of HMAC-SHA256 that is made with it.
+# The secret is as long as the HMAC-SHA256 digest that it keys.
 SECRET_BYTES = 32
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFiles:
-    """What `write_cluster` left on the disk.
+    """The files written for a new cluster.
 
     Attributes:
-        configs: One file a node, in the order of the members.
-        peer_secret: File of the secret.
-        password: File with the first password; None for a cluster on this machine.
-        members: The first cluster.
-        used_data_directories: Those that hold the data of a node already.
+        configs: One config file per node, in member order.
+        peer_secret: The peer secret file.
+        password: The initial password file; None for a local cluster.
+        members: The founding members.
+        used_data_directories: Data directories that already contain a node's data.
     """
 
     configs: tuple[Path, ...]
@@ -65,11 +62,11 @@ def local_members(nodes: int, *, base_port: int = BASE_PORT) -> tuple[Member, ..
     """Return the members n1, n2, ... of a cluster on this machine.
 
     Args:
-        nodes: How many, 1..15.
-        base_port: Client port of the first; the next ones follow.
+        nodes: Number of nodes, 1..15.
+        base_port: Client port of the first node; the others use consecutive ports.
 
     Raises:
-        ConfigError: A number is out of its range.
+        ConfigError: An argument is out of range.
     """
     problems = []
     if not 1 <= nodes <= MEMBERS_MAX:
@@ -97,12 +94,12 @@ def render_node_config(
     peer_secret_file: str,
     password_file: str = "",
 ) -> str:
-    """Return the text of one config file: what differs between nodes, and the common choices.
+    """Render a config file with the per-node settings and the commonly changed ones.
 
-    Limits are left out, so that a later version may bring better defaults.
+    Limits are omitted, so that the node picks up better defaults from later versions.
     """
     password = (
-        f"password_file = {_quoted(password_file)}  # of the user `default`, likewise\n"
+        f"password_file = {_quoted(password_file)}  # initial password of the `default` user\n"
         if password_file
         else ""
     )
@@ -116,7 +113,7 @@ def render_node_config(
     )
     return f"""\
 # One node of a raftkv cluster. Start it with: raftkv start --config FILE
-# Every setting, its range and its default: docs/reference/config.md
+# All settings, with ranges and defaults: docs/reference/config.md
 
 [node]
 id = {_quoted(node_id)}
@@ -127,8 +124,8 @@ client = {_quoted(listen.client)}  # Redis protocol
 peer = {_quoted(listen.peer)}  # the other members
 admin = {_quoted(listen.admin)}  # HTTP: /livez /readyz /metrics
 
-# The first cluster, the same in the file of every node. Addresses are those
-# that clients and the other members dial.
+# The founding members; list the same ones on every node. Clients and the
+# other members connect to these addresses.
 
 {member_tables}
 
@@ -161,21 +158,20 @@ def write_cluster(
     working_directory: str | Path = ".",
     overwrite: bool = False,
 ) -> ClusterFiles:
-    """Write `node1.toml`, `node2.toml`, ... for a local cluster, and its peer secret.
+    """Write `node1.toml`, `node2.toml`, ... and the peer secret for a local cluster.
 
     Args:
-        directory: Where the config files go; made if absent.
-        nodes: How many, 1..15.
+        directory: Directory for the config files; created if missing.
+        nodes: Number of nodes, 1..15.
         base_port: Client port of the first node.
-        data_directory: Holds the data of every node and the secret; written
-            into the files as it is.
-        working_directory: Where the nodes will be started, from which a
-            relative `data_directory` is reckoned.
-        overwrite: Replace config files that exist. An existing secret is
-            always kept: running nodes may be using it.
+        data_directory: Directory for the secret and all nodes' data; written to the files as given.
+        working_directory: Directory in which the nodes will start, used to resolve a relative
+            `data_directory`.
+        overwrite: Replace existing config files. An existing secret is always kept, since running
+            nodes may be using it.
 
     Raises:
-        ConfigError: A number is out of range, a file exists, or cannot be written.
+        ConfigError: An argument is out of range, or a file exists or cannot be written.
     """
     members = local_members(nodes, base_port=base_port)
     data_path = data_directory.rstrip("/") or data_directory
@@ -196,12 +192,12 @@ def write_cluster(
     }
     secret_path = Path(working_directory) / secret_file
     _write(texts, secret_path, overwrite=overwrite)
-    homes = [Path(working_directory) / data_path / member.id for member in members]
+    data_dirs = [Path(working_directory) / data_path / member.id for member in members]
     return ClusterFiles(
         configs=tuple(texts),
         peer_secret=secret_path,
         members=members,
-        used_data_directories=tuple(home for home in homes if (home / "identity").exists()),
+        used_data_directories=tuple(path for path in data_dirs if (path / "identity").exists()),
     )
 
 
@@ -212,16 +208,16 @@ def write_for_hosts(
     base_port: int = BASE_PORT,
     overwrite: bool = False,
 ) -> ClusterFiles:
-    """Write `node1.toml`, ... for a node on each of several machines, secret and password.
+    """Write the config files, peer secret and password for a cluster with one node per host.
 
     Args:
-        directory: Where all the files go, to be copied from there.
-        hosts: Names or addresses under which clients and the others reach them.
-        base_port: For clients, the same on every machine.
+        directory: Output directory, from which the operator copies the files.
+        hosts: Host names or IP addresses that clients and peers connect to.
+        base_port: Client port on every host.
         overwrite: As in `write_cluster`.
 
     Raises:
-        ConfigError: A host is none, a file exists, or cannot be written.
+        ConfigError: A host is invalid, or a file exists or cannot be written.
     """
     members = tuple(
         replace(
@@ -236,8 +232,8 @@ def write_for_hosts(
         try:
             split_address(member.client)
         except ValueError:
-            problems.append(f"{host}: is no name or address of a machine")
-    problems += [f"{host}: is named twice" for host in sorted(set(hosts)) if hosts.count(host) > 1]
+            problems.append(f"{host}: is not a valid host name or IP address")
+    problems += [f"{host}: is listed twice" for host in sorted(set(hosts)) if hosts.count(host) > 1]
     if problems:
         raise ConfigError(problems)
     texts = {}
@@ -273,10 +269,10 @@ def _on_host(host: str, port: int) -> str:
 
 
 def _write(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> None:
-    """Write the files of a cluster, or none; secrets that exist are kept.
+    """Write a cluster's files, keeping existing secrets.
 
     Raises:
-        ConfigError: A file exists, or cannot be written.
+        ConfigError: A config file exists (nothing is written), or a write failed.
     """
     existing = [path for path in texts if path.exists()]
     if existing and not overwrite:
@@ -294,23 +290,23 @@ def _write(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> None:
 
 
 def makes_its_own_secret(config: Config) -> bool:
-    """Whether all nodes are on this machine, so that the first to start makes the secret."""
+    """Whether all nodes are local, in which case the first to start creates the peer secret."""
     addresses = [config.listen.peer, *(member.peer for member in config.members)]
     return all(is_loopback(address) for address in addresses)
 
 
 def ensure_local_peer_secret(config: Config) -> bool:
-    """Make the secret that a config names, if all of its nodes are on this machine.
+    """Create the configured peer secret if it is missing and all nodes are local.
 
-    For `raftkv start` with the files of a fresh checkout, which carries no
-    secret. Across machines each node would make its own and refuse the others,
-    so there a missing file stays an error.
+    This lets `raftkv start` work in a fresh checkout, which has no secret. On separate machines
+    each node would create a different secret and reject the others, so there a missing file remains
+    an error.
 
     Returns:
-        Whether this call made it.
+        Whether this call created the file.
 
     Raises:
-        ConfigError: The file cannot be made.
+        ConfigError: The file cannot be created.
     """
     path = config.security.peer_secret_file
     if not path or not makes_its_own_secret(config):
@@ -318,21 +314,20 @@ def ensure_local_peer_secret(config: Config) -> bool:
     try:
         return ensure_peer_secret(Path(path))
     except OSError as error:
-        problem = f"{path} cannot be made: {error.strerror or error}"
+        problem = f"{path} cannot be created: {error.strerror or error}"
         raise ConfigError([f"security.peer_secret_file: {problem}"]) from None
 
 
 def ensure_peer_secret(path: Path) -> bool:
-    """Make a random secret of mode 0600, unless there is one.
+    """Create a random secret with mode 0600, unless the file exists.
 
-    Safe when several processes do it at once: all of them end up with the
-    same, whole secret.
+    Safe to call from several processes at once: all end up with the same, complete secret.
 
     Returns:
-        Whether this call made it.
+        Whether this call created the file.
 
     Raises:
-        OSError: The directory or the file cannot be made.
+        OSError: The directory or the file cannot be created.
     """
     if path.exists():
         return False
@@ -345,7 +340,7 @@ def ensure_peer_secret(path: Path) -> bool:
             file.write(secrets.token_hex(SECRET_BYTES).encode() + b"\n")
             file.flush()
             os.fsync(file.fileno())
-        # A link fails where the name exists; a rename would replace another's secret.
+        # Unlike rename, link fails if another process has already created the secret.
         os.link(temporary, path)
     except FileExistsError:
         return False
@@ -355,10 +350,10 @@ def ensure_peer_secret(path: Path) -> bool:
 
 
 def _quoted(text: str) -> str:
-    """Write a TOML string."""
+    """Quote `text` as a TOML string."""
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return '"' + "".join(_escape_control(letter) for letter in escaped) + '"'
+    return '"' + "".join(_escape_control(char) for char in escaped) + '"'
 
 
-def _escape_control(letter: str) -> str:
-    return f"\\u{ord(letter):04x}" if ord(letter) < 32 or ord(letter) == 127 else letter
+def _escape_control(char: str) -> str:
+    return f"\\u{ord(char):04x}" if ord(char) < 32 or ord(char) == 127 else char

@@ -1,12 +1,9 @@
-"""Nodes as processes of this machine: their environment, their ports, and honest pid files.
+"""Helpers for local node processes: pid files, port checks and the environment.
 
-Some outlive the command which started them. Owns the pid file and the question whether
-the process in it is still the one that was started. A number alone is not enough: after
-a crash or a reboot the system gives it to somebody else, and `raftkv down` must never end
-a stranger.
-
-The identity is the start time of the process together with the boot it belongs
-to (Linux), or the start time that `ps` prints (elsewhere).
+A node may outlive the command that started it. Its pid alone does not identify it, because pids are
+reused after a crash or reboot, and `raftkv down` must never signal an unrelated process. A pid file
+therefore also records an identity: the boot id and process start time on Linux, or the start time
+from `ps` elsewhere.
 """
 
 from __future__ import annotations
@@ -25,24 +22,24 @@ import raftkv
 from raftkv.config.schema import split_address
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-# Fields of /proc/<pid>/stat behind the name in parentheses.
+# Field positions in /proc/<pid>/stat, counted after the parenthesized command name.
 _STATE_FIELD = 0
 _START_FIELD = 19
 
 
 @dataclass(frozen=True, slots=True)
 class ProcessRecord:
-    """A process that was started: its number and what makes it recognisable."""
+    """The pid and identity of a started process."""
 
     pid: int
     identity: str
 
     def is_alive(self) -> bool:
-        """Whether that very process still runs."""
+        """Whether the recorded process, and not another with its pid, is still running."""
         return bool(self.identity) and identity_of(self.pid) == self.identity
 
     def send(self, signal_number: int) -> bool:
-        """Send a signal, only to that very process; False if it is gone."""
+        """Send a signal to the recorded process; return False if it has exited."""
         if not self.is_alive():
             return False
         with contextlib.suppress(ProcessLookupError):
@@ -51,23 +48,21 @@ class ProcessRecord:
         return False
 
     def terminate(self) -> bool:
-        """Ask the process to stop."""
         return self.send(signal.SIGTERM)
 
     def kill(self) -> bool:
-        """End the process without asking."""
         return self.send(signal.SIGKILL)
 
 
 def identity_of(pid: int) -> str:
-    """Return what tells this process from a later one of that number; empty if it is gone."""
+    """Return a string that distinguishes reuses of a pid; empty if the process has exited."""
     if _BOOT_ID.exists():
         return _identity_from_proc(pid)
     listed = subprocess.run(
         ["ps", "-o", "stat=,lstart=", "-p", str(pid)], capture_output=True, text=True, check=False
     )
-    words = listed.stdout.split()
-    return "" if not words or words[0].startswith("Z") else " ".join(words[1:])
+    fields = listed.stdout.split()
+    return "" if not fields or fields[0].startswith("Z") else " ".join(fields[1:])
 
 
 def _identity_from_proc(pid: int) -> str:
@@ -76,7 +71,7 @@ def _identity_from_proc(pid: int) -> str:
         boot = _BOOT_ID.read_text(encoding="ascii").strip()
     except OSError:
         return ""
-    # The name may hold spaces and parentheses itself.
+    # The command name may itself contain spaces and parentheses.
     fields = text.rpartition(")")[2].split()
     if fields[_STATE_FIELD] in ("Z", "X"):
         return ""
@@ -84,7 +79,7 @@ def _identity_from_proc(pid: int) -> str:
 
 
 def save_record(path: Path, record: ProcessRecord) -> None:
-    """Write a pid file at once or not at all."""
+    """Write a pid file atomically."""
     temporary = path.with_name(path.name + ".new")
     temporary.write_text(
         json.dumps({"pid": record.pid, "identity": record.identity}) + "\n", encoding="utf-8"
@@ -93,20 +88,20 @@ def save_record(path: Path, record: ProcessRecord) -> None:
 
 
 def load_record(path: Path) -> ProcessRecord | None:
-    """Read a pid file; None where there is none or it cannot be understood."""
+    """Read a pid file; return None if it is missing or malformed."""
     try:
-        said = json.loads(path.read_text(encoding="utf-8"))
-        return ProcessRecord(int(said["pid"]), str(said["identity"]))
+        stored = json.loads(path.read_text(encoding="utf-8"))
+        return ProcessRecord(int(stored["pid"]), str(stored["identity"]))
     except (OSError, ValueError, KeyError, TypeError):
         return None
 
 
 def is_free(address: str) -> bool:
-    """Whether a node could listen there."""
+    """Whether a node could listen on `address`."""
     host, port = split_address(address)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
-        # As the nodes do: connections of an earlier run may still be ending.
+        # Bind as a node does: connections of an earlier run may still be in TIME_WAIT.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((host, port))
@@ -117,11 +112,11 @@ def is_free(address: str) -> bool:
 
 
 def node_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return an environment in which a node's process finds this package."""
-    made = dict(environment)
+    """Return an environment in which a node's process can import this package."""
+    result = dict(environment)
     package_root = Path(raftkv.__file__).resolve().parent.parent
     if package_root.name not in ("site-packages", "dist-packages"):
-        # A checkout: the process runs elsewhere and would not find the package.
-        paths = [str(package_root), made.get("PYTHONPATH", "")]
-        made["PYTHONPATH"] = os.pathsep.join(path for path in paths if path)
-    return made
+        # In a source checkout, a process in another directory would not find the package.
+        paths = [str(package_root), result.get("PYTHONPATH", "")]
+        result["PYTHONPATH"] = os.pathsep.join(path for path in paths if path)
+    return result

@@ -1,11 +1,8 @@
-"""One checksummed frame for WAL, snapshots and peer links.
+"""The checksummed frame format shared by the WAL, snapshots and peer links.
 
-Layout, little endian: magic (4 bytes), kind (1), three zero bytes, body length
-(4), CRC-32 over the first twelve bytes and the body (4), body. The magic lets a
-reader find the next frame behind a damaged one, which is how the WAL tells rot
-from a torn end.
-
-Pure: no I/O. Users: storage.wal, storage.snapshots, transport.
+Layout, little endian: magic (4 bytes), kind (1), three zero bytes, body length (4), CRC-32 over the
+first twelve bytes and the body (4), body. The magic lets a reader find the next frame after a
+damaged one, which is how WAL recovery distinguishes corruption from a torn tail.
 """
 
 from __future__ import annotations
@@ -30,7 +27,7 @@ class FrameHeader(NamedTuple):
 
 
 def encode_frame_header(kind: int, body_parts: tuple[bytes | bytearray | memoryview, ...]) -> bytes:
-    """Return the sixteen bytes that go before `body_parts` (for scatter writes)."""
+    """Return the 16-byte header for a body given in parts, for vectored writes."""
     prefix = _PREFIX.pack(MAGIC, kind, sum(len(part) for part in body_parts))
     crc = crc32(prefix)
     for part in body_parts:
@@ -39,18 +36,17 @@ def encode_frame_header(kind: int, body_parts: tuple[bytes | bytearray | memoryv
 
 
 def encode_frame(kind: int, body: bytes | bytearray | memoryview) -> bytes:
-    """Return one whole frame."""
+    """Return the header followed by the body."""
     return b"".join((encode_frame_header(kind, (body,)), body))
 
 
 def decode_frame_header(
     buffer: bytes | bytearray | memoryview, position: int = 0
 ) -> FrameHeader | None:
-    """Read the header at `position`.
+    """Decode the header at `position`.
 
     Returns:
-        None when the bytes there are fewer than a header or do not start with
-        the magic and zero padding.
+        None if the buffer is too short, or the magic or the zero padding is wrong.
     """
     if len(buffer) - position < HEADER_SIZE:
         return None
@@ -62,6 +58,6 @@ def decode_frame_header(
 
 
 def verify_frame(header: FrameHeader, body: bytes | bytearray | memoryview) -> bool:
-    """Whether `body` is the one that `header` was made for."""
+    """Whether `body` matches the length and checksum in `header`."""
     prefix = _PREFIX.pack(MAGIC, header.kind, header.length)
     return len(body) == header.length and crc32(body, crc32(prefix)) == header.crc

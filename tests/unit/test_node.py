@@ -132,7 +132,7 @@ def test_only_a_small_read_from_the_leader_hurries_the_turn(config, peer, sizes,
     journal = Journal(lambda: 0)
     subject = node.Node(config, LogObserver(logging.getLogger("test"), journal=journal), journal)
     subject.replica = subject._scheduler = follower = Follower()
-    subject._frames(peer, [(PEER_RAFT, bytes(size)) for size in sizes])
+    subject._on_frames(peer, [(PEER_RAFT, bytes(size)) for size in sizes])
     assert follower.calls == ["receive"] * len(sizes) + ["hurry"] * hurries
 
 

@@ -65,7 +65,7 @@ def test_a_doubtful_password_gets_a_warning(raw, word):
 
 
 def test_comments_do_not_make_up_for_a_missing_or_short_secret(tmp_path):
-    with pytest.raises(ConfigError, match="no password"):
+    with pytest.raises(ConfigError, match="must contain a password"):
         read_password_file(write(tmp_path / "password", COMMENT + b"\n" + COMMENT))
     with pytest.raises(ConfigError, match="5 bytes"):
         load_secrets(write(tmp_path / "secret", COMMENT + b"\nshort\n"))

@@ -251,4 +251,4 @@ def test_a_new_node_without_space_for_its_log_says_what_it_needs(tmp_path: Path)
         code, said = cluster.nodes[0].run_to_exit()
         assert code == 6
         assert "No space left on device" in said
-        assert "make room for 16 MiB there, and start the node again" in said
+        assert "free 16 MiB on that disk, then restart the node" in said

@@ -101,7 +101,7 @@ def a_wrong_letter(path: str) -> None:
     ("spoil", "says"),
     [
         pytest.param(no_file, "cannot be read", marks=pytest.mark.long),
-        pytest.param(others_may_read, "others may use it", marks=pytest.mark.long),
+        pytest.param(others_may_read, "too permissive", marks=pytest.mark.long),
         (another_key, "has no key"),
         (a_wrong_letter, "is damaged in line"),
     ],

@@ -59,7 +59,7 @@ from raftkv.node import PEER_OBSERVE, Node
 from raftkv.observe import exchange
 
 exchange.PATIENCE_S = 3600
-asked, frames, make_admin = asyncio.Event(), Node._frames, Node._make_admin
+asked, frames, make_admin = asyncio.Event(), Node._on_frames, Node._make_admin
 
 def watched(self, node, some):
     frames(self, node, some)
@@ -71,7 +71,7 @@ async def late(self):
         await asked.wait()
     return await make_admin(self)
 
-Node._frames, Node._make_admin = watched, late
+Node._on_frames, Node._make_admin = watched, late
 runpy.run_module("raftkv", run_name="__main__")
 """
 

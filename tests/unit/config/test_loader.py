@@ -87,20 +87,20 @@ port = 1
 """
     )
     assert problems == [
-        "node.id: 'n 1' is no name; allowed: 1..63 letters, digits, `.`, `_` or `-`, the first a "
-        "letter or digit",
+        "node.id: 'n 1' is not a valid name; allowed: 1..63 letters, digits, `.`, `_` or `-`, "
+        "the first a letter or digit",
         "listen.client: '127.0.0.1' has no port; allowed: host:port, or empty",
         "timming: unknown section; did you mean timing?",
         "timing.heartbeat_ms: 20000 is out of range; allowed: 5..10000 ms",
         "limits.clients_mx: unknown setting; did you mean limits.clients_max?",
         "members[0].port: unknown setting",
-        "members[0].client: '0.0.0.0:7001' names every interface and cannot be dialled; "
+        "members[0].client: '0.0.0.0:7001' is a wildcard address and cannot be dialed; "
         "allowed: host:port",
         "members[0].peer: is missing; allowed: host:port",
         "node.data_dir: is missing; allowed: path",
-        "timing.leader_wait_ms: 4500 must be below timing.request_timeout_ms, of which it is a "
-        "part (timing.request_timeout_ms = 4000)",
-        "listen.admin: '127.0.0.1:7101' is already listen.peer",
+        "timing.leader_wait_ms: 4500 must be below timing.request_timeout_ms, which includes this "
+        "wait (timing.request_timeout_ms = 4000)",
+        "listen.admin: '127.0.0.1:7101' is already used by listen.peer",
     ]
 
 
@@ -109,11 +109,11 @@ port = 1
     [
         ("[timing]\nsync = 1", "timing.sync: unknown setting; did you mean durability.sync?"),
         ("[timing]\nzzz = 1", "timing.zzz: unknown setting"),
-        ("log = 5", "log: is a whole number, not a table"),
+        ("log = 5", "log: is an integer, not a table"),
         ("[[log]]\nlevel = 'info'", "log: is an array, not a table"),
         (
             "[reads]\nlevel = 'leased'",
-            "reads.level: 'leased' is not one of them; did you mean lease?; allowed: "
+            "reads.level: 'leased' is not a valid choice; did you mean lease?; allowed: "
             "linearizable | lease | bounded | stale",
         ),
         (
@@ -130,10 +130,10 @@ def test_problem_in_the_file(addition: str, problem: str) -> None:
 @pytest.mark.parametrize(
     ("members", "problem"),
     [
-        ("members = []", "members: there are 0; allowed: 1..15 members"),
-        ("members = 5", "members: is a whole number; allowed: one [[members]] table a node"),
-        ("members = [1]", "members: is an array; allowed: one [[members]] table a node"),
-        ("", "members: is missing; allowed: one [[members]] table a node"),
+        ("members = []", "members: has 0 entries; allowed: 1..15 members"),
+        ("members = 5", "members: is an integer; allowed: one [[members]] table per node"),
+        ("members = [1]", "members: is an array; allowed: one [[members]] table per node"),
+        ("", "members: is missing; allowed: one [[members]] table per node"),
     ],
 )
 def test_problem_with_the_members(members: str, problem: str) -> None:
@@ -143,7 +143,7 @@ def test_problem_with_the_members(members: str, problem: str) -> None:
 def test_sixteen_members_are_too_many() -> None:
     table = '[[members]]\nid = "x{0}"\nclient = "h:{0}"\npeer = "h:{0}"\n'
     text = MINIMAL.split("[[members]]")[0] + "".join(table.format(n) for n in range(1, 17))
-    assert problems_of(text) == ["members: there are 16; allowed: 1..15 members"]
+    assert problems_of(text) == ["members: has 16 entries; allowed: 1..15 members"]
 
 
 # ---------------------------------------------------------------- other sources
@@ -202,8 +202,8 @@ def test_a_broken_list_of_members_from_the_environment() -> None:
         ),
         (
             {"RAFTKV_LIMITS_CLIENTS_MAX": "many"},
-            "limits.clients_max (from environment RAFTKV_LIMITS_CLIENTS_MAX): 'many' is text, "
-            "not a whole number; allowed: 1..1000000 connections",
+            "limits.clients_max (from environment RAFTKV_LIMITS_CLIENTS_MAX): 'many' is a string, "
+            "not an integer; allowed: 1..1000000 connections",
         ),
     ],
 )
@@ -312,7 +312,7 @@ def test_a_file_that_is_not_utf_8(tmp_path: Path) -> None:
 
 def test_a_file_that_is_not_toml() -> None:
     (problem,) = problems_of("[node\n")
-    assert problem.startswith("node.toml: is not TOML: ")
+    assert problem.startswith("node.toml: is not valid TOML: ")
     assert "line 1" in problem
 
 

@@ -20,7 +20,7 @@ from raftkv.config.schema import (
     is_wildcard,
     split_address,
 )
-from raftkv.config.validation import judge
+from raftkv.config.validation import check_value
 
 
 @pytest.mark.parametrize(
@@ -43,18 +43,18 @@ def test_address_is_split(text: str, host: str, port: int) -> None:
     [
         ("localhost", "no port"),
         ("", "no port"),
-        (":7001", "no host name"),
-        ("localhost:", "outside 1..65535"),
-        ("localhost:0", "outside 1..65535"),
-        ("localhost:65536", "outside 1..65535"),
-        ("localhost:+1", "outside 1..65535"),
-        ("localhost:٧", "outside 1..65535"),
+        (":7001", "invalid host name"),
+        ("localhost:", "must be in 1..65535"),
+        ("localhost:0", "must be in 1..65535"),
+        ("localhost:65536", "must be in 1..65535"),
+        ("localhost:+1", "must be in 1..65535"),
+        ("localhost:٧", "must be in 1..65535"),
         ("::1:7001", "without brackets"),
         ("[::1:7001", "without brackets"),
-        ("[localhost]:7001", "no IPv6 address"),
-        ("a b:7001", "no host name"),
-        ("-a:7001", "no host name"),
-        ("a..:7001", "no host name"),
+        ("[localhost]:7001", "not an IPv6 address"),
+        ("a b:7001", "invalid host name"),
+        ("-a:7001", "invalid host name"),
+        ("a..:7001", "invalid host name"),
         ("redis://localhost:7001", "without brackets"),
     ],
 )
@@ -113,7 +113,7 @@ def test_every_section_of_the_config_can_be_set() -> None:
 )
 def test_default_lies_in_its_range(key: str) -> None:
     setting = SETTINGS[key]
-    assert judge(setting.kind, setting.default) == ""
+    assert check_value(setting.kind, setting.default) == ""
 
 
 @pytest.mark.parametrize("values_type", [Limits, TimingConfig])

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.config.loader import MISSING, SETTINGS
 from raftkv.config.schema import Address, Choice, FilePath, Name, Number, NumberPair
-from raftkv.config.validation import check_relations, find_warnings, judge
+from raftkv.config.validation import check_relations, check_value, find_warnings
 from raftkv.config.value_types import Exceptions
 from raftkv.types import Member, NodeId
 
@@ -24,42 +24,46 @@ CHOICE = Choice(("redirect", "proxy"), "M.")
         (NUMBER, 10, ""),
         (NUMBER, 4, "4 is out of range"),
         (NUMBER, 11, "11 is out of range"),
-        (NUMBER, True, "True is true or false, not a whole number"),
-        (NUMBER, 7.0, "7.0 is a fraction, not a whole number"),
-        (NUMBER, "7", "'7' is text, not a whole number"),
+        (NUMBER, True, "True is a boolean, not an integer"),
+        (NUMBER, 7.0, "7.0 is a float, not an integer"),
+        (NUMBER, "7", "'7' is a string, not an integer"),
         (PAIR, [5, 10], ""),
         (PAIR, (5, 10), ""),
         (PAIR, [5], "[5] is not a pair of numbers"),
         (PAIR, 5, "5 is not a pair of numbers"),
         (PAIR, [5, 11], "11 is out of range"),
-        (PAIR, [10, 5], "[10, 5] is not in rising order"),
-        (PAIR, [5, 5], "[5, 5] is not in rising order"),
+        (PAIR, [10, 5], "[10, 5] is not in ascending order"),
+        (PAIR, [5, 5], "[5, 5] is not in ascending order"),
         (CHOICE, "proxy", ""),
-        (CHOICE, "redirct", "'redirct' is not one of them; did you mean redirect?"),
-        (CHOICE, "zzz", "'zzz' is not one of them"),
-        (CHOICE, 1, "1 is a whole number, not text"),
+        (CHOICE, "redirct", "'redirct' is not a valid choice; did you mean redirect?"),
+        (CHOICE, "zzz", "'zzz' is not a valid choice"),
+        (CHOICE, 1, "1 is an integer, not a string"),
         (Address("M."), "localhost:7001", ""),
         (Address("M."), "localhost", "'localhost' has no port"),
         (Name("M."), "n1", ""),
-        (Name("M."), "n 1", "'n 1' is no name"),
-        (Name("M."), "n" * 64, f"{'n' * 64!r} is no name"),
+        (Name("M."), "n 1", "'n 1' is not a valid name"),
+        (Name("M."), "n" * 64, f"{'n' * 64!r} is not a valid name"),
         (FilePath("M."), "data", ""),
         (FilePath("M."), "", "is empty"),
         (FilePath("M.", may_be_empty=True), "", ""),
-        (FilePath("M."), "a\0b", "holds a zero byte"),
-        (FilePath("M."), {}, "{} is a table, not text"),
+        (FilePath("M."), "a\0b", "contains a NUL byte"),
+        (FilePath("M."), {}, "{} is a table, not a string"),
         (Exceptions("M."), "", ""),
         (Exceptions("M."), "a clients_max=1 buffer_bytes_max=2; b unlimited;", ""),
-        (Exceptions("M."), "a clients_max=1; a unlimited", "names 'a' twice"),
-        (Exceptions("M."), "a clients_max=x", f"has no number up to {1 << 50} in 'clients_max=x'"),
+        (Exceptions("M."), "a clients_max=1; a unlimited", "user 'a' is listed twice"),
+        (
+            Exceptions("M."),
+            "a clients_max=x",
+            f"the value in 'clients_max=x' must be an integer from 0 to {1 << 50}",
+        ),
     ],
 )
-def test_judge(kind: Any, value: object, problem: str) -> None:
-    assert judge(kind, value) == problem
+def test_check_value(kind: Any, value: object, problem: str) -> None:
+    assert check_value(kind, value) == problem
 
 
 def test_a_long_value_is_shortened_in_the_problem() -> None:
-    assert len(judge(NUMBER, "x" * 1000)) < 150
+    assert len(check_value(NUMBER, "x" * 1000)) < 150
 
 
 def members(*triples: tuple[str, str, str]) -> tuple[Member, ...]:
@@ -146,8 +150,8 @@ def test_relation(change: dict[str, Any], key: str, allowed: dict[str, Any]) -> 
 def test_a_relation_shows_all_its_values() -> None:
     (problem,) = check_relations(valid_values(timing__leader_wait_ms=4500))
     assert problem == (
-        "timing.leader_wait_ms: 4500 must be below timing.request_timeout_ms, of which it is a "
-        "part (timing.request_timeout_ms = 4000)"
+        "timing.leader_wait_ms: 4500 must be below timing.request_timeout_ms, which includes this "
+        "wait (timing.request_timeout_ms = 4000)"
     )
 
 

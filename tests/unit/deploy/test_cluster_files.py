@@ -196,7 +196,7 @@ def test_a_secret_that_cannot_be_made_is_a_problem_with_its_key(tmp_path: Path) 
     files = write_cluster(tmp_path, working_directory=tmp_path)
     override = [f"security.peer_secret_file={files.configs[0]}/peer.secret"]
     config = load_config(files.configs[0], overrides=override).config
-    with pytest.raises(ConfigError, match=r"^security\.peer_secret_file: .* cannot be made"):
+    with pytest.raises(ConfigError, match=r"^security\.peer_secret_file: .* cannot be created"):
         ensure_local_peer_secret(config)
 
 

@@ -85,7 +85,7 @@ def test_a_file_that_others_may_use_is_refused(path: str, mode: int) -> None:
     os.chmod(path, mode)
     assert f"run `chmod 600 {path}`" in refused(path)
     before = Path(path).read_bytes()
-    with pytest.raises(ConfigError, match="others may use it"):
+    with pytest.raises(ConfigError, match="too permissive"):
         add_data_key(path)
     assert Path(path).read_bytes() == before
 

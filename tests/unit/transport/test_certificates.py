@@ -83,7 +83,7 @@ BROKEN: dict[str, tuple[Callable[[Path], object], str]] = {
     ),
     "readable key": (
         lambda home: (home / "node1-key.pem").chmod(0o644),
-        r"tls\.key_file: .* has mode 0644, so others may use it; run `chmod 600 ",
+        r"tls\.key_file: .* has mode 0644, which is too permissive; run `chmod 600 ",
     ),
     "key of another": (
         lambda home: (home / "node1-key.pem").write_bytes((home / "node2-key.pem").read_bytes()),

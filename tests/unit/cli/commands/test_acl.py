@@ -29,7 +29,7 @@ def test_it_says_what_is_missing(run: Run, reset: tuple[str, ...], tmp_path: Pat
     assert (gone.exit_code, "No such file" in gone.stderr) == (2, True)
     password.write_text("\n")
     empty = run(*reset, "--password-file", str(password))
-    assert (empty.exit_code, "holds no password" in empty.stderr) == (2, True)
+    assert (empty.exit_code, "must contain a password" in empty.stderr) == (2, True)
     password.write_text("new\n")
     alone = run(*reset, "--password-file", str(password))
     assert (alone.exit_code, "the node has to run" in alone.stderr) == (1, True)

@@ -69,10 +69,10 @@ def test_the_same_command_renews_the_certificates_and_keeps_the_ca(
 @pytest.mark.parametrize(
     ("words", "problem"),
     [
-        (["--hosts", "a b"], "a b: is no name or address of a machine"),
-        (["--client", "../x"], "../x: is no name"),
-        (["--client", "ca"], "ca: is the name of another file"),
-        (["--cluster", ""], ": is no name"),
+        (["--hosts", "a b"], "a b: is not a valid host name or IP address"),
+        (["--client", "../x"], "../x: is not a valid name"),
+        (["--client", "ca"], "ca: is reserved for a CA or node certificate"),
+        (["--cluster", ""], ": is not a valid name"),
     ],
 )
 def test_bad_names_are_refused(run: Run, tmp_path: Path, words: list[str], problem: str) -> None:

@@ -410,7 +410,7 @@ class TestFirstPassword:
             Node(security=SecurityConfig(password_file=str(file)))
         file.chmod(0o600)
         file.write_text("\n")
-        with pytest.raises(ConfigError, match="holds no password"):
+        with pytest.raises(ConfigError, match="must contain a password"):
             Node(security=SecurityConfig(password_file=str(file)))
         with pytest.raises(ConfigError, match="cannot be read"):
             Node(security=SecurityConfig(password_file=f"{file}x"))

@@ -518,7 +518,7 @@ class TestRaft:
             ("RAFT MEMBER REMOVE", "ERR wrong number of arguments for 'raft|member' command"),
             ("RAFT MEMBER REMOVE n4 x", "ERR wrong number of arguments for 'raft|member' command"),
             ("RAFT MEMBER ADD n4 h4 h4:1", "ERR address has no port"),
-            ("RAFT MEMBER ADD n4 h4:1 h4:0", "ERR address has the port '0' outside 1..65535"),
+            ("RAFT MEMBER ADD n4 h4:1 h4:0", "ERR address has port '0', which must be in 1..65535"),
         ],
     )
     def test_a_member_change_with_wrong_words(self, line: str, error: str) -> None:
