@@ -100,6 +100,8 @@ def test_upgrade(earlier: str, tmp_path: Path, capsys: pytest.CaptureFixture[str
 
 @pytest.mark.long
 def test_wrong_clocks(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    # Real processes can stall, so this only shows that the clocks' error of 30 s does not reach
+    # the TTL. tests/sim/test_clocks.py checks the promised 0.5 % on a simulated clock.
     code = wrong_clocks.main(f"--dir {tmp_path} --duration 30 --seed 1 --allowed 5".split())
     assert_ok(code, capsys.readouterr().out)
 

@@ -1,4 +1,4 @@
-"""A lock lives as long as it was asked for, whoever leads and whatever the clocks show."""
+"""A TTL is accurate to 0.5 %, across leader changes and with wrong wall clocks."""
 
 from __future__ import annotations
 
@@ -7,13 +7,20 @@ from typing import Any
 import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode, SetFlag
+from raftkv.replica.clock import log_time
 from raftkv.replica.clock.time_keeper import TimeKeeper
+from tests.support.cases import first_short
 from tests.support.sim.cluster import Cluster
 from tests.support.sim.healthy_cluster import leader_of
 from tests.support.sim.node import SimSlot
 
 HOUR_MS = 3_600_000
 WRONG = [0, HOUR_MS, 0, -HOUR_MS, 0]
+# The accuracy that docs/concepts/guarantees.md promises.
+PROMISED = 0.005
+# Error of the measurement itself: the commits of two requests, and the interval between tries.
+RESOLUTION_MS = 50
+HEARTBEAT_MS = 50
 
 
 def lock(ttl_ms: int) -> tuple[Any, ...]:
@@ -68,13 +75,50 @@ def life_of_a_lock_ms(cluster: Cluster, ttl_ms: int, leaders: int) -> float:
         cluster.run(ttl_ms / (leaders + 2))
         change_leader(cluster, by_crash=number % 2 == 1)
     while ask(cluster, lock(ttl_ms)) is None:
-        cluster.run(100)
+        # Try again at once near the deadline, and seldom before.
+        cluster.run(max(0, taken_ms + 0.98 * ttl_ms - cluster.world.now_ms) / 2)
         assert cluster.world.now_ms - taken_ms < 3 * ttl_ms
     return cluster.world.now_ms - taken_ms
 
 
+def assert_accurate(cluster: Cluster, ttl_ms: int, leaders: int) -> None:
+    error_ms = life_of_a_lock_ms(cluster, ttl_ms, leaders) - ttl_ms
+    assert abs(error_ms) <= PROMISED * ttl_ms + RESOLUTION_MS
+
+
+def after_a_jump(jump_ms: int) -> Cluster:
+    """Return a cluster whose wall clocks have all jumped, so they steer log time at full rate."""
+    cluster = started([0, 0, 0])
+    ask(cluster, lock(1))
+    for node in cluster.nodes.values():
+        node.clock.wall_error_ms = jump_ms
+    cluster.run(1000)
+    return cluster
+
+
 def test_a_new_leader_changes_no_time_to_live() -> None:
-    assert life_of_a_lock_ms(started(WRONG), 20_000, 3) == pytest.approx(20_000, abs=500)
+    assert_accurate(started(WRONG), 20_000, 3)
+
+
+@pytest.mark.parametrize("jump_ms", first_short([HOUR_MS, -HOUR_MS]))
+def test_wall_clocks_change_a_ttl_by_at_most_half_a_percent(jump_ms: int) -> None:
+    assert_accurate(after_a_jump(jump_ms), 30_000, 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("jump_ms", [HOUR_MS, -HOUR_MS])
+def test_faster_steering_is_noticed(jump_ms: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_time, "SLEW_RATE", 2 * PROMISED)
+    with pytest.raises(AssertionError):
+        assert_accurate(after_a_jump(jump_ms), 30_000, 0)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_leader_changes_add_at_most_a_heartbeat_each_to_the_steering() -> None:
+    """A new leader knows log time from messages that were already old when they arrived."""
+    error_ms = life_of_a_lock_ms(after_a_jump(-HOUR_MS), 120_000, 10) - 120_000
+    assert 0 < error_ms <= PROMISED * 120_000 + 10 * HEARTBEAT_MS
 
 
 def test_a_node_that_was_refilled_does_not_take_old_stamps_for_the_present() -> None:
@@ -89,14 +133,14 @@ def test_a_node_that_was_refilled_does_not_take_old_stamps_for_the_present() -> 
     cluster.run(3000)
     while leader_of(cluster) is not node:
         change_leader(cluster, by_crash=False)
-    assert life_of_a_lock_ms(cluster, 20_000, 2) == pytest.approx(20_000, abs=500)
+    assert_accurate(cluster, 20_000, 2)
 
 
 @pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.parametrize("wrong", [WRONG, [-HOUR_MS, 0, 0, 0, HOUR_MS]])
 def test_two_wrong_clocks_of_five_and_ten_leaders_change_no_time_to_live(wrong: list[int]) -> None:
-    assert life_of_a_lock_ms(started(wrong), 600_000, 10) == pytest.approx(600_000, rel=0.01)
+    assert_accurate(started(wrong), 600_000, 10)
 
 
 def test_a_new_cluster_begins_at_the_median_of_all_clocks() -> None:
