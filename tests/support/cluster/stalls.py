@@ -1,19 +1,84 @@
-"""For tests on a machine where a process or a sync may stand still for a second."""
+"""Helpers for machines on which a process or a sync may stall for a second."""
 
 from __future__ import annotations
 
+import contextlib
 import itertools
+import os
 import re
+import threading
+import time
+from pathlib import Path
 
 from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.processes import Cluster, ClusterNode
 
 # A leader outlasts such a stall, and an election takes half as long as with `PATIENT`.
 STEADY = ("timing.election_timeout_ms=[1100, 1500]",)
+_SAMPLE_S = 0.02
+
+
+class StallMonitor:
+    """Measures the longest stall that the machine imposes on a cluster, as a context manager.
+
+    It watches three causes that the nodes cannot influence: this process wakes up late (the
+    whole machine paused), a thread of a node waits for a processor (Linux only), or a sync of a
+    small file beside the nodes' data is slow. Time that a node spends computing, sleeping or
+    stopped by a signal is not a stall of the machine.
+    """
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._stalls_s = [0.0]
+        self._stopping = threading.Event()
+        self._threads = [
+            threading.Thread(target=watch) for watch in (self._watch_scheduler, self._watch_disk)
+        ]
+
+    def __enter__(self) -> StallMonitor:
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopping.set()
+        for thread in self._threads:
+            thread.join()
+
+    @property
+    def longest_s(self) -> float:
+        return max(self._stalls_s)
+
+    def _watch_scheduler(self) -> None:
+        sampled_s, before = time.monotonic(), self._run_queue_waits_s()
+        stopping = False
+        while not stopping:
+            stopping = self._stopping.wait(_SAMPLE_S)
+            now_s, waits = time.monotonic(), self._run_queue_waits_s()
+            self._stalls_s.append(now_s - sampled_s - _SAMPLE_S)
+            self._stalls_s.extend(waits[one] - before[one] for one in waits.keys() & before.keys())
+            sampled_s, before = now_s, waits
+
+    def _run_queue_waits_s(self) -> dict[Path, float]:
+        """Return how long each thread of each node has waited for a processor in total."""
+        waits = {}
+        for node in self._cluster.nodes:
+            with contextlib.suppress(OSError):  # A thread has ended.
+                for path in Path(f"/proc/{node.pid}/task").glob("*/schedstat"):
+                    waits[path] = int(path.read_text().split()[1]) / 1e9
+        return waits
+
+    def _watch_disk(self) -> None:
+        with (self._cluster.directory / "sync-probe").open("wb", buffering=0) as probe:
+            while not self._stopping.wait(_SAMPLE_S):
+                started_s = time.monotonic()
+                probe.write(b".")
+                os.fsync(probe.fileno())
+                self._stalls_s.append(time.monotonic() - started_s)
 
 
 def set_all(cluster: Cluster, values: dict[str, bytes]) -> None:
-    """Write keys through whoever leads, also through an election that nobody planned."""
+    """Write keys through the current leader, retrying across an unplanned election."""
     writes = [("SET", key, value) for key, value in values.items()]
     assert ask_leader(cluster, writes) == [b"OK"] * len(writes)
 
@@ -29,12 +94,12 @@ def fill_cluster(
 
 
 def wait_for_log(node: ClusterNode, words: str) -> None:
-    """Wait until the newest process has logged these words: a thread writes them later."""
+    """Wait until the newest process has logged `words`; a thread writes the log with a delay."""
     node.cluster.wait_until(lambda: words in node.log_since_start(), f"{node.id} logs {words!r}")
 
 
 def is_linked(node: ClusterNode, other: ClusterNode) -> bool:
-    """Whether the last word of a node's log about its link to another is that it is up."""
+    """Whether the log of `node` last reported its link to `other` as up."""
     told = re.findall(rf"peer_link_(up|down) node={other.id}\b", node.log_since_start())
     return told[-1:] == ["up"]
 
