@@ -13,11 +13,12 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.migrate.jsonl import PART_ELEMENTS, encode_command
+from tests.support.cases import first_short
 from tests.support.cli.process import raftkv
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.programs import require_tool
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 MANY = PART_ELEMENTS * 3 + 7
 
@@ -84,6 +85,7 @@ def whole_streams(client: Client[bytes]) -> list[Any]:
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_streams_come_back_with_their_groups(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
@@ -123,7 +125,7 @@ def whole(client: Client[bytes]) -> dict[bytes, Any]:
     }
 
 
-@pytest.mark.parametrize("ending", ["jsonl", "resp"])
+@pytest.mark.parametrize("ending", first_short(["jsonl", "resp"]))
 def test_everything_comes_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
@@ -144,6 +146,7 @@ def test_everything_comes_back(
         assert whole(client) == before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_fields_keep_their_times_to_live(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
@@ -161,6 +164,7 @@ def test_fields_keep_their_times_to_live(
         assert [time > 50_000 for time in times] == [True, False, True]
 
 
+@pytest.mark.long
 def test_the_keys_of_all_databases_come_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path
 ) -> None:
@@ -179,6 +183,7 @@ def test_the_keys_of_all_databases_come_back(
         assert (client.get("k5"), third.get("k5")) == (b"0", b"3")
 
 
+@pytest.mark.long
 def test_redis_cli_takes_an_export(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
     redis_cli = require_tool("redis-cli")
     fill(client)
@@ -197,6 +202,7 @@ def test_redis_cli_takes_an_export(cluster: Cluster, client: Client[bytes], tmp_
     assert whole(client) == before
 
 
+@pytest.mark.long
 def test_existing_keys_can_be_kept(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
     nodes = ",".join(cluster.addresses)
     client.rpush("list", "old")
@@ -216,6 +222,7 @@ def test_existing_keys_can_be_kept(cluster: Cluster, client: Client[bytes], tmp_
     assert client.dbsize() == 3
 
 
+@pytest.mark.long
 def test_a_key_whose_time_is_over_is_not_brought_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path
 ) -> None:
@@ -230,6 +237,7 @@ def test_a_key_whose_time_is_over_is_not_brought_back(
     assert client.keys() == []
 
 
+@pytest.mark.long
 def test_a_pipe_of_commands(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
     file = tmp_path / "counts.resp"
     file.write_bytes(
@@ -240,6 +248,7 @@ def test_a_pipe_of_commands(cluster: Cluster, client: Client[bytes], tmp_path: P
     assert client.get("n") == b"2000"
 
 
+@pytest.mark.long
 def test_commands_take_effect_once_when_the_leader_is_killed(
     cluster: Cluster, client: Client[bytes], tmp_path: Path
 ) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cases import first_short
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.wire import ReplyError, Wire
 
@@ -66,8 +67,7 @@ def check_ended(cluster: Cluster, victim: ClusterNode) -> None:
     assert len(cluster.running) == 2
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("defect", ["local-clock", "swallowed-exception"])
+@pytest.mark.parametrize("defect", first_short(["swallowed-exception", "local-clock"]))
 def test_a_defect_of_one_process(tmp_path: Path, defect: str) -> None:
     with start(tmp_path, {"n2": defect}) as cluster:
         append(cluster)
