@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sim.planted.consensus import MUTANTS
-from tests.tools.sim.mutants import PAGE, first_finding
+from tests.tools.sim.mutants import PAGE, caught_by, first_finding, page
 from tests.tools.sim.short_hunt import finders, first_failure
 
 # Name and the seed that found it first.
@@ -76,14 +76,10 @@ def test_a_planted_bug_fails_a_short_test(name: str) -> None:
 
 
 def test_every_name_is_a_mutant() -> None:
-    assert set(QUICK) <= set(MUTANTS) == set(finders())
+    assert set(QUICK) <= set(MUTANTS) == set(finders()) == set(caught_by())
 
 
-def test_the_page_names_every_mutant_and_how_it_was_found() -> None:
-    rows = [line.split("|") for line in PAGE.read_text(encoding="utf-8").splitlines()]
-    found = {row[1].strip(): row for row in rows if len(row) == 6}
-    for name, mutant in MUTANTS.items():
-        _, _, rule, seeds, invariant, _ = found[name]
-        assert rule.strip() == mutant.rule
-        assert seeds.strip().isdigit()
-        assert invariant.strip()
+def test_the_page_is_up_to_date() -> None:
+    assert PAGE.read_text(encoding="utf-8") == page(), (
+        "run python -m tests.tools.sim.mutants --page"
+    )

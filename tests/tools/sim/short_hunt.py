@@ -51,7 +51,7 @@ def pytest_runtest_call() -> Generator[None, None, None]:
         return (yield)
     except _ARTEFACTS as error:
         raised_in = Path(pytest.ExceptionInfo.from_exception(error).traceback[-1].path)
-        if raised_in.name.startswith("planted"):
+        if raised_in.parent.name == "planted":
             pytest.skip(f"the mutant itself failed: {error!r}")
         raise
 
