@@ -1,14 +1,12 @@
-"""The one command that says whether the tree is in order.
+"""Runs the checks that every change must pass.
 
-    python tests/check.py            format, lint, imports, types, quick tests; reads only
-    python tests/check.py --static   the same without the tests
-    python tests/check.py --full     the same with every test but the benchmarks
-    python tests/check.py --fix      rewrites what ruff can rewrite, then stops
+    python tests/check.py            format, lint, imports, types and quick tests
+    python tests/check.py --static   the same without tests
+    python tests/check.py --full     the same with all tests, long ones too, except benchmarks
+    python tests/check.py --fix      apply ruff's fixes and formatting; no checks
 
-Owns the order and the choice of the tools, not their settings, which are in
-pyproject.toml. Standard library only: a fresh clone needs `pip install -e
-'.[dev]'` and nothing else. Runs every check even after one has failed, so that
-one run shows everything, and ends with 1 when any failed.
+Only `--fix` changes files. All checks run even if one fails; the exit code is 1 if any failed.
+The tools' settings are in pyproject.toml. This script uses only the standard library.
 """
 
 from __future__ import annotations
@@ -33,9 +31,9 @@ STATIC_CHECKS = {
     ],
     "types": [PYTHON, "-m", "mypy"],
 }
-QUICK_TESTS = {
-    "quick tests": [PYTHON, "-m", "pytest", "-q", "-m", "not slow and not chaos and not bench"],
-}
+# `-m` replaces the default selection in pyproject.toml, so it must exclude `long` again.
+QUICK = "not long and not slow and not chaos and not bench"
+QUICK_TESTS = {"quick tests": [PYTHON, "-m", "pytest", "-q", "-m", QUICK]}
 ALL_TESTS = {"tests": [PYTHON, "-m", "pytest", "-q", "-m", "not bench"]}
 REPAIRS = {
     "lint": [PYTHON, "-m", "ruff", "check", "--fix", "."],
@@ -59,12 +57,11 @@ def run(steps: dict[str, list[str]]) -> list[str]:
 
 
 def main() -> int:
-    """Choose the steps by the command line and run them."""
-    parser = argparse.ArgumentParser(description="Check the tree; changes nothing without --fix.")
+    parser = argparse.ArgumentParser(description="Run the checks. Only --fix changes files.")
     choice = parser.add_mutually_exclusive_group()
-    choice.add_argument("--fix", action="store_true", help="rewrite what ruff can rewrite")
+    choice.add_argument("--fix", action="store_true", help="apply ruff's fixes and formatting")
     choice.add_argument("--static", action="store_true", help="no tests")
-    choice.add_argument("--full", action="store_true", help="every test but the benchmarks")
+    choice.add_argument("--full", action="store_true", help="all tests except benchmarks")
     arguments = parser.parse_args()
     if arguments.fix:
         steps = REPAIRS
@@ -75,7 +72,7 @@ def main() -> int:
     else:
         steps = STATIC_CHECKS | QUICK_TESTS
     failed = run(steps)
-    print(f"failed: {', '.join(failed)}" if failed else "all is in order")
+    print(f"failed: {', '.join(failed)}" if failed else "all checks passed")
     return 1 if failed else 0
 
 

@@ -1,8 +1,7 @@
-"""Settings that every test shares.
+"""Settings and fixtures shared by all tests.
 
-Owns the hypothesis profiles (`HYPOTHESIS_PROFILE=dev|brief|ci|nightly`: 20, 100, 500
-and 20,000 examples), the option `--minutes`, which bounds a long run, and the fixtures
-that hand out foreign programs. Fakes and helpers live next to the tests that use them.
+Defines the Hypothesis profiles (`HYPOTHESIS_PROFILE=dev|brief|ci|nightly`: 20, 100, 500 and 20,000
+examples), the `--minutes` option, and the fixtures that locate external programs.
 """
 
 from __future__ import annotations
@@ -12,23 +11,24 @@ import math
 import os
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.programs import require_tool
 
-# A shell that starts the tests in the background has them ignore Ctrl-C, and every
-# process that they start would inherit that, also those whose answer to it is tested.
+# A shell makes background jobs ignore SIGINT. Child processes would inherit that, including
+# those whose handling of SIGINT is under test.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Or asyncio makes a loop when pytest-asyncio asks for the current one. Nobody closes it, and
-# the warning fails whichever test runs when it is collected.
+# Otherwise asyncio creates a loop when pytest-asyncio asks for the current one. It is never
+# closed, and its ResourceWarning fails whichever test runs when it is collected.
 asyncio.set_event_loop(None)
 
 LAST_START_S = pytest.StashKey[float]()
+OUT_OF_TIME = "not started within the --minutes limit"
 
 # The machine may be busy with other work, so a slow example says nothing.
 _COMMON = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
@@ -42,7 +42,7 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "dev"))
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--minutes", type=float, metavar="N",
-        help="begin no test later than N minutes after the start; skip and name those left",
+        help="start no test after N minutes; skip the remaining tests and report how many",
     )  # fmt: skip
 
 
@@ -53,7 +53,21 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if time.monotonic() > item.config.stash[LAST_START_S]:
-        pytest.skip(f"not begun within the {item.config.getoption('--minutes'):g} minutes given")
+        pytest.skip(OUT_OF_TIME)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> Generator[None]:
+    """Report how many tests ran out of time, just above pytest's closing line."""
+    yield
+    skipped = terminalreporter.stats.get("skipped", [])
+    if count := sum(OUT_OF_TIME in str(report.longrepr) for report in skipped):
+        minutes = terminalreporter.config.getoption("--minutes")
+        terminalreporter.write_line(
+            f"INCOMPLETE: {count} test(s) skipped for lack of time (--minutes {minutes:g})",
+            yellow=True,
+            bold=True,
+        )
 
 
 @pytest.fixture(scope="module")
