@@ -1,1 +1,1 @@
-"""What operators see of a node: logs, metrics, health and status over HTTP."""
+"""Observability: logs, metrics, health checks, status and the live page."""

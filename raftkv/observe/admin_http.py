@@ -1,19 +1,19 @@
-"""The admin port: health, metrics and status over HTTP.
+"""The admin port: health checks, metrics and status over HTTP.
 
-Owns the HTTP server and the judgement whether a node is ready. Reads what it
-shows through callables and changes nothing in the node. Invariants: an answer
-is judged at the moment of the request; the number of connections is bounded,
-and a new one takes the place of the oldest, so that idle ones cannot keep a
-health check out.
+This module owns the HTTP server and the readiness check. It reads the node through callables and
+changes nothing.
 
     /livez        200 while the process works at all
-    /readyz       200 while clients should be sent here, else 503 and the reasons
-    /metrics      text format of Prometheus
-    /api/status   JSON: everything a node says of itself, to those who may see it (`visitors`)
-    /api/client   a WebSocket that is a client of this node (`observe.console_socket`)
+    /readyz       200 while clients should be routed here, else 503 and the reasons
+    /metrics      Prometheus text format
+    /api/status   the node's status as JSON, for authorized users (`observe.login`)
+    /api/client   a client connection over a WebSocket (`observe.console_socket`)
     /             the live page for browsers (`observe.pages`), the list of paths for others
 
-Who calls: `node` starts and stops it; probes, Prometheus and people ask it.
+Invariants:
+* Every response reflects the state at the time of the request.
+* The number of connections is bounded. A new one evicts the oldest, so idle connections cannot
+  block a health check.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ from raftkv.seams import Observer
 from raftkv.transport.listener import Listener
 from raftkv.types import Status
 
-# Limit: connections at once.
+# Limit: concurrent connections.
 CONNECTIONS_MAX: Final = 128
-# Limit: every request is a line, a few headers and no body.
+# Limit: a request is one line and a few headers, with no body.
 _REQUEST_BODY_BYTES_MAX: Final = 1024
 _HEADER_BYTES_MAX: Final = 8190
 _KEEPALIVE_S: Final = 75.0
 _SHUTDOWN_S: Final = 0.5
-# A follower that is this far behind what it knows to be committed serves old data.
+# A follower that lags this far behind its known commit index serves stale data.
 READY_LAG_ENTRIES_MAX: Final = 10_000
 
-# Where aiohttp says what went wrong in a handler, and what was wrong with a request.
+# aiohttp logs handler exceptions and malformed requests here.
 _LOGGER: Final = logging.getLogger("aiohttp.server.admin")
 
 _PATHS: Final = ("/livez", "/readyz", "/metrics", "/api/status")
@@ -56,12 +56,12 @@ _PATHS: Final = ("/livez", "/readyz", "/metrics", "/api/status")
 def unready_reasons(
     status: Status, *, draining: bool, lag_entries_max: int = READY_LAG_ENTRIES_MAX
 ) -> list[str]:
-    """Return why clients should not be sent to a node; empty when it is ready.
+    """Return the reasons why a node is not ready for clients; empty if it is ready.
 
     Args:
-        status: Of the node, now.
-        draining: It is stopping.
-        lag_entries_max: Committed entries it may still have to apply.
+        status: The node's current status.
+        draining: The node is shutting down.
+        lag_entries_max: Maximum number of committed but unapplied entries.
     """
     reasons = []
     if draining:
@@ -83,7 +83,7 @@ def unready_reasons(
 
 
 def status_document(status: Status) -> dict[str, object]:
-    """Return a status as plain JSON types, with what follows from it."""
+    """Return a status as plain JSON types, with derived fields added."""
     document: dict[str, object] = dataclasses.asdict(status)
     leader = status.leader
     document["leader_client"] = leader.client if leader is not None else None
@@ -93,7 +93,7 @@ def status_document(status: Status) -> dict[str, object]:
 
 
 class AdminServer:
-    """HTTP server of one node; see the module."""
+    """The admin HTTP server of one node."""
 
     def __init__(
         self,
@@ -111,21 +111,21 @@ class AdminServer:
         channels: Channels | None = None,
         visitors: Visitors | None = None,
     ) -> None:
-        """Prepare; nothing is bound before `start`.
+        """Configure the server; nothing is bound until `start`.
 
         Args:
             address: `host:port` to bind.
-            version: Of the package.
-            status: As the replica gives it.
-            metrics: Text of one scrape, as `NodeMetrics.text`.
-            is_draining: Whether the node is stopping.
-            failure: Why the node cannot go on; empty while it can.
-            observer: Hears of failures of accept().
-            details: Further JSON for `/api/status`, under `details`.
-            listener: To be used instead of a new one; may be bound already.
-            pages: The live page; without it `/` is the list of paths for everybody.
-            channels: Of pages that act; without it none do.
-            visitors: Know who may see the status; without them everybody may.
+            version: The package version.
+            status: Returns the replica's status.
+            metrics: Returns the text of one scrape, like `NodeMetrics.text`.
+            is_draining: Returns whether the node is shutting down.
+            failure: Returns the node's fatal error; empty while it is healthy.
+            observer: Receives events for accept() failures and rejected requests.
+            details: Returns extra JSON for the `details` key of `/api/status`.
+            listener: A listener to use instead of a new one; it may already be bound.
+            pages: The live page; without it, `/` always returns the list of paths.
+            channels: Serves `/api/client`; without it, pages cannot send commands.
+            visitors: Authorizes access to the status; without it, the status is public.
         """
         self._version = version
         self._status = status
@@ -138,7 +138,7 @@ class AdminServer:
         self._visitors = visitors
         self._observer = observer
         application = web.Application(
-            client_max_size=_REQUEST_BODY_BYTES_MAX, middlewares=[self._answer]
+            client_max_size=_REQUEST_BODY_BYTES_MAX, middlewares=[self._handle_errors]
         )
         application.on_response_prepare.append(_name_server)
         application.router.add_get("/", self._handle_index)
@@ -168,10 +168,10 @@ class AdminServer:
         self._listener = listener
 
     async def start(self) -> None:
-        """Bind the address and answer.
+        """Bind the address and start serving.
 
         Raises:
-            OSError: The address is in use, or not one of this machine.
+            OSError: The address is in use or does not belong to this machine.
         """
         await self._runner.setup()
         try:
@@ -188,7 +188,7 @@ class AdminServer:
     def _make_protocol(self) -> asyncio.Protocol:
         server = self._runner.server
         assert server is not None
-        # Those that were closed stay in the list for another pass of the loop.
+        # Closed connections stay in the list for one more loop iteration.
         still_open = [one for one in server.connections if one.transport is not None]
         surplus = len(still_open) - CONNECTIONS_MAX + 1
         if surplus > 0:
@@ -202,12 +202,12 @@ class AdminServer:
     # ------------------------------------------------------------ handlers
 
     @web.middleware
-    async def _answer(
+    async def _handle_errors(
         self,
         request: web.Request,
         handler: Callable[[web.Request], Awaitable[web.StreamResponse]],
     ) -> web.StreamResponse:
-        """Give refusals the form of everything else, and say in the log who was turned away."""
+        """Convert HTTP errors to JSON, and log forbidden requests."""
         try:
             return await handler(request)
         except web.HTTPException as error:
@@ -271,7 +271,7 @@ class AdminServer:
 
 
 def _is_our_fault(record: logging.LogRecord) -> bool:
-    """Leave malformed requests out of the log: whoever sends them could fill it."""
+    """Filter malformed requests out of the log, which their sender could otherwise flood."""
     return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
 
 
@@ -279,7 +279,7 @@ _LOGGER.addFilter(_is_our_fault)
 
 
 async def _name_server(request: web.Request, response: web.StreamResponse) -> None:
-    """Keep versions of Python and aiohttp out of every answer."""
+    """Hide the Python and aiohttp versions from the `Server` header."""
     response.headers["Server"] = "raftkv"
 
 

@@ -1,17 +1,16 @@
-"""Pages that act: each of them is a client of the node, over a WebSocket.
+"""Lets the live page send commands: a client connection over a WebSocket (a *channel*).
 
-Owns who may open such a channel, and how many there are. What comes through is the protocol of
-Redis, and goes to a client connection like any other; so users, rights, limits and the audit trail
-are those of the client port, and nothing here knows a command.
+This module decides who may open a channel, and limits their number. A channel carries the Redis
+protocol to an ordinary client connection. Users, permissions, limits and the audit trail are
+therefore those of the client port, and nothing here interprets a command.
 
     /api/client   binary frames with the bytes of both directions
 
-Invariants: no foreign page gets a channel, nor does anybody who would need a certificate at the
-client port. While whoever connects may do everything, only this machine gets one: the port may be
-open to more people than the client port. A refusal that concerns the user of a page of this cluster
-reaches the page.
-
-Who calls: `observe.admin_http` adds the route. Tests: tests/unit/observe/test_console_socket.py.
+Invariants:
+* No foreign page gets a channel, nor does a user who would need a certificate on the client port.
+* While the cluster has no password, only the local machine gets a channel, because the admin port
+  may be exposed more widely than the client port.
+* A page of this cluster is told why its user was rejected.
 """
 
 from __future__ import annotations
@@ -27,53 +26,51 @@ from raftkv.observe.origin_check import is_acting_origin, is_from_browser, is_he
 from raftkv.observe.socket_transport import FRAME_BYTES_MAX, Parting, SocketTransport
 from raftkv.seams import Observer
 
-# Limit: channels at once. One whose client has not logged in makes room for another.
+# Limit: concurrent channels. An unauthenticated one is evicted to make room.
 CHANNELS_MAX: Final = 32
 _HANDSHAKE_S: Final = 1.0
-# What tells that the connection comes from a proxy, and the request from somewhere else.
-_OF_PROXIES: Final = frozenset(("forwarded", "via", "x-forwarded-for", "x-real-ip"))
+# Headers which show that a request came through a proxy.
+_PROXY_HEADERS: Final = frozenset(("forwarded", "via", "x-forwarded-for", "x-real-ip"))
 
-OPEN_CLUSTER: Final = (
-    "The cluster has no password, so a page may act only at localhost, on the node's own machine."
-)
-NO_CERTIFICATE: Final = "Clients of this cluster need a certificate, which a page cannot show."
-NO_PLACE: Final = f"{CHANNELS_MAX} pages act through this node already. Close some, or use another."
-MADE_ROOM: Final = "This page had not logged in, and another one needed its place."
-STOPPING: Final = "This node stops."
+OPEN_CLUSTER: Final = "The cluster has no password, so commands are accepted only from localhost."
+NO_CERTIFICATE: Final = "This cluster requires a client certificate, which a page cannot send."
+NO_PLACE: Final = f"The limit of {CHANNELS_MAX} pages is reached. Close some, or use another node."
+MADE_ROOM: Final = "This page had not logged in, and was disconnected to make room for another."
+STOPPING: Final = "This node is shutting down."
 
 
 class Entrance(Protocol):
-    """Lets pages in as clients; the server has the real one."""
+    """Accepts pages as clients; implemented by the server."""
 
     def connect(self) -> asyncio.Protocol:
-        """Return the protocol of one more client."""
+        """Return the protocol for a new client connection."""
         ...
 
     def is_stranger(self, client: asyncio.Protocol) -> bool:
-        """Whether a client has to log in before it may do anything."""
+        """Whether a client must log in before it can run commands."""
         ...
 
     def reason(self, client: asyncio.Protocol) -> str:
-        """Return why a client was cut off, in at most 123 bytes; empty if it was not."""
+        """Return why a client was disconnected, in at most 123 bytes; empty if it was not."""
         ...
 
     @property
     def is_open(self) -> bool:
-        """Whether everybody is somebody without a password."""
+        """Whether clients can run commands without a password."""
         ...
 
     @property
     def is_draining(self) -> bool:
-        """Whether the node is about to stop."""
+        """Whether the node is shutting down."""
         ...
 
     def needs_certificate(self, *, is_local: bool) -> bool:
-        """Whether a client would need one at every client port that it can reach."""
+        """Whether every client port that this client can reach requires a certificate."""
         ...
 
 
 class Channels:
-    """All channels of one node."""
+    """The open channels of one node."""
 
     def __init__(
         self,
@@ -83,42 +80,42 @@ class Channels:
         pages: Callable[[], Iterable[str]],
         observer: Observer,
     ) -> None:
-        """Prepare.
+        """Configure the endpoint.
 
         Args:
-            entrance: Lets clients in.
-            names: `host:port` of the members and of this node, by which browsers may come.
-            pages: `host:port` of pages that other nodes have served.
-            observer: Hears of refusals.
+            entrance: Creates the client connections.
+            names: Returns the `host:port` of this node and the members, accepted as `Host`.
+            pages: Returns the `host:port` of pages served by other nodes, accepted as `Origin`.
+            observer: Receives an event for each rejection.
         """
         self._entrance = entrance
         self._names = names
         self._pages = pages
         self._observer = observer
-        # In the order in which they came.
+        # In the order opened.
         self._open: dict[SocketTransport, asyncio.Protocol] = {}
 
     @property
     def count(self) -> int:
-        """How many there are."""
+        """Number of open channels."""
         return len(self._open)
 
     def keeps(self, below: asyncio.BaseTransport | None) -> bool:
-        """Whether a connection carries a client that has logged in: others may go first."""
+        """Whether a connection carries an authenticated client, which protects it from eviction."""
         return any(
             transport.below is below and not self._entrance.is_stranger(client)
             for transport, client in self._open.items()
         )
 
     def add_routes(self, application: web.Application) -> None:
-        """Add the path."""
+        """Register `/api/client`."""
         application.router.add_get("/api/client", self._handle)
         application.on_shutdown.append(self._close_all)
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
         self._check_page(request)
         socket = web.WebSocketResponse(
-            # The first size that is too much.
+            # aiohttp's limit is exclusive.
             compress=False, max_msg_size=FRAME_BYTES_MAX + 1, timeout=_HANDSHAKE_S
         )  # fmt: skip
         await socket.prepare(request)
@@ -149,7 +146,7 @@ class Channels:
             socket,
             below,
             client,
-            # Users may have changed since.
+            # Checked again for each frame, because the users may have changed.
             check=lambda: self._check_user(is_local=is_local),
             parting=lambda: self._parting(client),
         )
@@ -159,13 +156,13 @@ class Channels:
         finally:
             del self._open[transport]
 
-    # ------------------------------------------------------------------- who may
+    # ------------------------------------------------------------- authorization
 
     def _check_page(self, request: web.Request) -> None:
-        """Refuse foreign pages without a word that they could read.
+        """Reject a foreign page before the WebSocket handshake, so it cannot read the reason.
 
         Raises:
-            web.HTTPForbidden: It is one.
+            web.HTTPForbidden: The page does not belong to this cluster.
         """
         headers = request.headers
         host, origin = headers.get("Host", ""), headers.get("Origin")
@@ -175,16 +172,16 @@ class Channels:
             or not is_own_host(host, self._names())
             or not is_acting_origin(origin, host, self._pages(), is_secure=request.secure)
         ):
-            raise web.HTTPForbidden(reason="Only pages of this cluster may act through this node")
+            raise web.HTTPForbidden(reason="Only pages of this cluster may send commands")
 
     def _check_user(self, *, is_local: bool) -> None:
-        """Refuse who may not be a client here.
+        """Check that the page's user may open a client connection.
 
         Args:
-            is_local: He is on the node's own machine.
+            is_local: The browser runs on the node's own machine.
 
         Raises:
-            Parting: With the reason.
+            Parting: The user may not; it carries the reason.
         """
         entrance = self._entrance
         if entrance.needs_certificate(is_local=is_local):
@@ -193,10 +190,10 @@ class Channels:
             raise Parting(WSCloseCode.POLICY_VIOLATION, OPEN_CLUSTER)
 
     async def _make_room(self) -> None:
-        """End the oldest channel whose client has not logged in, if there are too many.
+        """At the channel limit, close the oldest unauthenticated channel.
 
         Raises:
-            Parting: All have.
+            Parting: All channels are authenticated.
         """
         if len(self._open) < CHANNELS_MAX:
             return
@@ -206,10 +203,10 @@ class Channels:
                 return
         raise Parting(WSCloseCode.POLICY_VIOLATION, NO_PLACE)
 
-    # ------------------------------------------------------------------- the end
+    # ------------------------------------------------------------------- closing
 
     def _parting(self, client: asyncio.Protocol) -> Parting:
-        """Return what a page is told whose client connection was ended by the node."""
+        """Return the close code and reason for a connection that the node has ended."""
         if self._entrance.is_draining:
             return Parting(WSCloseCode.GOING_AWAY, STOPPING)
         reason = self._entrance.reason(client)
@@ -222,5 +219,5 @@ class Channels:
 
 
 def _is_by_proxy(request: web.Request) -> bool:
-    """Whether a request was handed on by somebody who says so."""
-    return not _OF_PROXIES.isdisjoint(map(str.lower, request.headers))
+    """Whether a request has a proxy header."""
+    return not _PROXY_HEADERS.isdisjoint(map(str.lower, request.headers))

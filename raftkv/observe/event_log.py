@@ -1,10 +1,10 @@
-"""The rare events of one node that are worth telling later, kept in memory.
+"""In-memory log of a node's notable events, for the live page.
 
-Owns which events are told and which of their fields: none that could hold a key, a
-value, a path or a secret. Invariants: bounded, each kind of event by itself, so that a
-flood of one never pushes out the elections; numbers grow by one and are never reused.
+Only the listed events and fields are kept: none that could contain a key, a value, a path or a
+secret. Each kind of event is bounded separately, so a flood of one kind never evicts the elections.
+Event numbers increase by one and are never reused.
 
-Who calls: `observe.logs` for each event, from any thread; `observe.peer_reports` reads.
+Events may be added from any thread.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ import msgspec
 
 from raftkv.transport.handshake import RefusalReason
 
-# Limits: events kept of each kind, and characters of one field.
+# Limits: events kept per kind, and characters per field.
 KIND_MAX: Final = 60
 _FIELD_CHARACTERS_MAX: Final = 300
 
-# Kind of the frames in which nodes tell each other of these; here, because this module is
-# loaded from the start, and the one that sends them with the admin port.
+# Frame kind for reports between nodes. It is defined here because this module is always loaded,
+# while `peer_reports` is loaded only with the admin port.
 PEER_OBSERVE: Final = 19
 
-# Event -> the fields that are told. What is not listed stays in the log.
-TOLD: Final[Mapping[str, tuple[str, ...]]] = {
+# Event -> fields to keep. Anything else appears only in the process log.
+RECORDED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "admitted": (),
     "client_too_slow": (),
     "clients_limited": ("possible",),
@@ -63,18 +63,18 @@ TOLD: Final[Mapping[str, tuple[str, ...]]] = {
     "waiting_to_be_added": ("peer",),
     "wal_tail_dropped": (),
 }
-# Two nodes that dial each other at the same time settle it so, and nothing is wrong.
+# This is how two nodes resolve dialing each other at the same time; it is not an error.
 _ROUTINE: Final = frozenset((RefusalReason.WRONG_DIRECTION.text,))
 
 
 class Happening(msgspec.Struct, frozen=True):
-    """One event that is told.
+    """One recorded event.
 
     Attributes:
-        number: Of this process, from 1.
-        at_ms: When, since the Unix epoch, by the clock of the node.
-        name: As in the log.
-        fields: As `TOLD` names them.
+        number: Sequence number within this process, from 1.
+        at_ms: Unix time in milliseconds, by the node's clock.
+        name: The event's name in the log.
+        fields: The fields listed in `RECORDED_FIELDS`.
     """
 
     number: int
@@ -84,32 +84,28 @@ class Happening(msgspec.Struct, frozen=True):
 
 
 class Journal:
-    """The last events of one node."""
+    """The most recent events of one node."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
-        """Start empty.
-
-        Args:
-            wall_ms: Milliseconds since the Unix epoch.
-        """
+        """Create an empty log; `wall_ms` returns Unix time in milliseconds."""
         self._wall_ms = wall_ms
         self._kinds: dict[str, deque[Happening]] = {}
         self._lock = threading.Lock()
         self._last_number = 0
 
     def note(self, name: str, fields: Mapping[str, object]) -> None:
-        """Keep an event if it is one that is told."""
-        told = TOLD.get(name)
-        if told is None or fields.get("reason") in _ROUTINE:
+        """Record an event if it is listed in `RECORDED_FIELDS`."""
+        names = RECORDED_FIELDS.get(name)
+        if names is None or fields.get("reason") in _ROUTINE:
             return
-        kept = {field: _plain(fields[field]) for field in told if field in fields}
+        kept = {field: _plain(fields[field]) for field in names if field in fields}
         with self._lock:
             self._last_number += 1
-            happening = Happening(self._last_number, self._wall_ms(), name, kept)
-            self._kinds.setdefault(name, deque(maxlen=KIND_MAX)).append(happening)
+            event = Happening(self._last_number, self._wall_ms(), name, kept)
+            self._kinds.setdefault(name, deque(maxlen=KIND_MAX)).append(event)
 
     def after(self, number: int, count_max: int) -> list[Happening]:
-        """Return the oldest events above a number, in order."""
+        """Return up to `count_max` events after `number`, oldest first."""
         with self._lock:
             if number >= self._last_number:
                 return []

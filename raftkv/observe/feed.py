@@ -1,10 +1,9 @@
-"""What all open pages of a node show: the cluster as it is, and what changed since.
+"""The cluster view shown by a node's open pages, as snapshots and incremental updates.
 
-Owns the picture and its numbering. It is made once a beat for all pages together:
-`change` is what differs from the beat before, `snapshot` the whole of it. Invariants:
-whoever has beat N and gets the change N+1 has beat N+1; events are bounded and told once.
+The view is rebuilt once per beat (update interval) and shared by all pages. `change` is the
+difference from the previous beat, and `snapshot` is the whole view.
 
-Pure, but for its clocks. Who calls: `observe.pages`.
+Invariants: applying change N+1 to beat N gives beat N+1; events are bounded, and each is sent once.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ from raftkv.observe.peer_reports import Exchange, Peer
 from raftkv.observe.reports import NodeReport
 from raftkv.types import NodeId
 
-# Version of the messages to the page; a page of another one asks to be loaded again.
+# Version of the message format; a page that expects another version asks to be reloaded.
 FORMAT: Final = 1
-# Limit: events in the picture.
+# Limit: events in the view.
 EVENTS_MAX: Final = 1000
-# A node that is linked and has not answered for so long is called silent.
+# A linked node that has not responded for this long is shown as silent.
 SILENT_S: Final = 1.5
 
 _ENCODER = msgspec.json.Encoder()
@@ -33,7 +32,7 @@ _ENCODER = msgspec.json.Encoder()
 def changes_between(
     before: Mapping[str, dict[str, Any]], now: Mapping[str, dict[str, Any]]
 ) -> dict[str, dict[str, Any] | None]:
-    """Return what a page has to learn: the fields that differ of each node, None for who left."""
+    """Return the changed fields of each node, and None for each node that was removed."""
     changes: dict[str, dict[str, Any] | None] = {name: None for name in before if name not in now}
     for name, entry in now.items():
         known = before.get(name, {})
@@ -46,22 +45,22 @@ def changes_between(
 
 
 class Feed:
-    """The picture of the cluster that this node gives.
+    """This node's view of the cluster.
 
     Attributes:
-        beat: Number of the newest picture.
-        change: The message that leads there from the one before.
+        beat: Number of the latest view.
+        change: The message that updates the previous view to the latest.
     """
 
     def __init__(
         self, exchange: Exchange, *, wall_ms: Callable[[], int], monotonic_s: Callable[[], float]
     ) -> None:
-        """Begin with nothing.
+        """Create an empty view.
 
         Args:
-            exchange: Asks the other nodes.
-            wall_ms: Milliseconds since the Unix epoch.
-            monotonic_s: The clock of the exchange.
+            exchange: Requests reports from the other nodes.
+            wall_ms: Returns Unix time in milliseconds.
+            monotonic_s: The clock that `exchange` uses.
         """
         self.beat = 0
         self.change = b""
@@ -78,7 +77,7 @@ class Feed:
         exchange.on_events = self._take_events
 
     def ask(self, origins: Sequence[str]) -> None:
-        """Look at this node and ask the others."""
+        """Take this node's report, and request those of the other members."""
         own, events = self._exchange.own(self._process, self._last_event)
         self._own, self._process = own, own.started_ms
         if events:
@@ -88,11 +87,11 @@ class Feed:
         self._exchange.ask(others, origins)
 
     def is_waiting(self, patience_s: float) -> bool:
-        """Whether a node that was asked less than so long ago has still to answer."""
+        """Whether a request sent within the last `patience_s` seconds is still unanswered."""
         return self._exchange.is_waiting(patience_s)
 
     def advance(self) -> None:
-        """Make the next picture of what is known now."""
+        """Build the next view from the latest reports."""
         own = self._own
         if own is None:
             return
@@ -109,11 +108,11 @@ class Feed:
         self.change = self._message("change", changes, events)
 
     def snapshot(self) -> bytes:
-        """Return the newest picture as one message."""
+        """Return the whole latest view as one message."""
         return self._message("snapshot", self._nodes, list(self._events))
 
     def clear(self) -> None:
-        """Keep nothing: no page is open."""
+        """Drop all state; called when the last page closes."""
         self.beat = 0
         self._own = None
         self._nodes = {}
@@ -141,7 +140,7 @@ class Feed:
         return {**known, "known": report is not None, "heard_ms": 0, "round_trip_ms": None, **reach}
 
     def _peer_entry(self, name: str, peer: Peer, link: str) -> dict[str, Any]:
-        """Return what is known of another node, and how much that is worth."""
+        """Return a peer's last report, with its reachability and age."""
         now_s = self._monotonic_s()
         reach, heard_ms = "answers", 0
         if link != "up":
@@ -151,7 +150,7 @@ class Feed:
         elif peer.report is None:
             reach = "asked"
         if reach in ("down", "silent") and peer.report is not None:
-            # Computed once, so that a dead node causes no changes.
+            # Computed only once, so that an unreachable node causes no further updates.
             heard_ms = self._heard_ms.get(name) or (
                 self._wall_ms() - round((now_s - peer.heard_s) * 1000)
             )
@@ -166,12 +165,12 @@ class Feed:
 
     def _take_events(self, report: NodeReport, events: Sequence[Happening]) -> None:
         for event in events:
-            told = {
+            entry = {
                 "id": f"{report.id}/{report.started_ms}/{event.number}",
                 "node": report.id,
                 "at_ms": event.at_ms,
                 "name": event.name,
                 "fields": event.fields,
             }
-            self._events.append(told)
-            self._new_events.append(told)
+            self._events.append(entry)
+            self._new_events.append(entry)

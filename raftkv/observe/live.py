@@ -1,7 +1,6 @@
-"""Puts the live page of one node together: journal, exchange, feed and pages.
+"""Assembles a node's live page from the event log, peer reports, feed and page server.
 
-Owns nothing that changes but the size of the data directory, which a thread looks up.
-Who calls: `node`, with what it may be asked.
+Its only mutable state is the size of the data directory, which a thread measures.
 """
 
 from __future__ import annotations
@@ -25,23 +24,23 @@ from raftkv.replica.log.tail import LogTail
 from raftkv.seams import Observer
 from raftkv.types import Status
 
-# Entries of the log that a node shows.
+# Number of log entries that a node reports.
 TAIL_ENTRIES: Final = 20
-# How old the size of the directory may be.
+# Maximum age of the data directory's measured size.
 _DISK_S: Final = 5.0
 
 
 class NodeViews(NamedTuple):
-    """What a node lets be seen of it.
+    """The read-only accessors that the live page needs from a node.
 
     Attributes:
-        status: As the replica gives it.
-        log_tail: At most so many of its newest log entries.
-        links: `up` or why not, for each other member.
-        numbers: Counters and gauges by name.
-        is_draining: Whether it is stopping.
-        failure: Why it cannot go on; empty while it can.
-        timings: How long things take on it.
+        status: Returns the replica's status.
+        log_tail: Returns up to the given number of the newest log entries.
+        links: Returns, for each other member, `up` or the reason why the link is down.
+        numbers: Returns counters and gauges by name.
+        is_draining: Returns whether the node is shutting down.
+        failure: Returns the node's fatal error; empty while it is healthy.
+        timings: The latency histograms.
     """
 
     status: Callable[[], Status]
@@ -57,8 +56,8 @@ class Live:
     """The live page of one node.
 
     Attributes:
-        exchange: Takes the frames of other nodes.
-        pages: For the admin server.
+        exchange: Handles report frames from other nodes.
+        pages: The HTTP routes, for the admin server.
     """
 
     def __init__(
@@ -73,7 +72,7 @@ class Live:
         wall_ms: Callable[[], int],
         visitors: Visitors,
     ) -> None:
-        """Prepare; nothing is computed before somebody looks who may."""
+        """Connect the components; nothing is computed until an authorized user opens a page."""
         self._version = version
         self._views = views
         self._admin = config.listen.admin
@@ -97,14 +96,14 @@ class Live:
         self.exchange.served = self._served
 
     def names(self) -> list[str]:
-        """Return `host:port` by which browsers may come."""
+        """Return the `host:port` addresses whose hosts browsers may use."""
         members = self._views.status().configuration.members
         return [self._admin, *(one for member in members for one in (member.client, member.peer))]
 
     def _served(self) -> list[str]:
-        """Return under which addresses this node has certainly served pages that are open.
+        """Return the addresses of the open pages that this node has verifiably served.
 
-        One of loopback is somebody else's on another machine.
+        Loopback addresses are omitted if peers may be remote: there they name another machine.
         """
         status = self._views.status()
         own = status.configuration.member(status.node_id)
@@ -137,11 +136,11 @@ class Live:
 
 
 def page_address(admin: str, peer: str) -> str:
-    """Return `host:port` of the admin port for a browser elsewhere; empty where there is none.
+    """Return the admin port's `host:port` for a remote browser; empty if there is none.
 
     Args:
         admin: `listen.admin`.
-        peer: The address that the other members dial; empty for a node that is no member.
+        peer: The address that other members dial; empty if the node is not a member.
     """
     if is_wildcard(admin):
         if not peer:
@@ -149,17 +148,17 @@ def page_address(admin: str, peer: str) -> str:
         host = split_address(peer)[0]
         port = split_address(admin)[1]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    # On a machine of its own such a port can be reached from there only.
+    # In a cluster of several machines, a loopback port is not reachable from the others.
     if is_loopback(admin) and peer and not is_loopback(peer):
         return ""
     return admin
 
 
 class _DiskGauge:
-    """Size of a data directory and the space around it, looked up by a thread.
+    """Measures the size of a data directory and the free space of its file system.
 
-    Each time by a new one, which keeps nothing waiting where the disk does not answer: not
-    the loop, and not the end of the process.
+    Each measurement runs on a new daemon thread, so a hung disk blocks neither the event loop nor
+    process exit.
     """
 
     def __init__(self, directory: str) -> None:
@@ -167,23 +166,23 @@ class _DiskGauge:
         self.free_bytes = 0
         self._directory = directory
         self._due_s = 0.0
-        self._looking: threading.Thread | None = None
+        self._thread: threading.Thread | None = None
 
     def refresh(self) -> None:
-        """Look again if what is known is old; the answer is for the next one who asks."""
+        """Start a measurement if the last one is too old; later callers see the result."""
         now_s = time.monotonic()
-        if now_s < self._due_s or (self._looking is not None and self._looking.is_alive()):
+        if now_s < self._due_s or (self._thread is not None and self._thread.is_alive()):
             return
         self._due_s = now_s + _DISK_S
-        self._looking = threading.Thread(target=self._look, name="raftkv-disk-size", daemon=True)
-        self._looking.start()
+        self._thread = threading.Thread(target=self._measure, name="raftkv-disk-size", daemon=True)
+        self._thread.start()
 
-    def _look(self) -> None:
-        # What cannot be read keeps its last size; that the disk failed, others say.
+    def _measure(self) -> None:
+        # Keep the last values on error; disk failures are reported elsewhere.
         with contextlib.suppress(OSError):
-            around = os.statvfs(self._directory)
+            stats = os.statvfs(self._directory)
             self.used_bytes = sum(_sizes(self._directory))
-            self.free_bytes = around.f_bavail * around.f_frsize
+            self.free_bytes = stats.f_bavail * stats.f_frsize
 
 
 def _sizes(directory: str) -> Iterator[int]:

@@ -1,15 +1,13 @@
-"""How people log in who want to see the cluster: by HTTP's own way, or by the first frames.
+"""Logins on the admin port, by HTTP Basic authentication or in the first WebSocket frames.
 
-Owns both forms of a login, and what a refusal looks like in each. Whether somebody may look the
-server decides, by the users of the cluster; while it has no passwords, everybody may.
+This module implements both forms and their errors. The server decides by the cluster's ACL users
+who may view the status; while there are no passwords, anyone may.
 
     Authorization: Basic ...                  for `/api/status`
-    {"login": "needed"}                       from the node, before anything else of `/api/live`
-    {"user": "...", "password": "..."}        the answer of the page
+    {"login": "needed"}                       from the node, as the first frame of `/api/live`
+    {"user": "...", "password": "..."}        the page's response
     {"login": "refused", "reason": "..."}     from the node; the page may try again. With
-                                              `"passing": true` the login was not even checked
-
-Who calls: `observe.admin_http`, `observe.pages`. Tests: tests/unit/observe/test_login.py.
+                                              `"passing": true` the login could not be checked
 """
 
 from __future__ import annotations
@@ -24,76 +22,76 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from raftkv.errors import CommandError
 
-# Limit: wrong passwords of one page, before it has to connect again.
+# Limit: failed attempts per WebSocket connection.
 ATTEMPTS_MAX: Final = 5
 DEFAULT_USER: Final = "default"
 _CHALLENGE: Final = 'Basic realm="raftkv", charset="UTF-8"'
 _NEEDED: Final = json.dumps({"login": "needed"})
-NO_LOGIN: Final = "A user and a password are needed."
-TOO_OFTEN: Final = "Too many wrong passwords. Connect again."
-NOT_UNDERSTOOD: Final = 'Say who you are: {"user": "...", "password": "..."}'
+NO_LOGIN: Final = "A user name and password are required."
+TOO_OFTEN: Final = "Too many failed logins. Reconnect to try again."
+NOT_UNDERSTOOD: Final = 'The login message must be {"user": "...", "password": "..."}'
 
 
-class _Answer(NamedTuple):
-    """How one kind of refusal is told.
+class _Rejection(NamedTuple):
+    """How one kind of login failure is reported.
 
     Attributes:
-        failure: For HTTP.
-        reason: For people.
+        failure: The HTTP error class.
+        reason: The message for the user.
     """
 
     failure: type[web.HTTPError]
     reason: str
 
 
-_WRONG: Final = _Answer(web.HTTPUnauthorized, "Wrong user or password.")
-# By the first word of the server's error.
-_ANSWERS: Final = {
+_WRONG: Final = _Rejection(web.HTTPUnauthorized, "Wrong user or password.")
+# Keyed by the code of the server's error.
+_REJECTIONS: Final = {
     "WRONGPASS": _WRONG,
-    # The password was taken away while it was checked.
+    # The password was revoked during the check.
     "NOAUTH": _WRONG,
-    "NOPERM": _Answer(
-        web.HTTPForbidden, "This user may not see the cluster. It takes the right to RAFT STATUS."
+    "NOPERM": _Rejection(
+        web.HTTPForbidden, "This user may not see the cluster. It needs permission for RAFT STATUS."
     ),
-    "CLUSTERDOWN": _Answer(
-        web.HTTPServiceUnavailable, "This node hears of no leader, and takes no new logins."
+    "CLUSTERDOWN": _Rejection(
+        web.HTTPServiceUnavailable, "Logins are disabled: this node cannot reach a leader."
     ),
 }
 
 
 class Visit(Protocol):
-    """Somebody who looks."""
+    """One user's access to the admin port."""
 
     @property
     def may_see(self) -> bool:
-        """Whether he may still do so."""
+        """Whether the user may still view the cluster."""
         ...
 
 
 class Visitors(Protocol):
-    """Knows who may look; the server has the real one."""
+    """Authenticates admin port users; implemented by the server."""
 
     def without_login(self) -> Visit:
-        """Return the visit of somebody who has said nothing."""
+        """Return the access of a user who has not logged in."""
         ...
 
     async def log_in(self, name: str, password: str, *, client: str, path: str) -> Visit:
-        """Let somebody look who proves who he is.
+        """Authenticate a user, and check that they may view the cluster.
 
         Args:
-            name: Of the user.
-            password: His.
-            client: `host:port` from which he comes.
-            path: What he wants to see.
+            name: The user name.
+            password: Password for `name`.
+            client: The client's `host:port`.
+            path: The requested path.
 
         Raises:
-            CommandError: He may not.
+            CommandError: The login failed, or the user lacks permission.
         """
         ...
 
 
 class _Login(msgspec.Struct):
-    """What a page says."""
+    """The login frame that a page sends."""
 
     password: str
     user: str = DEFAULT_USER
@@ -103,12 +101,12 @@ _DECODER: Final = msgspec.json.Decoder(_Login)
 
 
 async def check_request(request: web.Request, visitors: Visitors) -> None:
-    """Let a request pass whose sender may see the cluster.
+    """Check that the sender of an HTTP request may view the cluster.
 
     Raises:
-        web.HTTPUnauthorized: He has to log in.
-        web.HTTPForbidden: His user may not.
-        web.HTTPServiceUnavailable: No login can be checked at present.
+        web.HTTPUnauthorized: Credentials are missing or wrong.
+        web.HTTPForbidden: The user lacks permission.
+        web.HTTPServiceUnavailable: Logins cannot be checked at the moment.
     """
     if visitors.without_login().may_see:
         return
@@ -118,7 +116,7 @@ async def check_request(request: web.Request, visitors: Visitors) -> None:
     try:
         await visitors.log_in(*login, client=_client(request), path=request.path)
     except CommandError as error:
-        failure, reason = _answer_to(error)
+        failure, reason = _rejection_for(error)
         headers = {"WWW-Authenticate": _CHALLENGE} if failure is web.HTTPUnauthorized else None
         raise failure(reason=reason, headers=headers) from None
 
@@ -126,7 +124,7 @@ async def check_request(request: web.Request, visitors: Visitors) -> None:
 async def let_in(
     request: web.Request, socket: web.WebSocketResponse, visitors: Visitors
 ) -> Visit | None:
-    """Let a page log in if it has to; return None if it did not."""
+    """Authenticate a page if a login is required; return None if that fails."""
     visit = visitors.without_login()
     if visit.may_see:
         return visit
@@ -146,12 +144,12 @@ async def let_in(
                 client=_client(request), path=request.path,
             )  # fmt: skip
         except CommandError as error:
-            answer = _answer_to(error)
-            told: dict[str, object] = {"login": "refused", "reason": answer.reason}
-            if answer.failure is web.HTTPServiceUnavailable:
-                # People need not type it again.
-                told["passing"] = True
-            await socket.send_str(json.dumps(told))
+            rejection = _rejection_for(error)
+            response: dict[str, object] = {"login": "refused", "reason": rejection.reason}
+            if rejection.failure is web.HTTPServiceUnavailable:
+                # A temporary failure: the user need not retype the password.
+                response["passing"] = True
+            await socket.send_str(json.dumps(response))
     await _end(socket, TOO_OFTEN)
     return None
 
@@ -160,13 +158,13 @@ async def _end(socket: web.WebSocketResponse, reason: str) -> None:
     await socket.close(code=WSCloseCode.POLICY_VIOLATION, message=reason.encode())
 
 
-def _answer_to(error: CommandError) -> _Answer:
+def _rejection_for(error: CommandError) -> _Rejection:
     code = error.message.partition(" ")[0]
-    return _ANSWERS.get(code) or _Answer(web.HTTPServiceUnavailable, error.message)
+    return _REJECTIONS.get(code) or _Rejection(web.HTTPServiceUnavailable, error.message)
 
 
 def _basic_login(header: str) -> tuple[str, str] | None:
-    """Return the name and the password in an `Authorization` header; None without any."""
+    """Return the name and password in an `Authorization` header; None if it has none."""
     scheme, _, packed = header.partition(" ")
     if scheme.lower() != "basic":
         return None
@@ -179,7 +177,7 @@ def _basic_login(header: str) -> tuple[str, str] | None:
 
 
 def _client(request: web.Request) -> str:
-    """Return `host:port` of whoever asks, IPv6 in brackets, as the client port names it."""
+    """Return the client's `host:port` as the client port formats it, with IPv6 in brackets."""
     name = None if request.transport is None else request.transport.get_extra_info("peername")
     if not isinstance(name, tuple) or len(name) < 2:
         return "?:0"

@@ -1,16 +1,13 @@
-"""One line a rare event, on standard error, for people or for machines.
+"""Structured event logging to standard error, as text or JSON.
 
-Owns the format of a line, the severity of each event and the rate at which one
-kind of event may write. Invariants: a line is one line whatever a field holds;
-no event is written more often than its budget, and what was left out is counted
-and said; an event is counted even when it is not written; nobody waits for a
-reader of standard error, except a line that announces the end of the node.
+`LogObserver` implements `seams.Observer`. Lower layers only name an event, from any thread; this
+module defines the line format, each event's severity, and its rate limit.
 
-`LogObserver` implements `seams.Observer`. Low layers name what happened; how
-serious it is, is judged here.
-
-Who calls: every layer through the seam, from the owning thread or a worker;
-`node` sets the handler up.
+Invariants:
+* An event is exactly one line, whatever its fields contain.
+* No event exceeds its rate limit; suppressed lines are counted and reported.
+* An event is counted even if it is not written.
+* Logging never waits for standard error, except for a line that announces a fatal error.
 """
 
 from __future__ import annotations
@@ -30,20 +27,20 @@ from typing import Final, TextIO
 from raftkv.observe.event_log import Journal
 
 LOGGER_NAME: Final = "raftkv"
-# Limit: an event may write this many lines at once, then one in each period.
+# Limit: each kind of event may write this many lines in a burst, then one per period.
 BURST_LINES: Final = 20
 REFILL_PERIOD_S: Final = 1.0
-# What strangers can cause, and what says nothing new when it is repeated: one line in so long.
-_RARELY_TOLD_S: Final[Mapping[str, float]] = {"tls_on_plain_port": 60.0}
-# Limit: characters of one field; an error text may quote what an attacker sent.
+# Events that outsiders can trigger and whose repeats add nothing: seconds between two lines.
+_SLOW_REFILL_S: Final[Mapping[str, float]] = {"tls_on_plain_port": 60.0}
+# Limit: characters per field; an error message may quote an attacker's input.
 FIELD_CHARACTERS_MAX: Final = 1000
 
-# Limit: lines that wait for a reader of standard error who has stopped reading.
+# Limit: lines queued while standard error is blocked.
 WAITING_LINES_MAX: Final = 10_000
-# How long the end of a process, or a line that announces it, waits for that reader.
+# Maximum wait for standard error at process exit or after a critical line.
 _FLUSH_S: Final = 0.5
 
-# What is not listed is `info`: routine, but worth a line.
+# Events that are not listed have the level `info`.
 EVENT_LEVELS: Final[Mapping[str, int]] = {
     "address_in_use": logging.CRITICAL,
     "admin_accept_failed": logging.ERROR,
@@ -102,27 +99,25 @@ class TextFormatter(logging.Formatter):
     """`2026-01-31T12:00:00.123Z WARNING peer_link_down node=n2 reason="connection lost"`."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the line of one record."""
-        words = [_timestamp(record), record.levelname, _one_line(record.getMessage())]
+        parts = [_timestamp(record), record.levelname, _one_line(record.getMessage())]
         fields: Mapping[str, object] = getattr(record, _FIELDS, {})
-        words += [f"{name}={_text(value)}" for name, value in fields.items()]
+        parts += [f"{name}={_text(value)}" for name, value in fields.items()]
         if record.exc_info:
-            words.append(f"exception={json.dumps(self.formatException(record.exc_info))}")
-        return " ".join(words)
+            parts.append(f"exception={json.dumps(self.formatException(record.exc_info))}")
+        return " ".join(parts)
 
 
 class JsonFormatter(logging.Formatter):
-    """The same as one JSON object: `time`, `level`, `event`, then the fields."""
+    """Formats an event as one JSON object: `time`, `level`, `event`, then the fields."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the line of one record."""
         line: dict[str, object] = {
             "time": _timestamp(record),
             "level": record.levelname.lower(),
             "event": record.getMessage(),
         }
         for name, value in getattr(record, _FIELDS, {}).items():
-            # A field may not pose as the time, level or name of the event.
+            # A field must not overwrite the event's time, level or name.
             line[f"field_{name}" if name in line else name] = _plain(value)
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
@@ -132,10 +127,10 @@ class JsonFormatter(logging.Formatter):
 def configure_logging(
     level: str, line_format: str, *, stream: TextIO | None = None
 ) -> logging.Logger:
-    """Send everything that this process logs to one stream, in one format.
+    """Send all logging of this process to one stream, in one format.
 
-    Lines of foreign libraries (asyncio, aiohttp) take the same way, from
-    `warning` up. Calling it again replaces what the last call set up.
+    This includes other libraries (asyncio, aiohttp), from `warning` up. A second call replaces the
+    earlier configuration.
 
     Args:
         level: `debug`, `info`, `warning` or `error`.
@@ -143,7 +138,7 @@ def configure_logging(
         stream: Standard error by default.
 
     Returns:
-        The logger to give to `LogObserver`.
+        The logger to pass to `LogObserver`.
     """
     root = logging.getLogger()
     for old in [handler for handler in root.handlers if isinstance(handler, _Handler)]:
@@ -159,10 +154,10 @@ def configure_logging(
 
 
 class LogObserver:
-    """Writes events to a logger, at a bounded rate, and counts them.
+    """Counts events and writes them to a logger, with a rate limit.
 
     Attributes:
-        counts: How often each event happened, written or not.
+        counts: Occurrences of each event, including those that were not written.
     """
 
     def __init__(
@@ -172,12 +167,12 @@ class LogObserver:
         monotonic_s: Callable[[], float] = time.monotonic,
         journal: Journal | None = None,
     ) -> None:
-        """Prepare.
+        """Create an observer.
 
         Args:
-            logger: As `configure_logging` returns it.
-            monotonic_s: Seconds on a clock that never goes back, for the rate.
-            journal: Keeps what is told later, whatever the log leaves out.
+            logger: The logger that `configure_logging` returned.
+            monotonic_s: Monotonic clock in seconds, for the rate limit.
+            journal: Records events for the live page, regardless of level and rate limit.
         """
         self.counts: dict[str, int] = {}
         self._logger = logger
@@ -188,7 +183,7 @@ class LogObserver:
         self._lock = threading.Lock()
 
     def event(self, name: str, /, **fields: object) -> None:
-        """Count one event and write its line if its budget allows."""
+        """Count an event, and write its line if the rate limit allows."""
         level = EVENT_LEVELS.get(name, logging.INFO)
         if self._journal is not None:
             self._journal.note(name, fields)
@@ -199,7 +194,7 @@ class LogObserver:
             budget = self._budgets.get(name)
             if budget is None:
                 budget = self._budgets[name] = _Budget(name, self._monotonic_s())
-            if not budget.take(self._monotonic_s()) and name not in _ALWAYS_TOLD:
+            if not budget.take(self._monotonic_s()) and name not in _NEVER_SUPPRESSED:
                 return
             left_out, budget.left_out = budget.left_out, 0
         if left_out:
@@ -207,8 +202,8 @@ class LogObserver:
         self._logger.log(level, "%s", name, extra={_FIELDS: fields})
 
 
-# Who did what: somebody could hide one line behind many others.
-_ALWAYS_TOLD: Final = frozenset(("audit",))
+# Audit lines are never suppressed: an attacker could otherwise hide one in a flood.
+_NEVER_SUPPRESSED: Final = frozenset(("audit",))
 
 
 class _Budget:
@@ -217,14 +212,14 @@ class _Budget:
     __slots__ = ("filled_at_s", "left_out", "period_s", "size", "tokens")
 
     def __init__(self, name: str, now_s: float) -> None:
-        self.period_s = _RARELY_TOLD_S.get(name, REFILL_PERIOD_S)
-        self.size = 1.0 if name in _RARELY_TOLD_S else float(BURST_LINES)
+        self.period_s = _SLOW_REFILL_S.get(name, REFILL_PERIOD_S)
+        self.size = 1.0 if name in _SLOW_REFILL_S else float(BURST_LINES)
         self.tokens = self.size
         self.filled_at_s = now_s
         self.left_out = 0
 
     def take(self, now_s: float) -> bool:
-        """Use one token, or count one line left out."""
+        """Take one token, or count one suppressed line."""
         earned = (now_s - self.filled_at_s) / self.period_s
         self.filled_at_s = now_s
         self.tokens = min(self.size, self.tokens + earned)
@@ -236,11 +231,10 @@ class _Budget:
 
 
 class _Handler(logging.Handler):
-    """Hands lines to a thread of its own that writes them.
+    """Passes lines to a dedicated writer thread.
 
-    Why not written at once: standard error may be a terminal that somebody
-    paused or a pipe that nobody reads, and a node must go on either way. Lines
-    above the bound are dropped and counted; a broken stream drops them all.
+    Standard error may be a paused terminal or an unread pipe, and the node must keep running either
+    way. Lines beyond the queue limit are dropped and counted; a broken stream drops all.
     """
 
     def __init__(self, stream: TextIO) -> None:
@@ -252,11 +246,11 @@ class _Handler(logging.Handler):
         self._writer.start()
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Queue one line; one that announces the end is waited for."""
+        """Queue one line; wait for a critical one to be written."""
         try:
             line = self.format(record)
         except (TypeError, ValueError) as error:
-            # A foreign library logged arguments that do not fit its own text.
+            # Another library logged arguments that do not match its format string.
             line = f"{_timestamp(record)} ERROR log_line_unreadable error={_text(error)}"
         try:
             self._lines.put_nowait(line)
@@ -266,7 +260,7 @@ class _Handler(logging.Handler):
             self.flush()
 
     def flush(self) -> None:
-        """Wait until everything queued is written, but not for ever."""
+        """Wait, with a timeout, until all queued lines are written."""
         if not self._writer.is_alive():
             return
         written = threading.Event()
@@ -292,15 +286,15 @@ class _Handler(logging.Handler):
             dropped_count, self._dropped_count = self._dropped_count, 0
             if dropped_count:
                 line = f"{line}\n{self.format(_dropped_record(dropped_count))}"
-            # OSError: nobody will read. ValueError: the stream is closed.
+            # OSError: the reader is gone. ValueError: the stream is closed.
             with contextlib.suppress(OSError, ValueError):
                 self._stream.write(f"{line}\n")
                 self._stream.flush()
 
 
 def _dropped_record(count: int) -> logging.LogRecord:
-    """Return the record that says how much was lost."""
-    fields = {"count": count, "reason": "nobody read standard error"}
+    """Return a record that reports the number of dropped lines."""
+    fields = {"count": count, "reason": "standard error was not being read"}
     return logging.makeLogRecord(
         {"msg": "log_lines_dropped", "levelname": "WARNING", _FIELDS: fields}
     )
@@ -312,7 +306,7 @@ def _timestamp(record: logging.LogRecord) -> str:
 
 
 def _plain(value: object) -> object:
-    """Return what JSON can hold, bounded."""
+    """Convert a value to a JSON type, truncating long strings."""
     if value is None or isinstance(value, bool | int):
         return value
     if isinstance(value, float) and math.isfinite(value):
@@ -324,7 +318,7 @@ def _plain(value: object) -> object:
 
 
 def _text(value: object) -> str:
-    """Return a value without white space, or quoted as JSON quotes it."""
+    """Format a value as a bare token if possible, otherwise as JSON."""
     plain = _plain(value)
     if isinstance(plain, str):
         simple = plain and plain.isascii() and plain.isprintable() and not set(plain) & set(' "=\\')

@@ -1,7 +1,4 @@
-"""How long work waits for the node's one thread, measured by a timer that notes how late it is.
-
-Who calls: node. Tests: tests/unit/observe/test_loop_lag.py.
-"""
+"""Measures event loop lag with a timer that records how late it fires."""
 
 from __future__ import annotations
 
@@ -14,23 +11,21 @@ INTERVAL_S: Final = 0.1
 
 
 class LoopLag:
-    """A timer on the running loop."""
+    """A periodic timer on the running loop."""
 
     def __init__(self, count: Callable[[float], None]) -> None:
-        """Prepare; `count` takes each delay in seconds."""
+        """Keep `count`, which is called with each delay in seconds."""
         self._count = count
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Set the timer."""
         due_s = time.perf_counter() + INTERVAL_S
-        self._timer = asyncio.get_running_loop().call_later(INTERVAL_S, self._ring, due_s)
+        self._timer = asyncio.get_running_loop().call_later(INTERVAL_S, self._on_timer, due_s)
 
     def stop(self) -> None:
-        """Measure no more."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _ring(self, due_s: float) -> None:
+    def _on_timer(self, due_s: float) -> None:
         self._count(max(0.0, time.perf_counter() - due_s))
         self.start()

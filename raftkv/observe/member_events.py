@@ -1,8 +1,4 @@
-"""What became of the members between two configurations, as events.
-
-Pure. Who calls: `node`, whenever the members change.
-Tests: tests/unit/observe/test_member_events.py.
-"""
+"""Derives membership events from two consecutive configurations."""
 
 from __future__ import annotations
 
@@ -12,9 +8,9 @@ from raftkv.types import Configuration
 
 
 def member_events(before: Configuration, after: Configuration) -> Iterator[tuple[str, str]]:
-    """Yield the name of each event and the member that it is about.
+    """Yield the event name and the member id of each change.
 
-    The founding of a cluster is none: its members are in the config file.
+    Founding a cluster yields no events: its members are in the config file.
     """
     if not before.cluster_id:
         return

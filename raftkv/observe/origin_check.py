@@ -1,13 +1,8 @@
-"""Who may read a node through a browser.
+"""`Host` and `Origin` checks, and the content security policy of the live page.
 
-Owns the rules about `Host`, `Origin` and what the page itself may load. A browser sends
-requests for every page that it shows, so a foreign page could read this node through it:
-over a WebSocket, which the same-origin policy does not cover, or under a name of its own
-that it lets point here. So a browser must have come by an address or a name that is the
-cluster's own, and from a page of the cluster.
-
-Pure. Who calls: `observe.pages`, `observe.admin_http`. Tests:
-tests/unit/observe/test_origin_check.py.
+A foreign web page could read this node through the user's browser: over a WebSocket, which the
+same-origin policy does not cover, or by DNS rebinding. A browser must therefore use an IP address
+or one of the cluster's own names, and its request must come from a page of the cluster.
 """
 
 from __future__ import annotations
@@ -17,8 +12,8 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-# For the page itself. It talks to the node that it came from and, when that one dies, to
-# any other, whose admin port may be in another network than its members' addresses.
+# The page connects to the node that served it and, if that one fails, to any other. Those admin
+# ports may be on another network than the member addresses.
 CONTENT_POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
     "connect-src 'self' ws: wss:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -33,10 +28,10 @@ def host_of(authority: str) -> str:
 
 
 def is_from_browser(headers: Iterable[str]) -> bool:
-    """Whether a request has a header that browsers send, and probes and Prometheus do not.
+    """Whether a request has a header that browsers send, but probes and Prometheus do not.
 
     Args:
-        headers: Names.
+        headers: The header names.
     """
     names = [name.lower() for name in headers]
     return any(
@@ -45,13 +40,13 @@ def is_from_browser(headers: Iterable[str]) -> bool:
 
 
 def is_own_host(authority: str, names: Iterable[str]) -> bool:
-    """Whether a request came by an address, by `localhost`, or by a name of the cluster.
+    """Whether a request's host is an IP address, `localhost`, or a name of the cluster.
 
-    Nobody else can let an address point here; a name, its owner can.
+    The owner of any other name could point it at this node, which is impossible with an address.
 
     Args:
         authority: The `Host` header.
-        names: Hosts that the cluster is known by.
+        names: The cluster's known hosts.
     """
     host = host_of(authority)
     if not host:
@@ -62,12 +57,12 @@ def is_own_host(authority: str, names: Iterable[str]) -> bool:
 
 
 def is_own_origin(origin: str | None, authority: str, others: Iterable[str]) -> bool:
-    """Whether a page that opens a WebSocket is one of this cluster.
+    """Whether a page that opens a WebSocket belongs to this cluster.
 
     Args:
-        origin: The `Origin` header; every browser sends one, other programs need none.
+        origin: The `Origin` header; browsers always send one, and other programs need not.
         authority: The `Host` header.
-        others: `host:port` under which pages are open at other nodes.
+        others: `host:port` of the pages that are open at other nodes.
     """
     if origin is None:
         return True
@@ -80,13 +75,13 @@ def is_own_origin(origin: str | None, authority: str, others: Iterable[str]) -> 
 def is_acting_origin(
     origin: str | None, authority: str, others: Iterable[str], *, is_secure: bool
 ) -> bool:
-    """Whether a page may act through this node; stricter than `is_own_origin`.
+    """Whether a page may send commands to this node; stricter than `is_own_origin`.
 
     Args:
         origin: The `Origin` header.
         authority: The `Host` header.
-        others: `host:port` of pages that other nodes have served, as `is_served_at` found.
-        is_secure: This port speaks TLS: a page that came without could be anybody's.
+        others: `host:port` of pages that other nodes have served, verified by `is_served_at`.
+        is_secure: This port uses TLS, so a page loaded without TLS is not trusted.
     """
     if origin is not None and is_secure and not origin.lower().startswith("https://"):
         return False
@@ -94,16 +89,16 @@ def is_acting_origin(
 
 
 def is_served_at(origin: str, local: object, names: Iterable[str]) -> bool:
-    """Whether a page that says it came from somewhere did come from this node.
+    """Whether a page's claimed origin is really this node.
 
-    Whoever writes the headers can name any address in both `Origin` and `Host`, and have his
-    page taken for one of the cluster by the other nodes. So the address must be the one that his
-    connection has reached.
+    An attacker who controls the headers can put any address in both `Origin` and `Host`, and the
+    other nodes would then trust pages from that address. The origin must therefore be the address
+    that the connection actually reached.
 
     Args:
         origin: `host:port` of the page.
-        local: This side of its connection, as sockets name it.
-        names: Hosts that the cluster is known by.
+        local: The connection's local socket address.
+        names: The cluster's known hosts.
     """
     if not isinstance(local, tuple) or len(local) < 2:
         return False
@@ -118,10 +113,10 @@ def is_served_at(origin: str, local: object, names: Iterable[str]) -> bool:
 
 
 def is_here(peer: str, authority: str) -> bool:
-    """Whether a request comes from this machine, by an address or name that can be no other's.
+    """Whether a request comes from this machine and names a loopback host.
 
     Args:
-        peer: Address of whoever asks.
+        peer: The client's IP address.
         authority: The `Host` header.
     """
     name = host_of(authority)
@@ -129,7 +124,7 @@ def is_here(peer: str, authority: str) -> bool:
 
 
 def is_loopback_host(address: str) -> bool:
-    """Whether an address can be reached from its own machine only; a name is none."""
+    """Whether `address` is a loopback IP address; False for any host name."""
     try:
         return ipaddress.ip_address(address).is_loopback
     except ValueError:

@@ -1,16 +1,18 @@
-"""The live page: its files, and one WebSocket for each that is open.
+"""Serves the live page: its static files, and one WebSocket per open page.
 
-Owns the open pages and the beat at which they get news. All of them share one picture
-(`observe.feed`), made and encoded once. Invariants: nothing is computed while no page is
-open; a page has at most one message on its way, and one that reads slowly gets a new
-snapshot when it is ready instead of all it has missed, so its memory is bounded; a page whose
-user may look no longer is closed with the next picture; nothing that a page sends changes anything.
+All pages share one view of the cluster (`observe.feed`), which is built and encoded once per beat
+(update interval).
 
     /             the page, for browsers
-    /page/...     its script and its style
+    /page/...     its scripts and styles
     /api/live     the WebSocket
 
-Who calls: `observe.admin_http` adds the routes. Tests: tests/unit/observe/test_pages.py.
+Invariants:
+* Nothing is computed while no page is open.
+* A page has at most one message in flight. A slow page gets a fresh snapshot instead of the updates
+  it missed, so its memory is bounded.
+* A page whose user loses permission is closed at the next beat.
+* Nothing that a page sends here changes any state.
 """
 
 from __future__ import annotations
@@ -29,18 +31,18 @@ from raftkv.observe.login import Visit, Visitors, let_in
 from raftkv.observe.origin_check import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
 from raftkv.observe.peer_reports import ORIGINS_MAX
 
-# How often the picture is made anew, and how long answers of the others are waited for.
+# Update interval, and how long each update waits for the other nodes' reports.
 BEAT_S: Final = 0.25
 _ANSWERS_S: Final = 0.1
 _ANSWERS_STEP_S: Final = 0.005
-# A page that takes nothing for so long is closed; a browser asleep connects again.
+# A page that reads nothing for this long is closed; a suspended browser reconnects.
 SEND_S_MAX: Final = 20.0
-# Limit: a page says who looks at it, at most; a frame as large as this ends the connection.
+# Limit: a page sends only its login; a frame of this size closes the connection.
 _MESSAGE_BYTES_MAX: Final = 8 * 1024
 RIGHTS_CHANGED: Final = "Your user or password has changed. Log in again."
 _PING_S: Final = 10.0
-# Longest wait for a page to take the reason why it is closed.
-_PARTING_S: Final = 1.0
+# Maximum wait for a page to read its close frame.
+_CLOSE_TIMEOUT_S: Final = 1.0
 _BUNDLE: Final = "bundle"
 _TYPES: Final = {
     ".html": "text/html",
@@ -51,38 +53,38 @@ _TYPES: Final = {
 
 
 class Picture(Protocol):
-    """What the pages show, as `observe.feed.Feed` makes it.
+    """The view that the pages show; implemented by `observe.feed.Feed`.
 
     Attributes:
-        beat: Number of the newest picture.
-        change: The message that leads there from the one before.
+        beat: Number of the latest view.
+        change: The message that updates the previous view to the latest.
     """
 
     beat: int
     change: bytes
 
     def ask(self, origins: Sequence[str]) -> None:
-        """Begin to find out how things are."""
+        """Start collecting reports."""
 
     def is_waiting(self, patience_s: float) -> bool:
-        """Whether somebody who was asked less than so long ago has still to answer."""
+        """Whether a request sent within the last `patience_s` seconds is still unanswered."""
 
     def advance(self) -> None:
-        """Make the next picture of what is known now."""
+        """Build the next view from the latest reports."""
 
     def snapshot(self) -> bytes:
-        """Return the newest picture as one message."""
+        """Return the whole latest view as one message."""
 
     def clear(self) -> None:
-        """Keep nothing: no page is open."""
+        """Drop all state; called when the last page closes."""
 
 
 class Bundle(NamedTuple):
-    """Which files make up a page.
+    """The files that make up a page.
 
     Attributes:
-        front: The one that browsers open.
-        parts: What it loads.
+        front: The HTML file that browsers open.
+        parts: The files that it loads.
     """
 
     front: str
@@ -93,7 +95,7 @@ NODE_PAGE: Final = Bundle("index.html", frozenset(("page.js", "page.css", "work.
 
 
 class _File(NamedTuple):
-    """One file of the page, as it is sent."""
+    """One static file, plain and gzipped."""
 
     content_type: str
     etag: str
@@ -105,10 +107,10 @@ class _Page:
     """One open page.
 
     Attributes:
-        origin: `host:port` under which the browser has it.
-        is_served: This node has certainly served it.
-        visit: Whoever looks at it; None where everybody may.
-        beat: Newest picture that was sent.
+        origin: The page's `host:port` in the browser.
+        is_served: This node has verifiably served the page.
+        visit: The viewing user's access; None if no authorization is configured.
+        beat: Number of the latest view sent.
     """
 
     __slots__ = ("beat", "is_served", "origin", "socket", "visit")
@@ -135,14 +137,14 @@ class LivePages:
         bundle: Bundle = NODE_PAGE,
         visitors: Visitors | None = None,
     ) -> None:
-        """Prepare.
+        """Configure the page server.
 
         Args:
-            feed: What the pages show.
-            names: `host:port` of the members and of this node, by which browsers may come.
-            origins: `host:port` of pages at other nodes, which may go on here.
-            bundle: The page; that of a node by default.
-            visitors: Know who may look; without them everybody may.
+            feed: The view to show.
+            names: Returns the `host:port` of this node and the members, accepted as `Host`.
+            origins: Returns the `host:port` of pages at other nodes, which may fail over here.
+            bundle: The page's files; by default those of the node page.
+            visitors: Authorizes viewers; without it, the page is public.
         """
         self._feed = feed
         self._names = names
@@ -151,30 +153,30 @@ class LivePages:
         self._is_steady = False
         self._visitors = visitors
         self._pages: set[_Page] = set()
-        # Of pages, and of those who have still to log in.
+        # Includes sockets that have not logged in yet.
         self._sockets: dict[web.WebSocketResponse, asyncio.Transport] = {}
-        self._news = asyncio.Condition()
+        self._updated = asyncio.Condition()
         self._beating: asyncio.Task[None] | None = None
         self._files: dict[str, _File] = {}
 
     @property
     def count(self) -> int:
-        """How many pages are open."""
+        """Number of open pages."""
         return len(self._pages)
 
     @property
     def served(self) -> dict[str, None]:
-        """Under which addresses this node has certainly served open pages."""
+        """The addresses of the open pages that this node has verifiably served."""
         return dict.fromkeys(page.origin for page in self._pages if page.is_served)
 
     async def beat_always(self) -> None:
-        """Make pictures also while no page is open, until cancelled."""
+        """Keep updating the view, even with no page open, until cancelled."""
         self._is_steady = True
         self._beating = asyncio.current_task()
         await self._beat()
 
     def add_routes(self, application: web.Application) -> None:
-        """Add everything but `/`, which other programs ask, too."""
+        """Register all routes except `/`, which also serves non-browser clients."""
         application.router.add_get("/page/{name}", self._handle_file)
         application.router.add_get("/api/live", self._handle_socket)
         application.on_shutdown.append(self._close_all)
@@ -182,7 +184,7 @@ class LivePages:
     # ------------------------------------------------------------------- files
 
     async def index(self, request: web.Request) -> web.StreamResponse:
-        """Answer a browser that opens the page."""
+        """Serve the page's HTML."""
         self.check_host(request)
         response = await self._file(request, self._bundle.front)
         response.headers["Content-Security-Policy"] = CONTENT_POLICY
@@ -197,7 +199,7 @@ class LivePages:
     async def _file(self, request: web.Request, name: str) -> web.StreamResponse:
         file = self._files.get(name)
         if file is None:
-            # Packing takes ten milliseconds, which the clients of this node should not wait for.
+            # Compression takes about 10 ms, which must not block this node's clients.
             loop = asyncio.get_running_loop()
             try:
                 file = await loop.run_in_executor(None, _load, name)
@@ -222,15 +224,15 @@ class LivePages:
         )
 
     def check_host(self, request: web.Request) -> None:
-        """Refuse a browser that came by a name which is not the cluster's.
+        """Reject a browser that used a host name which is not the cluster's.
 
         Raises:
-            web.HTTPForbidden: It did.
+            web.HTTPForbidden: The name is unknown.
         """
         if not is_own_host(_host(request), self._names()):
             raise web.HTTPForbidden(
-                reason="This node does not know the name in the address. Open the page by the "
-                "IP address of the node, or by the name that the cluster's members have."
+                reason="Unknown host name. Open the page at the node's IP address, or at a host "
+                "name from the cluster's member addresses."
             )
 
     # ------------------------------------------------------------------ sockets
@@ -239,7 +241,7 @@ class LivePages:
         self.check_host(request)
         origin = request.headers.get("Origin")
         if not is_own_origin(origin, _host(request), self._origins()):
-            raise web.HTTPForbidden(reason="Only pages of this cluster may read this")
+            raise web.HTTPForbidden(reason="Only pages of this cluster may read the live feed")
         socket = web.WebSocketResponse(
             heartbeat=_PING_S, compress=False, max_msg_size=_MESSAGE_BYTES_MAX
         )
@@ -253,16 +255,16 @@ class LivePages:
             if self._visitors is None or (visit := await let_in(request, socket, self._visitors)):
                 await self._serve(request, socket, visit)
         except ConnectionError:
-            pass  # A browser that leaves while something is sent is no event.
+            pass  # A browser that disconnects during a send is not an error.
         finally:
             del self._sockets[socket]
-            _cut_off(below)
+            _abort_if_unsent(below)
         return socket
 
     async def _serve(
         self, request: web.Request, socket: web.WebSocketResponse, visit: Visit | None
     ) -> None:
-        """Send pictures for as long as the page is open."""
+        """Send updates while the page is open."""
         origin = request.headers.get("Origin", "").lower().partition("://")[2]
         local = None if request.transport is None else request.transport.get_extra_info("sockname")
         is_served = is_served_at(origin, local, self._names())
@@ -274,7 +276,9 @@ class LivePages:
         try:
             async for message in socket:
                 if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
-                    await self._part(socket, WSCloseCode.POLICY_VIOLATION, "say nothing")
+                    await self._close_socket(
+                        socket, WSCloseCode.POLICY_VIOLATION, "unexpected message"
+                    )
         finally:
             self._pages.discard(page)
             writing.cancel()
@@ -283,34 +287,38 @@ class LivePages:
             self._stop_if_alone()
 
     async def _write(self, page: _Page) -> None:
-        """Send what is new whenever the page has taken what was sent before."""
+        """Send each new view once the page has read the previous message."""
         feed = self._feed
-        # A browser that leaves while something is sent is no event.
+        # A browser that disconnects during a send is not an error.
         with contextlib.suppress(ConnectionError, TimeoutError):
             while not page.socket.closed:
-                async with self._news:
-                    await self._news.wait_for(lambda: feed.beat > max(page.beat, 0))
+                async with self._updated:
+                    await self._updated.wait_for(lambda: feed.beat > max(page.beat, 0))
                 if page.visit is not None and not page.visit.may_see:
-                    await self._part(page.socket, WSCloseCode.POLICY_VIOLATION, RIGHTS_CHANGED)
+                    await self._close_socket(
+                        page.socket, WSCloseCode.POLICY_VIOLATION, RIGHTS_CHANGED
+                    )
                     return
                 follows = page.beat == feed.beat - 1
                 message = feed.change if follows else feed.snapshot()
                 page.beat = feed.beat
                 async with asyncio.timeout(SEND_S_MAX):
                     await page.socket.send_str(message.decode())
-        await self._part(page.socket, WSCloseCode.TRY_AGAIN_LATER)
+        await self._close_socket(page.socket, WSCloseCode.TRY_AGAIN_LATER)
 
-    async def _part(self, socket: web.WebSocketResponse, code: int, reason: str = "") -> None:
-        """Close a page; cut off one that does not read."""
+    async def _close_socket(
+        self, socket: web.WebSocketResponse, code: int, reason: str = ""
+    ) -> None:
+        """Close a page's socket, and abort it if the page does not read."""
         below = self._sockets.get(socket)
         if below is None:
             return
-        asyncio.get_running_loop().call_later(_PARTING_S, _cut_off, below)
+        asyncio.get_running_loop().call_later(_CLOSE_TIMEOUT_S, _abort_if_unsent, below)
         with contextlib.suppress(ConnectionError):
             await socket.close(code=code, message=reason.encode())
 
     async def _beat(self) -> None:
-        """Make the next picture for as long as somebody looks."""
+        """Update the view periodically while a page is open."""
         loop = asyncio.get_running_loop()
         while self._pages or self._is_steady:
             next_s = loop.time() + BEAT_S
@@ -319,8 +327,8 @@ class LivePages:
             while self._feed.is_waiting(_ANSWERS_S):
                 await asyncio.sleep(_ANSWERS_STEP_S)
             self._feed.advance()
-            async with self._news:
-                self._news.notify_all()
+            async with self._updated:
+                self._updated.notify_all()
             await asyncio.sleep(max(0.0, next_s - loop.time()))
 
     def _stop_if_alone(self) -> None:
@@ -330,26 +338,29 @@ class LivePages:
             self._feed.clear()
 
     async def _close_all(self, _application: web.Application) -> None:
-        """Send the pages to another node: this one stops."""
+        """Close all pages at shutdown, so that they fail over to another node."""
         await asyncio.gather(
-            *(self._part(one, WSCloseCode.GOING_AWAY, "this node stops") for one in self._sockets),
+            *(
+                self._close_socket(one, WSCloseCode.GOING_AWAY, "shutting down")
+                for one in self._sockets
+            ),
             return_exceptions=True,
         )
 
 
-def _cut_off(below: asyncio.Transport) -> None:
-    """End a connection with unsent bytes: merely closed, it would stay until they are read."""
+def _abort_if_unsent(below: asyncio.Transport) -> None:
+    """Abort a connection with unsent bytes; a normal close would wait until they are read."""
     if below.get_write_buffer_size():
         below.abort()
 
 
 def _host(request: web.Request) -> str:
-    """Return the `Host` header; without one, `request.host` may look a name up and block."""
+    """Return the `Host` header; without one, `request.host` may block on a name lookup."""
     return request.headers.get("Host", "")
 
 
 def _load(name: str) -> _File:
-    """Read one file of the bundle. Called on a thread."""
+    """Read and compress one file of the bundle; runs on a worker thread."""
     plain = resources.files("raftkv.observe").joinpath(_BUNDLE, name).read_bytes()
     digest = hashlib.sha256(plain).hexdigest()[:20]
     content_type = _TYPES["." + name.rpartition(".")[2]]

@@ -1,14 +1,14 @@
-"""How the node that serves a live page learns of the others: it asks them over the peer links.
+"""Collects status reports from the other nodes over the peer links, for the live page.
 
-Owns the two messages, what the others said last, and how long they took. A node answers
-at once, with what it knows of itself; it keeps nothing of who asked but the addresses
-under which pages are open there, so that such a page may go on here when its node dies.
+This module owns the two messages, each peer's latest report, and the round-trip times. A node
+answers immediately with its own state. Of a request it keeps only the addresses of the sender's
+open pages, so that those pages can fail over to this node.
 
-Invariants: a node that nobody asks computes nothing; at most one question a peer is on
-its way, and none while the link is busy: the log comes first. Older nodes ignore frames
-of this kind.
+Invariants: a node that is not asked computes nothing. At most one request per peer is in flight,
+and none is sent while the link is busy, because the log has priority. Older nodes ignore this frame
+kind.
 
-Who calls: `node` with what arrives, `observe.feed` to ask. Only on the owning thread.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -25,27 +25,26 @@ from raftkv.observe.reports import NodeReport
 from raftkv.seams import Observer
 from raftkv.types import NodeId
 
-# Limit: events in one answer; the next question gets the rest.
+# Limit: events per response; the next request gets the rest.
 EVENTS_MAX: Final = 200
-# Limit: bytes that wait for a peer while it is still asked.
+# Limit: no request is sent to a peer while more than this is queued for it.
 _QUEUED_BYTES_MAX: Final = 64 * 1024
-# Limit: addresses of pages that are remembered, and told in a question.
+# Limit: page addresses remembered, and sent per request.
 ORIGINS_MAX: Final = 64
-# After so long a question is given up and the next one goes out: a link that was down for
-# a moment has lost it.
+# Timeout after which a request is sent again; a brief link failure may have lost it.
 PATIENCE_S: Final = 5.0
 _ROUND_TRIPS: Final = 9
 
 
 class Question(msgspec.Struct, tag="question", frozen=True):
-    """What a node that serves a page asks another one.
+    """A request for a node's report, from a node that serves a page.
 
     Attributes:
-        number: Comes back in the answer.
-        process: `started_ms` of the process whose events are known up to `after`.
-        after: Number of the last event that is known.
-        origins: `host:port` under which pages are open at the asking node.
-        pages: Those of them that this node has certainly served.
+        number: Echoed in the response.
+        process: `started_ms` of the process that `after` refers to.
+        after: Number of the last event that the sender already has.
+        origins: `host:port` of the pages that are open at the sender.
+        pages: Those origins that the sender has verifiably served.
     """
 
     number: int
@@ -56,7 +55,7 @@ class Question(msgspec.Struct, tag="question", frozen=True):
 
 
 class Answer(msgspec.Struct, tag="answer", frozen=True):
-    """What the other one says."""
+    """The response to a `Question`: the node's report and its new events."""
 
     number: int
     report: NodeReport
@@ -68,32 +67,32 @@ _DECODER: msgspec.json.Decoder[Question | Answer] = msgspec.json.Decoder(Questio
 
 
 class Links(Protocol):
-    """The peer links, as this module needs them."""
+    """The peer link interface that this module needs."""
 
     def send(self, node: NodeId, kind: int, body: bytes) -> None:
         """Queue one frame."""
         ...
 
     def flush(self) -> None:
-        """Send what is queued."""
+        """Send the queued frames."""
         ...
 
     def is_up(self, node: NodeId) -> bool:
-        """Whether a link carries frames."""
+        """Whether the link to a node is up."""
         ...
 
     def queued_bytes(self, node: NodeId) -> int:
-        """Bytes that wait for the operating system."""
+        """Return the number of bytes not yet handed to the operating system."""
         ...
 
 
 class Peer:
-    """What is known of one other node.
+    """The latest known state of one peer.
 
     Attributes:
-        report: Its last one; None before the first.
-        heard_s: When that came, on the clock of the exchange.
-        asked_s: When it was first asked without an answer since; None if nothing is open.
+        report: Its latest report; None before the first.
+        heard_s: Monotonic time at which that report arrived.
+        asked_s: Time of the oldest unanswered request; None if there is none.
     """
 
     def __init__(self) -> None:
@@ -107,13 +106,13 @@ class Peer:
 
     @property
     def round_trip_ms(self) -> float | None:
-        """Median of the last ones, in tenths; None before the first."""
+        """Median of the recent round trips, rounded to 0.1 ms; None before the first."""
         if not self._round_trips_s:
             return None
         return round(statistics.median(self._round_trips_s) * 1000, 1)
 
     def take(self, answer: Answer, now_s: float) -> list[Happening]:
-        """Keep an answer; return the events in it that are new."""
+        """Record a response, and return its new events."""
         self._round_trips_s.append(now_s - self.sent_s)
         if self.report is None or self.report.started_ms != answer.report.started_ms:
             self.last_event = 0
@@ -127,14 +126,14 @@ class Peer:
 
 
 class Exchange:
-    """Both sides of the questions between nodes.
+    """Sends and answers report requests.
 
     Attributes:
-        peers: What the others said, by node; empty while no page is open here.
+        peers: The state of each peer; empty while no page is open here.
         origins: `host:port` of pages that are or were open at other nodes.
-        pages: Those that other nodes have certainly served, which may act here.
-        served: Returns those that this node has.
-        on_events: Takes the new events of another node.
+        pages: Origins that other nodes have verifiably served; they may send commands here.
+        served: Returns the origins that this node has verifiably served.
+        on_events: Called with a peer's new events.
     """
 
     def __init__(
@@ -146,14 +145,14 @@ class Exchange:
         observer: Observer,
         monotonic_s: Callable[[], float],
     ) -> None:
-        """Prepare; says nothing by itself.
+        """Create the exchange; it sends no request until `ask` is called.
 
         Args:
-            links: To the other members.
-            report: What this node tells of itself.
-            journal: Its events.
-            observer: Hears of malformed frames.
-            monotonic_s: Seconds on a clock that never goes back.
+            links: The links to the other members.
+            report: Returns this node's report.
+            journal: This node's events.
+            observer: Receives an event for each malformed frame.
+            monotonic_s: Monotonic clock in seconds.
         """
         self.peers: dict[NodeId, Peer] = {}
         self.origins: dict[str, None] = {}
@@ -168,16 +167,16 @@ class Exchange:
         self._number = 0
 
     def own(self, process: int, after: int) -> tuple[NodeReport, list[Happening]]:
-        """Return what this node would answer to a question."""
+        """Return this node's report, and its events that the requester does not have."""
         report = self._report()
         known = after if process == report.started_ms else 0
         return report, self._journal.after(known, EVENTS_MAX)
 
     def ask(self, nodes: Iterable[NodeId], origins: Sequence[str]) -> None:
-        """Ask each of these nodes that is linked; forget all others."""
+        """Request a report from each linked node in `nodes`, and drop all other peers."""
         now_s = self._monotonic_s()
         wanted = list(nodes)
-        told, served = list(origins[:ORIGINS_MAX]), list(self.served())[:ORIGINS_MAX]
+        open_origins, served = list(origins[:ORIGINS_MAX]), list(self.served())[:ORIGINS_MAX]
         self.peers = {node: self.peers.get(node) or Peer() for node in wanted}
         for node, peer in self.peers.items():
             if not self._links.is_up(node):
@@ -190,23 +189,23 @@ class Exchange:
             peer.number, peer.sent_s = self._number, now_s
             peer.asked_s = now_s if peer.asked_s is None else peer.asked_s
             process = peer.report.started_ms if peer.report is not None else 0
-            question = Question(self._number, process, peer.last_event, told, served)
+            question = Question(self._number, process, peer.last_event, open_origins, served)
             self._links.send(node, PEER_OBSERVE, _ENCODER.encode(question))
         self._links.flush()
 
     def is_waiting(self, patience_s: float) -> bool:
-        """Whether a node that was asked less than so long ago has still to answer."""
+        """Whether a request sent within the last `patience_s` seconds is still unanswered."""
         since_s = self._monotonic_s() - patience_s
         return any(
             peer.asked_s is not None and peer.asked_s > since_s for peer in self.peers.values()
         )
 
     def forget(self) -> None:
-        """Keep nothing of the others: no page is open."""
+        """Drop all peer state; called when the last page closes."""
         self.peers = {}
 
     def received(self, node: NodeId, body: bytes) -> None:
-        """Take a frame of another member; a malformed one is reported and dropped."""
+        """Handle a peer's frame; a malformed one is logged and dropped."""
         try:
             message = _DECODER.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -229,7 +228,7 @@ class Exchange:
 
 
 def _remember(news: Sequence[str], known: dict[str, None]) -> None:
-    """Keep the newest addresses."""
+    """Add addresses to `known`, keeping only the most recent."""
     for origin in news[:ORIGINS_MAX]:
         known.pop(origin, None)
         known[origin] = None
@@ -238,4 +237,4 @@ def _remember(news: Sequence[str], known: dict[str, None]) -> None:
 
 
 def _ignore(_report: NodeReport, _events: Sequence[Happening]) -> None:
-    """Take events that nobody wants."""
+    """Discard events."""

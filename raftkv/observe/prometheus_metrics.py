@@ -1,14 +1,11 @@
-"""Numbers of one node in the text format of Prometheus.
+"""A node's metrics in the Prometheus text format.
 
-Owns the names and meanings of the metrics that come from `Status`, and how the
-plain integers of lower layers become samples. Nothing is counted here: a scrape
-reads what the layers count anyway, so a metric costs nothing between scrapes.
-The only module that imports prometheus_client.
+This module defines the metrics derived from `Status`, and converts the plain integers of lower
+layers to samples. Nothing is counted here: a scrape reads counters that the layers keep anyway, so
+metrics cost nothing between scrapes. It is the only module that imports prometheus_client.
 
-Naming: `raftkv_<group>_<name>`; a name that ends in `_total` only grows, every
-other is of this moment.
-
-Who calls: `observe.admin_http` for each scrape; `node` adds the groups.
+Metrics are named `raftkv_<group>_<name>`. A name that ends in `_total` is a counter; the others are
+gauges, except for the histograms.
 """
 
 from __future__ import annotations
@@ -30,25 +27,25 @@ from prometheus_client.registry import Collector
 from raftkv.observe.latencies import BOUNDS_MS, Timings
 from raftkv.types import Role, Status
 
-# Name -> meaning of the one histogram.
+# Histogram name -> help text.
 HISTOGRAMS: Final[Mapping[str, str]] = {
-    "raftkv_write_seconds": "Histogram: time from the proposal of a write to its answer, once "
-    "for each client who waited for the batch (leader only)",
-    "raftkv_read_seconds": "Histogram: time from the start of a round for linearizable reads to "
-    "their answer, once for each client who waited for it (leader only)",
-    "raftkv_commit_seconds": "Histogram: time from the proposal of a batch until a majority holds "
-    "it (leader only)",
+    "raftkv_write_seconds": "Histogram: time from proposing a write to its result, observed once "
+    "per client in the batch (leader only)",
+    "raftkv_read_seconds": "Histogram: time from the start of a linearizable read round to its "
+    "result, observed once per waiting client (leader only)",
+    "raftkv_commit_seconds": "Histogram: time from proposing a batch until it is committed "
+    "(leader only)",
     "raftkv_apply_seconds": "Histogram: time to apply the entries of one turn",
-    "raftkv_sync_seconds": "Histogram: time of one sync of the log",
-    "raftkv_loop_lag_seconds": "Histogram: how late the event loop calls a timer, ten times a "
-    "second; accurate to a millisecond",
+    "raftkv_sync_seconds": "Histogram: duration of one log sync to disk",
+    "raftkv_loop_lag_seconds": "Histogram: event loop delay, sampled ten times per second with "
+    "millisecond accuracy",
 }
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
-# Name -> (meaning, how to read it). Docs: docs/reference/metrics.md.
+# Name -> (help text, getter). Docs: docs/reference/metrics.md.
 STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
     "raftkv_admitted": (
-        "1 when this node counts as a member with its present disk",
+        "1 when the cluster has admitted this node's data directory, so that its votes count",
         lambda status: status.admitted,
     ),
     "raftkv_applied_index": ("Last log index applied", lambda status: status.applied_index),
@@ -57,83 +54,95 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
         lambda status: status.lag_entries,
     ),
     "raftkv_clock_error_seconds": (
-        "How far the wall clock is ahead of the cluster's time; negative behind",
+        "Offset of the wall clock from the cluster's time; positive when the wall clock is ahead",
         lambda status: status.clock_error_ms / 1000,
     ),
-    "raftkv_commit_index": ("Last log index known committed", lambda status: status.commit_index),
+    "raftkv_commit_index": (
+        "Last log index known to be committed",
+        lambda status: status.commit_index,
+    ),
     "raftkv_dataset_bytes": (
-        "What all keys and values count for",
+        "Accounted size of all keys and values",
         lambda status: status.dataset_bytes,
     ),
     "raftkv_dataset_bytes_max": (
-        "Limit of it, above which writes that may grow it are refused; 0 for none",
+        "Dataset size above which writes that may add data are rejected; 0 for no limit",
         lambda status: status.dataset_bytes_max,
     ),
-    "raftkv_disk_full": ("1 while no entries can be taken", lambda status: status.disk_full),
+    "raftkv_disk_full": (
+        "1 while a full disk prevents appending log entries",
+        lambda status: status.disk_full,
+    ),
     "raftkv_first_index": ("First log index still kept", lambda status: status.first_index),
     "raftkv_has_leader": ("1 when a leader is known", lambda status: status.leader_id is not None),
     "raftkv_history_bytes": (
-        "Keys and replaced values that the history holds, as its bound counts them",
+        "Accounted size of the keys and replaced values in the history",
         lambda status: status.history_bytes,
     ),
     "raftkv_history_events": (
-        "Changes that the history holds",
+        "Number of changes in the history",
         lambda status: status.history_events,
     ),
     "raftkv_history_oldest_revision": (
         "Oldest revision that can be read",
         lambda status: status.history_oldest_revision,
     ),
-    "raftkv_keys": ("Live keys", lambda status: status.keys),
+    "raftkv_keys": ("Number of keys", lambda status: status.keys),
     "raftkv_last_index": ("Last log index", lambda status: status.last_index),
-    "raftkv_leases": ("Leases", lambda status: status.leases),
+    "raftkv_leases": ("Number of leases", lambda status: status.leases),
     "raftkv_log_memory_bytes": (
-        "Memory that the newest part of the log takes",
+        "Memory used by the log entries held in memory",
         lambda status: status.log_memory_bytes,
     ),
     "raftkv_log_memory_entries": (
-        "Log entries in memory; older ones are on the disk only",
+        "Log entries in memory; older ones are only on disk",
         lambda status: status.log_memory_entries,
     ),
     "raftkv_log_time_seconds": (
-        "Replicated time that expiry is judged by, since the Unix epoch",
+        "Replicated clock used for key expiry, as Unix time",
         lambda status: status.log_time_ms / 1000,
     ),
-    "raftkv_members": ("Members", lambda status: len(status.configuration.members)),
-    "raftkv_quorum": ("Voters that decide", lambda status: status.quorum),
-    "raftkv_revision": ("Changes since the cluster was made", lambda status: status.revision),
+    "raftkv_members": (
+        "Number of cluster members",
+        lambda status: len(status.configuration.members),
+    ),
+    "raftkv_quorum": ("Number of voters needed for a quorum", lambda status: status.quorum),
+    "raftkv_revision": (
+        "Current revision: number of changes since the cluster was created",
+        lambda status: status.revision,
+    ),
     "raftkv_snapshot_index": ("Index of the newest snapshot", lambda status: status.snapshot_index),
     "raftkv_term": ("Current term", lambda status: status.term),
-    "raftkv_voters": ("Members that vote", lambda status: len(status.configuration.voters)),
+    "raftkv_voters": ("Number of voting members", lambda status: len(status.configuration.voters)),
 }
 
-# Name -> (meaning, label). One sample each peer, role, event or node.
+# Name -> (help text, labels). One sample per peer, role, event or node.
 LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_disk_missing_bytes": (
-        "What has to be freed in the data directory before the log can go on in a new file; "
-        "0 while there is space",
+        "Disk space that must be freed before the log can start a new segment; "
+        "0 when there is enough",
         ("path",),
     ),
-    "raftkv_events_total": ("Rare events, as named in the log", ("event",)),
-    "raftkv_info": ("Always 1; the labels say who this is", ("node", "cluster", "version")),
+    "raftkv_events_total": ("Number of log events, by name", ("event",)),
+    "raftkv_info": ("Always 1; the labels identify the node", ("node", "cluster", "version")),
     "raftkv_peer_connected": ("1 while a link to the peer is up", ("peer",)),
     "raftkv_peer_lag_entries": ("Entries the peer has not acknowledged (leader only)", ("peer",)),
     "raftkv_peer_match_index": ("Last index the peer acknowledged (leader only)", ("peer",)),
     "raftkv_peer_round_trip_seconds": (
-        "Time that the last ping to the peer took, queues on both sides included",
+        "Round-trip time of the last ping to the peer, including queueing on both sides",
         ("peer",),
     ),
-    "raftkv_role": ("1 for the role of this node", ("role",)),
+    "raftkv_role": ("1 for this node's current role, 0 for the others", ("role",)),
 }
 
 
 class MetricGroup(NamedTuple):
-    """Numbers of one layer.
+    """The metrics of one layer.
 
     Attributes:
-        name: Goes between `raftkv_` and the name of each number.
-        read: Returns the numbers; called once a scrape on the owning thread.
-        meanings: What each number is; a number without one is not shown.
+        name: Inserted between `raftkv_` and each metric's name.
+        read: Returns the values; called once per scrape on the state thread.
+        meanings: Help text by metric name; a metric without one is not exported.
     """
 
     name: str
@@ -154,15 +163,15 @@ class NodeMetrics:
         timings: Timings | None = None,
         round_trips: Callable[[], Mapping[str, float]] = dict,
     ) -> None:
-        """Prepare.
+        """Register the collectors.
 
         Args:
-            version: Of the package.
-            status: As the replica gives it.
-            events: Count of each event so far, as `LogObserver.counts`.
-            groups: Further numbers.
-            timings: The histograms.
-            round_trips: Seconds, by peer.
+            version: The package version.
+            status: Returns the replica's status.
+            events: Returns the count of each event, like `LogObserver.counts`.
+            groups: Additional metric groups.
+            timings: The latency histograms.
+            round_trips: Returns each peer's round-trip time in seconds.
         """
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(_NodeCollector(version, status, events, groups))
@@ -171,12 +180,12 @@ class NodeMetrics:
         GCCollector(registry=self._registry)
 
     def text(self) -> bytes:
-        """Return one scrape."""
+        """Return the body of one scrape."""
         return generate_latest(self._registry)
 
 
 class _NodeCollector(Collector):
-    """Turns plain numbers into samples, at a scrape and at no other time."""
+    """Converts the node's status and counters to samples at scrape time."""
 
     def __init__(
         self,
@@ -213,21 +222,20 @@ class _NodeCollector(Collector):
     def _event_family(self) -> CounterMetricFamily:
         meaning, labels = LABELLED_METRICS["raftkv_events_total"]
         family = CounterMetricFamily("raftkv_events", meaning, labels=labels)
-        # A copy: a worker may report the first event of its kind meanwhile.
+        # Copy the dict: a worker thread may add a new kind of event meanwhile.
         for name, count in sorted(dict(self._events()).items()):
             family.add_metric([name], float(count))
         return family
 
 
 class _TimeCollector(Collector):
-    """Shows how long things take."""
+    """Exports the latency histograms and peer round-trip times."""
 
     def __init__(self, timings: Timings, round_trips: Callable[[], Mapping[str, float]]) -> None:
         self._timings = timings
         self._round_trips = round_trips
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the histograms and the round trips. Called by the registry."""
         bounds = [*(f"{bound / 1000:g}" for bound in BOUNDS_MS), "+Inf"]
         for kind, latencies in vars(self._timings).items():
             name = f"raftkv_{kind}_seconds"

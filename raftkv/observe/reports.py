@@ -1,10 +1,7 @@
-"""What a node tells of itself to the live page and to the nodes that serve one.
+"""The status report that a node sends to the live page and to the nodes that serve one.
 
-Owns the fields and how they are read; nothing is kept. No report holds a key, a value
-or a secret. Fields may be added, with a default, and never change their meaning: nodes
-of several versions ask each other while a cluster is upgraded.
-
-Pure, but for the clock of the caller. Who calls: `observe.peer_reports`.
+A report never contains a key, a value or a secret. Fields may be added with a default, but never
+change their meaning, because nodes of different versions exchange reports during an upgrade.
 """
 
 from __future__ import annotations
@@ -17,17 +14,17 @@ from raftkv.observe.latencies import BOUNDS_MS
 from raftkv.replica.log.tail import LogTail
 from raftkv.types import Status
 
-# Silence of a peer is told from here on: below, it only says when the last message was.
+# Shorter silences are reported as 0: they only reflect the gap between messages.
 SILENCE_MS_MIN = 1000
 
 
 class PeerReport(msgspec.Struct, frozen=True):
-    """What a node knows of another one.
+    """A node's view of one peer.
 
     Attributes:
-        link: `up`, or why the last attempt to reach it failed.
-        match_index: Last index it acknowledged (leader only).
-        silent_ms: How long it has not answered the leader; 0 below a second.
+        link: `up`, or why the last connection attempt failed.
+        match_index: Last index that the peer acknowledged (leader only).
+        silent_ms: Time since the peer last responded to the leader; 0 if under a second.
     """
 
     id: str
@@ -37,7 +34,7 @@ class PeerReport(msgspec.Struct, frozen=True):
 
 
 class MemberReport(msgspec.Struct, frozen=True):
-    """One member, as a node's configuration names it."""
+    """One member of a node's configuration."""
 
     id: str
     client: str = ""
@@ -45,25 +42,25 @@ class MemberReport(msgspec.Struct, frozen=True):
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
-    """One node, now. Indexes, roles and sizes as in `raftkv.types.Status`.
+    """One node's current state. Indexes, roles and sizes are as in `raftkv.types.Status`.
 
     Attributes:
-        started_ms: When its process started, since the Unix epoch; names the process.
-        page: `host:port` of its admin port for a browser elsewhere.
-        draining: It is stopping.
-        failure: Why it cannot go on; empty while it can.
-        election_timeout_ms: Shortest silence of a leader after which this node stands.
-        disk_used_bytes: Of its data directory; 0 while unknown.
-        disk_free_bytes: What its file system could still take; 0 while unknown.
-        numbers: Counters and gauges of its clients and links, as in /metrics.
-        durable_index: Last index up to which its disk holds everything.
-        tail_index: Index of the first entry of `tail`.
-        tail: Its newest log entries, each with term, kind and bytes; never their contents.
-        write_bounds_ms: Bounds of `write_counts`, as in `observe.latencies`.
-        write_counts: Writes answered within each bound and above the one before, since
-            the start; the last number is of those above all.
-        read_counts: The same of linearizable reads.
-        sync_counts: The same of syncs.
+        started_ms: Process start as Unix time; also identifies the process.
+        page: `host:port` of the admin port, for a remote browser.
+        draining: The node is shutting down.
+        failure: The node's fatal error; empty while it is healthy.
+        election_timeout_ms: The node's minimum election timeout.
+        disk_used_bytes: Size of the data directory; 0 while unknown.
+        disk_free_bytes: Free space on its file system; 0 while unknown.
+        numbers: Client and peer link counters and gauges, as in /metrics.
+        durable_index: Index up to which the log is synced to disk.
+        tail_index: Index of the first entry in `tail`.
+        tail: Term, kind and size of the newest log entries; never their contents.
+        write_bounds_ms: Bucket bounds of the histograms, as in `observe.latencies`.
+        write_counts: Writes per latency bucket since startup, not cumulative; the last bucket holds
+            those above all bounds.
+        read_counts: The same for linearizable reads.
+        sync_counts: The same for log syncs.
     """
 
     id: str
@@ -103,7 +100,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
-    """What a report needs beside the status; the fields are those of `NodeReport`."""
+    """The `NodeReport` fields that do not come from the replica's status."""
 
     started_ms: int
     version: str
@@ -120,11 +117,11 @@ class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
     sync_counts: Sequence[int] = ()
 
 
-def node_report(status: Status, tail: LogTail, around: Surroundings) -> NodeReport:
-    """Return what a node tells of itself."""
+def node_report(status: Status, tail: LogTail, extras: Surroundings) -> NodeReport:
+    """Build a node's report."""
     known = {peer.id: peer for peer in status.peers}
     peers = []
-    for node_id, link in sorted(around.links.items()):
+    for node_id, link in sorted(extras.links.items()):
         peer = known.get(node_id)  # type: ignore[call-overload]  # NodeId is a str
         silent_ms = peer.silent_ms if peer is not None else 0
         peers.append(
@@ -137,9 +134,9 @@ def node_report(status: Status, tail: LogTail, around: Surroundings) -> NodeRepo
         )
     return NodeReport(
         id=status.node_id,
-        started_ms=around.started_ms,
-        version=around.version,
-        page=around.page,
+        started_ms=extras.started_ms,
+        version=extras.version,
+        page=extras.page,
         role=status.role.value,
         term=status.term,
         leader=status.leader_id or "",
@@ -153,24 +150,24 @@ def node_report(status: Status, tail: LogTail, around: Surroundings) -> NodeRepo
         dataset_bytes=status.dataset_bytes,
         dataset_bytes_max=status.dataset_bytes_max,
         disk_full=status.disk_full,
-        disk_used_bytes=around.disk_used_bytes,
-        disk_free_bytes=around.disk_free_bytes,
+        disk_used_bytes=extras.disk_used_bytes,
+        disk_free_bytes=extras.disk_free_bytes,
         admitted=status.admitted,
         waiting_for=list(status.waiting_for),
-        draining=around.draining,
-        failure=around.failure,
-        election_timeout_ms=around.election_timeout_ms,
+        draining=extras.draining,
+        failure=extras.failure,
+        election_timeout_ms=extras.election_timeout_ms,
         peers=peers,
         members=[
             MemberReport(id=member.id, client=member.client, voter=member.voter)
             for member in status.configuration.members
         ],
-        numbers=dict(around.numbers),
+        numbers=dict(extras.numbers),
         durable_index=tail.durable_index,
         tail_index=tail.first_index,
         tail=[(entry.term, entry.kind, entry.size) for entry in tail.entries],
         write_bounds_ms=list(BOUNDS_MS),
-        write_counts=list(around.write_counts),
-        read_counts=list(around.read_counts),
-        sync_counts=list(around.sync_counts),
+        write_counts=list(extras.write_counts),
+        read_counts=list(extras.read_counts),
+        sync_counts=list(extras.sync_counts),
     )

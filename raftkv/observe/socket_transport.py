@@ -1,12 +1,9 @@
-"""A WebSocket as the transport of a protocol, as if its bytes came over a socket of their own.
+"""Adapts a WebSocket to an asyncio transport.
 
-Binary frames carry a stream in both directions, cut anywhere. Flow control works as on a socket:
-while reading is paused, nothing more is taken from the browser than one frame and what the
-server holds before that; a browser that takes nothing makes the write buffer grow, and the protocol
-hears of it.
-
-Knows nothing of what the bytes mean. Who calls: `observe.console_socket`.
-Tests: tests/unit/observe/test_console_socket.py.
+Binary frames carry a byte stream in both directions, split at arbitrary points. Flow control works
+as on a socket. While reading is paused, at most one frame is consumed beyond what the HTTP server
+has buffered. If the browser stops reading, the write buffer grows and the protocol is told to pause
+writing.
 """
 
 from __future__ import annotations
@@ -18,34 +15,33 @@ from typing import Any, Final
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-# Limits: bytes of a frame from the browser, and of one to it.
+# Limits: size of a frame from the browser, and of one sent to it.
 FRAME_BYTES_MAX: Final = 1024 * 1024
 _SENT_BYTES_MAX: Final = 64 * 1024
 _HIGH_WATER_BYTES: Final = 64 * 1024
-# What a browser gets to answer that a connection ends.
-_PARTING_S: Final = 1.0
+# Time that a browser gets to acknowledge the close frame.
+_CLOSE_TIMEOUT_S: Final = 1.0
 
 
 class Parting(Exception):
-    """Ends a WebSocket.
+    """Raised to close a WebSocket.
 
     Attributes:
-        code: Of the last frame.
-        reason: In it, at most 123 bytes.
+        code: The close code.
+        reason: The close reason, at most 123 bytes.
     """
 
     def __init__(self, code: int, reason: str = "") -> None:
-        """Take what the browser is told."""
         super().__init__(reason)
         self.code = code
         self.reason = reason
 
 
 class SocketTransport(asyncio.Transport):
-    """One WebSocket that was accepted; `run` until it has ended.
+    """The transport for one accepted WebSocket; `run` drives it until it closes.
 
     Attributes:
-        below: What carries it.
+        below: The underlying transport.
     """
 
     def __init__(
@@ -57,14 +53,14 @@ class SocketTransport(asyncio.Transport):
         check: Callable[[], None],
         parting: Callable[[], Parting],
     ) -> None:
-        """Prepare.
+        """Wrap an accepted WebSocket.
 
         Args:
-            socket: Accepts frames of up to `FRAME_BYTES_MAX`.
-            below: What carries it; knows the addresses.
-            protocol: Gets the bytes.
-            check: Called before each frame is taken; raises `Parting` to end it all.
-            parting: Returns what the browser is told when the protocol ends the connection.
+            socket: Must accept frames of up to `FRAME_BYTES_MAX`.
+            below: The underlying transport, which provides the addresses.
+            protocol: Receives the bytes.
+            check: Called before each frame is delivered; raises `Parting` to close.
+            parting: Returns the close code and reason when the protocol ends the connection.
         """
         super().__init__()
         self._socket = socket
@@ -82,7 +78,7 @@ class SocketTransport(asyncio.Transport):
         self._aborting: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
-        """Carry bytes until one side ends the connection."""
+        """Transfer bytes until either side closes the connection."""
         self._protocol.connection_made(self)
         writing = asyncio.create_task(self._write())
         try:
@@ -117,25 +113,22 @@ class SocketTransport(asyncio.Transport):
                 return
             if message.data:
                 self._protocol.data_received(bytes(message.data))
-            # Frames that have come already are taken without a pause of the loop else.
+            # Yield to the event loop; receiving an already buffered frame would not.
             await asyncio.sleep(0)
 
     def is_reading(self) -> bool:
-        """Whether bytes are handed to the protocol."""
         return self._may_read.is_set()
 
     def pause_reading(self) -> None:
-        """Hand over no more."""
         self._may_read.clear()
 
     def resume_reading(self) -> None:
-        """Go on."""
         self._may_read.set()
 
     # ------------------------------------------------------------ to the browser
 
     async def _write(self) -> None:
-        # A browser that leaves while something is sent is no event.
+        # A browser that disconnects during a send is not an error.
         with contextlib.suppress(ConnectionError):
             while self._unsent or not self._is_closing:
                 if not self._unsent:
@@ -152,18 +145,18 @@ class SocketTransport(asyncio.Transport):
         await self.part(self._parting())
 
     async def part(self, parting: Parting) -> None:
-        """Tell the browser why this ends, and end it."""
+        """Close the WebSocket with the given code and reason."""
         self.close()
         self._unsent.clear()
         self._lose()
         try:
-            async with asyncio.timeout(_PARTING_S):
+            async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                 await self._socket.close(code=parting.code, message=parting.reason.encode())
         except (ConnectionError, TimeoutError):
             self.below.abort()
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Send bytes; they are copied."""
+        """Copy bytes into the write buffer."""
         if self._is_closing:
             return
         self._unsent += data
@@ -173,37 +166,34 @@ class SocketTransport(asyncio.Transport):
             self._protocol.pause_writing()
 
     def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
-        """Send several pieces."""
         self.write(b"".join(parts))
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Choose when the protocol is told that the browser takes nothing, and that it did."""
+        """Set the high and low water marks for write flow control."""
         self._high = _HIGH_WATER_BYTES if high is None else high
         self._low = self._high // 4 if low is None else low
 
     def get_write_buffer_limits(self) -> tuple[int, int]:
-        """Return both."""
         return self._low, self._high
 
     def get_write_buffer_size(self) -> int:
-        """Return how many bytes the operating system has not taken."""
+        """Return the number of bytes not yet handed to the operating system."""
         below = 0 if self.below.is_closing() else self.below.get_write_buffer_size()
         return len(self._unsent) + below
 
-    # ------------------------------------------------------------ the end
+    # ------------------------------------------------------------ closing
 
     def is_closing(self) -> bool:
-        """Whether nothing more is taken."""
         return self._is_closing
 
     def close(self) -> None:
-        """End once everything is written."""
+        """Close after the buffered data is written."""
         self._is_closing = True
         self._has_work.set()
         self._may_read.set()
 
     def abort(self) -> None:
-        """End without what was not sent, but with a word to a browser that still listens."""
+        """Discard the buffered data, but still try to send a close frame."""
         if self._aborting is None:
             self.close()
             self._unsent.clear()
@@ -215,5 +205,5 @@ class SocketTransport(asyncio.Transport):
             self._protocol.connection_lost(None)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return what is known of the socket below: addresses, and the socket itself."""
+        """Return information about the underlying socket."""
         return self.below.get_extra_info(name, default)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv.observe.event_log import KIND_MAX, TOLD, Journal
+from raftkv.observe.event_log import KIND_MAX, RECORDED_FIELDS, Journal
 from raftkv.transport.handshake import RefusalReason
 
 
@@ -40,7 +40,7 @@ def test_what_could_hold_a_key_a_path_or_an_address_is_not_told() -> None:
         journal.note(name, {"path": "x", "key": "x"})
     assert journal.after(0, 10) == []
     assert not {"path", "key", "value", "client", "address"} & {
-        field for fields in TOLD.values() for field in fields
+        field for fields in RECORDED_FIELDS.values() for field in fields
     }
 
 

@@ -41,6 +41,6 @@ def test_the_size_of_a_directory_comes_by_and_by(tmp_path: Path) -> None:
 def test_a_directory_that_is_gone_disturbs_nobody(tmp_path: Path) -> None:
     gauge = _DiskGauge(str(tmp_path / "nowhere"))
     gauge.refresh()
-    assert gauge._looking is not None
-    gauge._looking.join(10)
+    assert gauge._thread is not None
+    gauge._thread.join(10)
     assert (gauge.used_bytes, gauge.free_bytes) == (0, 0)

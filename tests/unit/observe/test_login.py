@@ -175,7 +175,7 @@ def test_a_node_without_a_leader_says_so_and_keeps_those_it_knows() -> None:
         while not node.service.logins._held:
             await asyncio.sleep(0.002)
         node.clock.ms += node.config.timing.leader_wait_ms
-        assert (await waiting).startswith("503 This node hears of no leader")
+        assert (await waiting).startswith("503 Logins are disabled")
         async with port.connect("/api/live") as socket:
             assert await hear(socket) == {"login": "needed"}
             await socket.send_json({"password": "pw"})
