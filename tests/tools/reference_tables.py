@@ -126,6 +126,16 @@ def metrics() -> str:
     return table(("name", "labels", "meaning"), sorted((f"`{row[0]}`", *row[1:]) for row in rows))
 
 
+def _operands(handler: object) -> str:
+    """Return the operands that a handler's docstring lists, as `Operands: a, b.` or `(a, b)`."""
+    text = inspect.getdoc(handler) or ""
+    if "No operands" in text:
+        return "none"
+    found = re.search(r"\A\((.*?)\)|Operands: (.*?)(?:(?<!\.)\.(?!\S)|\n\n|\Z)", text, re.DOTALL)
+    assert found, f"the docstring of {handler} must list its operands"
+    return found[1] or found[2] or "none"
+
+
 def opcodes() -> str:
     """List the layouts of the commands in the log, which are the docstrings of their handlers."""
     handlers: dict[Opcode, object] = {Opcode.WHOLE: chunked_commands.whole_with({})}
@@ -135,9 +145,7 @@ def opcodes() -> str:
     handlers[Opcode.ANSWER] = transactions._answer
     rows = []
     for opcode in sorted(Opcode):
-        layout = re.match(r"\((.*?)\)", summary(handlers[opcode]), re.DOTALL)
-        assert layout, f"the docstring of the handler of {opcode.name} must begin with its layout"
-        rows.append((opcode.value, opcode.name, layout[1]))
+        rows.append((opcode.value, opcode.name, _operands(handlers[opcode])))
     return table(("opcode", "name", "arguments"), rows)
 
 

@@ -209,7 +209,10 @@ def _next_id(stream: Stream, ms: int | None, number: int | None, now_ms: int) ->
 
 
 def xadd(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, the five fields of `_Options`, id, field/value pairs.
+    """Append an entry and trim the stream.
+
+    Operands: key, 0 for NOMKSTREAM or else 1, TrimKind, threshold, its sequence number, limit or 0,
+    id, field/value pairs.
 
     The id's sequence number, or both of its numbers, may be nil to have them generated.
     """
