@@ -219,7 +219,7 @@ def check_inside(spec: CommandSpec) -> None:
 
 
 # Stands for a request that cannot be carried out, where an error would be in the way.
-WRONG = CommandSpec(ROWS[0]._replace(name="WRONG", flags=(), logged=(), words=-1))
+WRONG = CommandSpec(ROWS[0]._replace(name="WRONG", flags=(), logged=(), arity=-1))
 
 
 class CommandTable:

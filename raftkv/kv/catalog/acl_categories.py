@@ -1,6 +1,6 @@
-"""The categories of commands in the rules of access, as Redis 7 has them.
+"""The ACL categories of commands, as in Redis 7.
 
-Pure. Most follow from a command's group and flags; the catalogue has the others.
+Most follow from a command's group and flags; the `access` label in `table` gives the exceptions.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from typing import Final
 
 from raftkv.kv.catalog.table import Row
 
-# By group; `kv` and `raft` are ours.
-_OF_GROUPS: Final = {
+# The category of each command group; `kv` and `raft` are specific to raftkv.
+_BY_GROUP: Final = {
     "string": "string",
     "bitmap": "bitmap",
     "hash": "hash",
@@ -29,7 +29,7 @@ _OF_GROUPS: Final = {
     "sessions": "kv",
     "raft": "raft",
 }
-_OF_FLAGS: Final = {
+_BY_FLAG: Final = {
     "write": ("write",),
     "readonly": ("read",),
     "admin": ("admin", "dangerous"),
@@ -40,13 +40,13 @@ _OF_FLAGS: Final = {
 
 @cache
 def categories_of(row: Row) -> frozenset[str]:
-    """Return the names of the categories that a command is in, without the `@`."""
+    """Return the names of a command's categories, without the `@`."""
     found = {"fast" if "fast" in row.flags else "slow"}
     if row.categories is not None:
         found.update(row.categories)
-    elif row.group in _OF_GROUPS and not row.is_container:
-        found.add(_OF_GROUPS[row.group])
+    elif row.group in _BY_GROUP and not row.is_container:
+        found.add(_BY_GROUP[row.group])
     for flag in row.flags:
         if flag != "readonly" or "scripting" not in found:
-            found.update(_OF_FLAGS.get(flag, ()))
+            found.update(_BY_FLAG.get(flag, ()))
     return frozenset(found)

@@ -1,12 +1,11 @@
-"""What the parsers of all families share: checks of arguments, and the commonest shapes.
+"""Argument validation and generic parsers shared by all command families.
 
-A parser takes a whole request, the name at position 0, whose number of words has been
-checked, and returns the command for the log or for a read. It runs once, on the node that was
-asked: relative times stay relative, and every node applies the same. Keys, values and texts
-follow Redis 7, down to the order in which errors are found.
+A parser takes a whole request, with the name at position 0 and the arity already checked, and
+returns the command to log or to read. It runs once, on the node that received the request. TTLs
+stay relative, so that every node applies the same command. Validation follows Redis 7, including
+the error texts and the order in which errors are detected.
 
-Pure but for the count that gives each random choice of a read another seed. Used by the
-families of this package; the server's table calls their parsers.
+The only state is the counter that seeds random reads such as SRANDMEMBER.
 """
 
 from __future__ import annotations
@@ -31,8 +30,8 @@ from raftkv.kv.catalog.databases import bare
 from raftkv.kv.catalog.opcodes import Command, Opcode
 
 Parser: TypeAlias = Callable[[list[bytes], Limits], Command]
-# Requests, positions of the first and behind the last to look at -> the commands of as
-# many as are like the first and in order; what ends them is for the `Parser`.
+# (requests, start, end, limits) -> the commands of the leading requests that have the same form as
+# the first and are valid. The request that stops it is left to the ordinary `Parser`.
 RunParser: TypeAlias = Callable[[list[list[bytes]], int, int, Limits], list[Command]]
 
 SYNTAX_ERROR: Final = "ERR syntax error"
@@ -50,11 +49,11 @@ COUNT_TOO_SMALL: Final = "ERR count should be greater than 0"
 NOT_A_TIMEOUT: Final = "ERR timeout is not a float or out of range"
 NEGATIVE_TIMEOUT: Final = "ERR timeout is negative"
 
-# Limit: elements that one command may choose at random with repetitions.
+# Limit: elements that one command may choose at random with repetition.
 CHOICES_MAX: Final = 1_000_000
 SCAN_COUNT_DEFAULT: Final = 10
 
-# What strtoul() reads as a whole.
+# The texts that strtoul() consumes completely.
 _CURSOR: Final = re.compile(rb"[+-]?[0-9]{1,20}|")
 _UINT64_LIMIT: Final = 2**64
 _EXPIRY_OPTIONS: Final = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
@@ -62,46 +61,30 @@ _seeds: Final = count(1)
 
 
 def next_seed() -> int:
-    """Return a seed that no read of this process had before."""
+    """Return a seed that no earlier read in this process has used."""
     return next(_seeds)
 
 
 def check_key(key: bytes, limits: Limits) -> None:
-    """Refuse a key that is too long.
-
-    Raises:
-        CommandError: It is.
-    """
+    """Raise `CommandError` if the key exceeds `limits.key_bytes_max`, not counting its prefix."""
     if len(key) > limits.key_bytes_max and len(bare(key)) > limits.key_bytes_max:
         raise CommandError(f"ERR key exceeds limits.key_bytes_max ({limits.key_bytes_max} bytes)")
 
 
 def check_value(value: bytes, limits: Limits) -> None:
-    """Refuse a value that is too long.
-
-    Raises:
-        CommandError: It is.
-    """
+    """Raise `CommandError` if the value exceeds `limits.value_bytes_max`."""
     if len(value) > limits.value_bytes_max:
         raise CommandError(STRING_TOO_LONG)
 
 
 def check_keys(keys: list[bytes], limits: Limits) -> None:
-    """Refuse keys one of which is too long.
-
-    Raises:
-        CommandError: It is.
-    """
+    """Raise `CommandError` if any of the keys is too long."""
     if keys:
         check_key(max(keys, key=len), limits)
 
 
 def integer_argument(text: bytes) -> int:
-    """Read a 64-bit integer.
-
-    Raises:
-        CommandError: It is not one.
-    """
+    """Parse a signed 64-bit integer, or raise `CommandError`."""
     number = parse_integer(text)
     if number is None:
         raise CommandError(NOT_AN_INTEGER)
@@ -109,11 +92,7 @@ def integer_argument(text: bytes) -> int:
 
 
 def not_negative(text: bytes, message: str) -> int:
-    """Read a number that must not be negative.
-
-    Raises:
-        CommandError: With `message`, also where it is no number.
-    """
+    """Parse a non-negative integer, or raise `CommandError` with `message`."""
     number = parse_integer(text)
     if number is None or not 0 <= number <= INT64_MAX:
         raise CommandError(message)
@@ -131,15 +110,14 @@ NO_EXPIRY: Final = Expiry(None, None)
 
 
 def expire_time_error(command_name: bytes) -> CommandError:
-    """Return the error for a time that is out of range."""
     return CommandError(f"ERR invalid expire time in '{command_name.decode()}' command")
 
 
 def positive_expiry(option: bytes, text: bytes, command_name: bytes) -> Expiry:
-    """Read the time behind EX, PX, EXAT or PXAT.
+    """Parse the value of EX, PX, EXAT or PXAT.
 
     Raises:
-        CommandError: Not an integer, not positive, or too large.
+        CommandError: The value is not an integer, not positive, or too large.
 
     Source: getExpireMillisecondsOrReply() of Redis 7.
     """
@@ -154,26 +132,26 @@ def positive_expiry(option: bytes, text: bytes, command_name: bytes) -> Expiry:
 
 
 def takes_expiry(option: bytes, present: bytes, arguments: list[bytes], position: int) -> bool:
-    """Whether an option is one of the four times, agrees with a former one and has a value."""
+    """Whether `option` is EX, PX, EXAT or PXAT, has a value, and agrees with `present`."""
     return option in _EXPIRY_OPTIONS and present in (b"", option) and position + 1 < len(arguments)
 
 
 def parse_timeout(text: bytes) -> int:
-    """Read a timeout in seconds, maybe with a fraction.
+    """Parse a timeout in seconds, which may have a fraction.
 
     Returns:
-        Milliseconds, rounded up; 0 for no end.
+        Milliseconds, rounded up; 0 means no timeout.
 
     Raises:
-        CommandError: It is no number, or negative. What does not fit 64 bits counts
-            as negative, as in Redis.
+        CommandError: The timeout is not a number, or is negative. As in Redis, a value that
+            overflows 64 bits counts as negative.
     """
     if is_infinite(text):
         raise CommandError(NEGATIVE_TIMEOUT)
     seconds = parse_float(text)
     if seconds is None:
         raise CommandError(NOT_A_TIMEOUT)
-    # Rounded as the product is in Redis; the text itself is no exact number of milliseconds.
+    # Round the product as Redis does; the parsed value may not be a whole number of milliseconds.
     product = add_floats(seconds * 1000, Fraction(0))
     if product is None or not 0 <= ceil(product) <= INT64_MAX:
         raise CommandError(NEGATIVE_TIMEOUT)
@@ -181,10 +159,10 @@ def parse_timeout(text: bytes) -> int:
 
 
 def parse_timeout_ms(text: bytes) -> int:
-    """Read a timeout in whole milliseconds.
+    """Parse a timeout in whole milliseconds.
 
     Raises:
-        CommandError: It is no number, or negative.
+        CommandError: The timeout is not an integer, or is negative.
     """
     timeout_ms = parse_integer(text)
     if timeout_ms is None:
@@ -195,7 +173,7 @@ def parse_timeout_ms(text: bytes) -> int:
 
 
 def with_timeout_behind(parser: Parser) -> Parser:
-    """Return the parser of a command that takes a timeout as its last word too."""
+    """Wrap `parser` for the blocking form of a command, whose last argument is a timeout."""
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         command = parser(arguments[:-1], limits)
@@ -206,7 +184,7 @@ def with_timeout_behind(parser: Parser) -> Parser:
 
 
 def with_timeout_in_front(parser: Parser) -> Parser:
-    """Return the parser of a command that takes a timeout as its first word too."""
+    """Wrap `parser` for the blocking form of a command, whose first argument is a timeout."""
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         command = parser([arguments[0], *arguments[2:]], limits)
@@ -217,13 +195,10 @@ def with_timeout_in_front(parser: Parser) -> Parser:
 
 
 def counted_keys(arguments: list[bytes], position: int, limits: Limits) -> tuple[list[bytes], int]:
-    """Read a number of keys and so many keys.
-
-    Returns:
-        The keys, and the position behind the last.
+    """Parse `numkeys key ...`; return the keys and the position after the last.
 
     Raises:
-        CommandError: The number is not that of at least one key, or a key is too long.
+        CommandError: `numkeys` is not positive or exceeds the arguments, or a key is too long.
     """
     count = parse_integer(arguments[position])
     if count is None or count <= 0:
@@ -238,13 +213,13 @@ def counted_keys(arguments: list[bytes], position: int, limits: Limits) -> tuple
 
 
 def many_keys_and_count(arguments: list[bytes], limits: Limits) -> tuple[list[bytes], int, int]:
-    """Read `numkeys key ... end [COUNT count]`.
+    """Parse `numkeys key ... LEFT|RIGHT|MIN|MAX [COUNT count]`, for LMPOP and ZMPOP.
 
     Returns:
-        The keys, the position of the end, which is not looked at, and the count.
+        The keys, the position of the direction, which the caller validates, and the count.
 
     Raises:
-        CommandError: It is anything else.
+        CommandError: The arguments have any other form.
     """
     try:
         keys, position = counted_keys(arguments, 1, limits)
@@ -269,7 +244,7 @@ def many_keys_and_count(arguments: list[bytes], limits: Limits) -> tuple[list[by
 
 
 def parse_key(opcode: Opcode) -> Parser:
-    """Return a parser for a command whose one argument is a key."""
+    """Return a parser for a command whose only argument is a key."""
     number = int(opcode)
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
@@ -306,16 +281,16 @@ def parse_key_and_elements(opcode: Opcode) -> Parser:
 
 
 def random_count(text: bytes, *, doubled: bool) -> int:
-    """Read how many elements to choose; fewer than none means that they may repeat.
+    """Parse the count of a random read; a negative count allows repetitions.
 
     Args:
         text: The argument.
-        doubled: Each choice is answered with two elements.
+        doubled: Each choice adds two elements to the reply.
 
     Raises:
-        CommandError: Not an integer, or too many.
+        CommandError: The count is not an integer, or is out of range.
     """
-    # Source: the checks of hrandfieldCommand() and its sisters in Redis 7.
+    # Source: the checks of hrandfieldCommand() and related functions in Redis 7.
     number = integer_argument(text)
     if number < -INT64_MAX:
         raise CommandError(LOWEST_ERROR)
@@ -327,7 +302,7 @@ def random_count(text: bytes, *, doubled: bool) -> int:
 
 
 def parse_random(opcode: Opcode, option: bytes | None) -> Callable[[list[bytes], Limits], Command]:
-    """Return a parser for HRANDFIELD and its sisters: key [count [option]]."""
+    """Return a parser for HRANDFIELD, SRANDMEMBER or ZRANDMEMBER: key [count [option]]."""
     number = int(opcode)
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
@@ -350,7 +325,7 @@ def parse_random(opcode: Opcode, option: bytes | None) -> Callable[[list[bytes],
 
 
 def parse_cursor(text: bytes) -> int:
-    """Read a cursor as strtoul() does, up to a NUL; a negative one wraps around."""
+    """Parse a cursor as strtoul() does, up to the first NUL; a negative one wraps around."""
     text = text.split(b"\0", 1)[0]
     if _CURSOR.fullmatch(text) is None:
         raise CommandError(INVALID_CURSOR)
@@ -361,7 +336,7 @@ def parse_cursor(text: bytes) -> int:
 
 
 def parse_element_scan(opcode: Opcode) -> Parser:
-    """Return a parser for HSCAN and its sisters: key cursor [MATCH pattern] [COUNT count]."""
+    """Return a parser for HSCAN, SSCAN or ZSCAN: key cursor [MATCH pattern] [COUNT count]."""
     number = int(opcode)
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
@@ -371,7 +346,7 @@ def parse_element_scan(opcode: Opcode) -> Parser:
         try:
             pattern, limit = _scan_options(arguments[3:])
         except CommandError as error:
-            # Redis looks at the options only if there is such a key.
+            # Redis validates the options only if the key exists.
             return (number, key, cursor, None, 0, error.message.encode())
         return (number, key, cursor, pattern, limit, None)
 
@@ -379,7 +354,7 @@ def parse_element_scan(opcode: Opcode) -> Parser:
 
 
 def _scan_options(options: list[bytes]) -> tuple[bytes | None, int]:
-    """Read MATCH and COUNT."""
+    """Parse MATCH and COUNT."""
     pattern: bytes | None = None
     limit = SCAN_COUNT_DEFAULT
     for option, value in zip(options[::2], options[1::2], strict=False):
@@ -397,7 +372,7 @@ def _scan_options(options: list[bytes]) -> tuple[bytes | None, int]:
 
 
 def parse_pop_first(opcode: Opcode, end: int) -> Parser:
-    """Return a parser for `BLPOP key [key ...] timeout` and its sisters."""
+    """Return a parser for BLPOP, BRPOP, BZPOPMIN or BZPOPMAX: key [key ...] timeout."""
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         parse_timeout(arguments[-1])

@@ -1,11 +1,9 @@
-"""Databases 0 to 15: the names under which their keys are stored.
+"""Databases 0 to 15, implemented as key prefixes.
 
-A key of database 0 is stored under its own name. In any other database the name gets a prefix:
-`MARK` and the number. So revisions, watches, leases and the history keep databases apart without
-knowing of them. `stored_requests` adds the prefix to requests, and `result_keys` removes it from
-results.
-
-Pure.
+A key in database 0 is stored under its own name. In any other database its name is prefixed with
+`MARK` and one byte for the index. Revisions, watches, leases and the history thus keep databases
+apart without knowing about them. `request_keys` adds the prefix to requests, and `result_keys`
+removes it from results.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
 
 DATABASES: Final = 16
-# Part of the log format. No character of a pattern is in it, and none that ends a line.
+# Part of the log format. Contains no glob metacharacter and no line terminator.
 MARK: Final = b"\xfe\x00db\x00\xfe\x9d\x8e"
 _FIRST_NUMBER: Final = 0x80
 PREFIX_BYTES: Final = len(MARK) + 1
@@ -30,19 +28,19 @@ RESERVED_NAME: Final = (
 _PREFIXES: Final = frozenset(
     MARK + bytes((_FIRST_NUMBER + database,)) for database in range(1, DATABASES)
 )
-# All keys of databases 1 to 15 sort from the first of these names up to the second.
+# All keys of databases 1 to 15 sort between these two names.
 PREFIXES_START: Final = min(_PREFIXES)
 PREFIXES_END: Final = MARK + bytes((_FIRST_NUMBER + DATABASES,))
 _ANYWHERE: Final = re.compile(re.escape(MARK) + b"[\x80-\x8f]", re.DOTALL)
 
 
 def prefix_of(database: int) -> bytes:
-    """Return what the names of all keys of a database begin with."""
+    """Return the key prefix of a database; empty for database 0."""
     return MARK + bytes((_FIRST_NUMBER + database,)) if database else b""
 
 
 def database_of(name: bytes) -> int:
-    """Return the database of a key."""
+    """Return the database of a stored name."""
     if not name.startswith(MARK) or len(name) < PREFIX_BYTES:
         return 0
     return name[len(MARK)] - _FIRST_NUMBER
@@ -55,12 +53,12 @@ def prefix_in(name: bytes) -> bytes:
 
 
 def client_name(name: bytes) -> bytes:
-    """Return a stored name as the clients of its database write it."""
+    """Return a stored name without its database prefix, as clients see it."""
     return name[PREFIX_BYTES:] if name[:PREFIX_BYTES] in _PREFIXES else name
 
 
 def bare(name: bytes) -> bytes:
-    """Do as `client_name`, but cut whatever follows `MARK`, as entries below level 4 need."""
+    """Like `client_name`, but accept any byte after `MARK`, as entries before version 4 do."""
     return name[PREFIX_BYTES:] if name.startswith(MARK) else name
 
 
@@ -70,10 +68,10 @@ def remove_prefixes(text: bytes) -> bytes:
 
 
 def parse_database(text: bytes) -> int:
-    """Read the number of a database.
+    """Parse a database index.
 
     Raises:
-        CommandError: There is none of that number.
+        CommandError: The index is not an integer from 0 to 15.
     """
     number = parse_integer(text)
     if number is None:

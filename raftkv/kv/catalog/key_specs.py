@@ -1,10 +1,8 @@
-"""Where the keys of a request are.
+"""Finds the positions of the keys in a request.
 
-`key_places` is the one answer for ACL, databases, tracking, redirects and COMMAND GETKEYS. For
-most commands it follows from the syntax in the catalogue; the others have a rule here, which
-reads options as their parser does. Requests need not be valid: the parser reports their errors.
-
-Pure. Tests: tests/unit/kv/catalog/test_key_specs.py.
+ACL checks, databases, tracking, redirects and COMMAND GETKEYS all rely on `key_places`. For most
+commands the positions follow from the syntax in `table`. The others have a rule here, which reads
+options the way their parser does. Requests need not be valid: the parser reports their errors.
 """
 
 from __future__ import annotations
@@ -16,9 +14,9 @@ from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.syntax import Shape, shape_of
 from raftkv.kv.catalog.table import ROWS
 
-# Words of KV ONCE before the command that it wraps.
+# Number of arguments of KV ONCE before the command that it wraps.
 ONCE_WORDS: Final = 5
-# Words of each watched key or comparison, by the name of the transaction.
+# Number of arguments per watched key (KV EXEC) or comparison (KV TXN).
 CONDITION_WORDS: Final = {b"KV|EXEC": 2, b"KV|TXN": 4}
 
 _CONTAINERS: Final = frozenset(row.name.encode() for row in ROWS if row.is_container)
@@ -27,35 +25,35 @@ _SHAPES: Final[dict[bytes, Shape]] = {
     for row in ROWS
     if "not_key" not in row.key_flags and any(shape_of(row)[1:])
 }
-# Options that take arguments, and how many.
+# Options that take values, and how many.
 _STREAM_OPTIONS: Final = {b"GROUP": 2, b"COUNT": 1, b"BLOCK": 1, b"STREAMS": 1}
 _SORT_OPTIONS: Final = {b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
 _RADIUS_OPTIONS: Final = {b"COUNT": 1, b"STORE": 1, b"STOREDIST": 1}
 
 
-def name_of(words: Sequence[bytes]) -> bytes:
-    """Return the name of a command in capitals; a subcommand is `CONTAINER|SUBCOMMAND`."""
-    name = words[0].upper()
-    if name in _CONTAINERS and len(words) > 1:
-        return b"%b|%b" % (name, words[1].upper())
+def name_of(args: Sequence[bytes]) -> bytes:
+    """Return a request's command name in upper case; a subcommand is `CONTAINER|SUBCOMMAND`."""
+    name = args[0].upper()
+    if name in _CONTAINERS and len(args) > 1:
+        return b"%b|%b" % (name, args[1].upper())
     return name
 
 
-def key_places(words: Sequence[bytes]) -> list[int]:
+def key_places(args: Sequence[bytes]) -> list[int]:
     """Return the positions of the keys of a request, including those of commands it wraps.
 
-    Patterns, prefixes and the bounds of ranges are not keys.
+    Patterns, prefixes and range bounds are not keys.
     """
-    name = name_of(words)
+    name = name_of(args)
     rule = _RULES.get(name)
     if rule is not None:
-        return rule(words)
+        return rule(args)
     shape = _SHAPES.get(name)
-    return [] if shape is None else _by_shape(shape, words)
+    return [] if shape is None else _by_shape(shape, args)
 
 
 def takes_keys(name: bytes) -> bool:
-    """Whether some form of a command has keys; `name` is as `name_of` returns it."""
+    """Whether any form of a command has keys; `name` is as `name_of` returns it."""
     return name in _RULES or name in _SHAPES
 
 
@@ -66,59 +64,59 @@ def has_one_key(name: bytes) -> bool:
 
 
 def options_of(
-    words: Sequence[bytes], first: int, arguments: Mapping[bytes, int]
+    args: Sequence[bytes], first: int, value_counts: Mapping[bytes, int]
 ) -> Iterator[tuple[bytes, int]]:
-    """Yield each option that takes arguments, in capitals, and the position of the first one.
+    """Yield each option that takes values, in upper case, with the position of its first value.
 
-    Arguments are skipped, so a key named `store` is never mistaken for an option.
+    Values are skipped, so a key named `store` is never mistaken for an option.
 
     Args:
-        words: The request.
+        args: The request.
         first: Position of the first option.
-        arguments: How many each option takes; none where it is missing.
+        value_counts: Number of values per option; options not listed take none.
     """
     position = first
-    while position < len(words) - 1:
-        option = words[position].upper()
-        count = arguments.get(option, 0)
+    while position < len(args) - 1:
+        option = args[position].upper()
+        count = value_counts.get(option, 0)
         if count:
             yield option, position + 1
         position += 1 + count
 
 
-def sort_patterns(words: Sequence[bytes]) -> list[int]:
+def sort_patterns(args: Sequence[bytes]) -> list[int]:
     """Return the positions of the BY and GET patterns with which SORT looks up other keys."""
     return [
-        place
-        for option, place in options_of(words, 2, _SORT_OPTIONS)
-        if option in (b"BY", b"GET") and b"*" in words[place]
+        at
+        for option, at in options_of(args, 2, _SORT_OPTIONS)
+        if option in (b"BY", b"GET") and b"*" in args[at]
     ]
 
 
 class TransactionParts(NamedTuple):
-    """Where the parts of a KV EXEC or KV TXN are.
+    """The positions of the parts of a KV EXEC or KV TXN request.
 
     Attributes:
         conditions: Positions of the watched or compared keys.
-        branches: The words of each command. KV EXEC has one branch; KV TXN has the one for
-            when all comparisons hold, then the other.
+        branches: One slice of the arguments per command. KV EXEC has one branch; KV TXN has the
+            success branch, then the failure branch.
     """
 
     conditions: range
     branches: list[list[slice]]
 
 
-def transaction_parts(name: bytes, words: Sequence[bytes]) -> TransactionParts:
-    """Take a KV EXEC or KV TXN apart, as far as its counts are valid."""
-    width, end = CONDITION_WORDS[name], len(words)
-    position = min(3 + width * _count(words, 2), end)
+def transaction_parts(name: bytes, args: Sequence[bytes]) -> TransactionParts:
+    """Split a KV EXEC or KV TXN into its parts, as far as its counts are valid."""
+    width, end = CONDITION_WORDS[name], len(args)
+    position = min(3 + width * _count(args, 2), end)
     parts = TransactionParts(range(3, position, width), [])
     for _ in range(2 if name == b"KV|TXN" else 1):
         commands: list[slice] = []
-        count = _count(words, position)
+        count = _count(args, position)
         position += 1
         for _ in range(count):
-            size = _count(words, position)
+            size = _count(args, position)
             position += 1
             if not size or position >= end:
                 break
@@ -128,78 +126,78 @@ def transaction_parts(name: bytes, words: Sequence[bytes]) -> TransactionParts:
     return parts
 
 
-def _count(words: Sequence[bytes], position: int) -> int:
-    """Read a count; 0 if it is missing or invalid."""
-    number = parse_integer(words[position]) if position < len(words) else None
+def _count(args: Sequence[bytes], position: int) -> int:
+    """Parse a count; 0 if it is missing or invalid."""
+    number = parse_integer(args[position]) if position < len(args) else None
     return max(number or 0, 0)
 
 
-def _by_shape(shape: Shape, words: Sequence[bytes]) -> list[int]:
+def _by_shape(shape: Shape, args: Sequence[bytes]) -> list[int]:
     _, first, last, step, count_at = shape
     if count_at:
-        number = words[count_at] if count_at < len(words) else b""
+        number = args[count_at] if count_at < len(args) else b""
         count = int(number) if number.isdigit() and len(number) < 10 else 0
-        places = [first] if 0 < first < len(words) else []
-        return [*places, *range(count_at + 1, min(count_at + 1 + count, len(words)))]
-    end = last if last >= 0 else len(words) + last
-    return [*range(first, min(end + 1, len(words)), step)]
+        positions = [first] if 0 < first < len(args) else []
+        return [*positions, *range(count_at + 1, min(count_at + 1 + count, len(args)))]
+    end = last if last >= 0 else len(args) + last
+    return [*range(first, min(end + 1, len(args)), step)]
 
 
-def _of_streams(words: Sequence[bytes]) -> list[int]:
-    """XREAD and XREADGROUP: the first half of the words after STREAMS."""
-    for option, place in options_of(words, 1, _STREAM_OPTIONS):
+def _of_streams(args: Sequence[bytes]) -> list[int]:
+    """XREAD and XREADGROUP: the first half of the arguments after STREAMS."""
+    for option, at in options_of(args, 1, _STREAM_OPTIONS):
         if option == b"STREAMS":
-            return [*range(place, place + (len(words) - place) // 2)]
+            return [*range(at, at + (len(args) - at) // 2)]
     return []
 
 
-def _of_sort(words: Sequence[bytes]) -> list[int]:
+def _of_sort(args: Sequence[bytes]) -> list[int]:
     """SORT: the key, and the last STORE destination."""
-    stores = [place for option, place in options_of(words, 2, _SORT_OPTIONS) if option == b"STORE"]
-    return [1, *stores[-1:]] if len(words) > 1 else []
+    stores = [at for option, at in options_of(args, 2, _SORT_OPTIONS) if option == b"STORE"]
+    return [1, *stores[-1:]] if len(args) > 1 else []
 
 
-def _of_radius(words: Sequence[bytes]) -> list[int]:
+def _of_radius(args: Sequence[bytes]) -> list[int]:
     """GEORADIUS and GEORADIUSBYMEMBER: the key, and the STORE and STOREDIST destinations."""
-    options = options_of(words, 6 if words[0].upper() == b"GEORADIUS" else 5, _RADIUS_OPTIONS)
-    stores = [place for option, place in options if option != b"COUNT"]
-    return [1, *stores] if len(words) > 1 else []
+    options = options_of(args, 6 if args[0].upper() == b"GEORADIUS" else 5, _RADIUS_OPTIONS)
+    stores = [at for option, at in options if option != b"COUNT"]
+    return [1, *stores] if len(args) > 1 else []
 
 
-def _of_lease(words: Sequence[bytes]) -> list[int]:
+def _of_lease(args: Sequence[bytes]) -> list[int]:
     """KV LEASE ATTACH id key ... | DETACH key ..."""
-    action = words[2].upper() if len(words) > 2 else b""
-    return [*range({b"ATTACH": 4, b"DETACH": 3}.get(action, len(words)), len(words))]
+    action = args[2].upper() if len(args) > 2 else b""
+    return [*range({b"ATTACH": 4, b"DETACH": 3}.get(action, len(args)), len(args))]
 
 
-def _of_watch(words: Sequence[bytes]) -> list[int]:
+def _of_watch(args: Sequence[bytes]) -> list[int]:
     """KV WATCH KEY key"""
-    return [3] if len(words) > 3 and words[2].upper() == b"KEY" else []
+    return [3] if len(args) > 3 and args[2].upper() == b"KEY" else []
 
 
-def _of_once(words: Sequence[bytes]) -> list[int]:
-    return _inside(words, slice(ONCE_WORDS, None))
+def _of_once(args: Sequence[bytes]) -> list[int]:
+    return _inside(args, slice(ONCE_WORDS, None))
 
 
-def _of_transaction(words: Sequence[bytes]) -> list[int]:
-    conditions, branches = transaction_parts(name_of(words), words)
-    places = [*conditions]
+def _of_transaction(args: Sequence[bytes]) -> list[int]:
+    conditions, branches = transaction_parts(name_of(args), args)
+    positions = [*conditions]
     for branch in branches:
         for command in branch:
-            places += _inside(words, command)
-    return places
+            positions += _inside(args, command)
+    return positions
 
 
-def _inside(words: Sequence[bytes], command: slice) -> list[int]:
+def _inside(args: Sequence[bytes], command: slice) -> list[int]:
     """Return the key positions of a wrapped command, counted from the start of the request."""
-    inner = words[command]
-    if not inner or not may_wrap(name_of(words), name_of(inner)):
+    inner = args[command]
+    if not inner or not may_wrap(name_of(args), name_of(inner)):
         return []
-    return [command.start + place for place in key_places(inner)]
+    return [command.start + at for at in key_places(inner)]
 
 
 def may_wrap(outer: bytes, inner: bytes) -> bool:
-    """Whether the parser lets one wrapper hold a command; this bounds the depth of nesting."""
+    """Whether the parser allows `inner` inside `outer`. This bounds the nesting depth."""
     return inner != b"KV|ONCE" and (outer == b"KV|ONCE" or inner not in CONDITION_WORDS)
 
 

@@ -1,12 +1,8 @@
-"""What the log may ask of the store: commands, results and their traits.
+"""Command and result types, sets of opcodes, and the enums used as operands.
 
-A command is the tuple `(opcode, *arguments)`; arguments are bytes, int or
-None, never floats, so that every node decodes the same thing; `kv.apply.batch_codec` checks it. The
-docstring of each handler gives the order of its fields.
-
-Owns no state and executes nothing: `store` binds the opcodes of `catalog` to handlers.
-
-Users: the parsers of `server`, `kv.apply.batch_codec`, `kv.store`.
+A command is the tuple `(opcode, *operands)`. Operands are bytes, int or None, never floats, so that
+every node decodes the same values; `kv.apply.batch_codec` enforces this. Each handler's docstring
+lists its operands. "Field" positions below count the opcode as the first.
 """
 
 from __future__ import annotations
@@ -22,57 +18,56 @@ from raftkv.kv.catalog.table import Opcode as Opcode
 
 Command: TypeAlias = tuple[Any, ...]
 
-# The simple string that most writes answer with.
+# The simple string that most writes return.
 OK: Final = "OK"
 
 
 class ErrorReply(msgspec.Struct, frozen=True, gc=False):
-    """A declared error of a command, as a result which is replicated like any other.
+    """An expected error of a command, as a result that is replicated like any other.
 
     Attributes:
-        message: Whole text, starting with the code word (`ERR`, `WRONGTYPE`, ...).
+        message: The full text, starting with the error code (`ERR`, `WRONGTYPE`, ...).
     """
 
     message: str
 
 
 INTERNAL_ERROR: Final = ErrorReply("ERR internal error")
-# Answers a command whose change stays, but whose result could not be hashed or encoded.
+# The reply to a command that took effect, but whose result could not be hashed or encoded.
 RESULT_LOST: Final = ErrorReply("UNKNOWN the command was executed, but its result is lost")
 OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 
-# An error of the machine, or of the log itself, says nothing about the command: the
-# node stops.
+# Failures of the machine or of the log itself. The command is not at fault, so the node stops.
 MACHINE_ERRORS: Final = (MemoryError, OSError, RecursionError, ProtocolError)
 
 
-# Written by the leader itself, not for a client.
-_OF_THE_LEADER: Final = frozenset(
+# Proposed by the leader itself, not by a client.
+_LEADER_OPCODES: Final = frozenset(
     (
         *(Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL),
         *(Opcode.PART, Opcode.WHOLE, Opcode.MARK),
     )
 )
-# No request becomes one of them any more.
-_OF_OLD_LOGS: Final = frozenset((Opcode.EXPIRE_IF,))
-# They grow only if a command inside them does.
+# Found only in old logs: no request is parsed into these any more.
+_LEGACY_OPCODES: Final = frozenset((Opcode.EXPIRE_IF,))
+# These grow the dataset only if a command inside them does.
 _COMPOUND: Final = frozenset((Opcode.EXEC, Opcode.TXN, Opcode.ONCE, Opcode.EVAL))
 
-# Commands that may change the store or, as the reads of leases, depend on the moment at
-# which the log has them.
+# Commands that go through the log: they may change the store or, like reads of leases, depend on
+# their position in the log.
 WRITE_OPCODES: Final = (
-    _OF_THE_LEADER | _OF_OLD_LOGS | {Opcode[name] for row in ROWS for name in row.logged}
+    _LEADER_OPCODES | _LEGACY_OPCODES | {Opcode[name] for row in ROWS for name in row.logged}
 )
 
-# Writes that are refused while the dataset exceeds its limit: those of Redis' flag
-# `denyoom`, which may make it larger by more than a deadline. Nodes decide it when they
-# apply the log, so it never changes for an opcode.
+# Writes that are rejected while the dataset exceeds `maxmemory`: those with Redis' `denyoom` flag,
+# which may add more than a deadline. Nodes decide this when they apply the log, so an opcode must
+# never move into or out of this set.
 GROWING_OPCODES: Final = (
     frozenset(Opcode[name] for row in ROWS if "denyoom" in row.flags for name in row.logged)
     - _COMPOUND
 )
 
-# Commands that are about sessions, not about keys.
+# Commands on sessions rather than keys.
 SESSION_OPCODES: Final = frozenset(
     (
         Opcode.ONCE,
@@ -85,13 +80,13 @@ SESSION_OPCODES: Final = frozenset(
     )
 )
 
-# Changes of users.
+# Commands that change users.
 USER_OPCODES: Final = frozenset((Opcode.ACL_SETUSER, Opcode.ACL_DELUSER))
 
-# Writes that `ONCE` takes: all of clients that are about keys.
-ONCE_OPCODES: Final = WRITE_OPCODES - SESSION_OPCODES - USER_OPCODES - _OF_THE_LEADER
+# Writes that `ONCE` may wrap: all client writes to keys.
+ONCE_OPCODES: Final = WRITE_OPCODES - SESSION_OPCODES - USER_OPCODES - _LEADER_OPCODES
 
-# Reads which look at many keys or changes and therefore run in slices, as of one moment.
+# Reads that examine many keys or changes, and so run in slices over a consistent view.
 SLICED_OPCODES: Final = frozenset(
     (Opcode.KEYS, Opcode.COUNTKEYSINSLOT, Opcode.KV_GET_AT, Opcode.KV_RANGE)
 )
@@ -110,11 +105,11 @@ def is_sliced(command: Command) -> bool:
 class SetFlag(enum.IntFlag):
     """Fourth field of `Opcode.SET_WITH`; part of the log format."""
 
-    NX = 1  # only if there is no such key
-    XX = 2  # only if there is such a key
+    NX = 1  # only if the key does not exist
+    XX = 2  # only if the key exists
     KEEPTTL = 4
-    GET = 8  # answer with the old value
-    INTEGER = 16  # answer 1 or 0 (SETNX)
+    GET = 8  # return the old value
+    INTEGER = 16  # return 1 or 0 (SETNX)
 
 
 class ExpireFlag(enum.IntFlag):
@@ -122,16 +117,16 @@ class ExpireFlag(enum.IntFlag):
 
     NX = 1  # only if the key has no deadline
     XX = 2  # only if the key has a deadline
-    GT = 4  # only if later than the present deadline; none counts as infinite
+    GT = 4  # only if later than the current deadline; no deadline counts as infinite
     LT = 8  # only if earlier
 
 
 class Extension(enum.IntEnum):
-    """What `Opcode.EXPIRE_IF` does with the present deadline; part of the log format."""
+    """How `Opcode.EXPIRE_IF` changes the current deadline; part of the log format."""
 
-    REPLACE = 0  # also where there is none
-    REPLACE_PRESENT = 1  # only where there is one
-    ADD = 2  # to one that is there
+    REPLACE = 0  # even if the key has no deadline
+    REPLACE_PRESENT = 1  # only if it has one
+    ADD = 2  # extend an existing deadline
 
 
 class CopyFlag(enum.IntFlag):
@@ -149,8 +144,8 @@ class GetexFlag(enum.IntFlag):
 class HashFlag(enum.IntFlag):
     """Third field of `Opcode.HSET`; part of the log format."""
 
-    NX = 1  # only if there is no such field (HSETNX)
-    OK = 2  # answer OK (HMSET)
+    NX = 1  # only if the field does not exist (HSETNX)
+    OK = 2  # return OK (HMSET)
 
 
 class FieldFlag(enum.IntFlag):
@@ -158,36 +153,36 @@ class FieldFlag(enum.IntFlag):
 
     PERSIST = 1
     KEEPTTL = 2
-    FNX = 4  # only if none of the fields is there
-    FXX = 8  # only if all of them are
+    FNX = 4  # only if none of the fields exists
+    FXX = 8  # only if all of the fields exist
 
 
 class ListFlag(enum.IntFlag):
     """Fourth field of `Opcode.LIST_PUSH`; part of the log format."""
 
-    XX = 1  # only if there is such a list
+    XX = 1  # only if the list exists
 
 
 class ZaddFlag(enum.IntFlag):
     """Third field of `Opcode.ZADD`; part of the log format."""
 
     NX = 1  # only new members
-    XX = 2  # only members that are there
+    XX = 2  # only existing members
     GT = 4  # only to a higher score
     LT = 8  # only to a lower score
-    CH = 16  # answer with the number of changes
-    INCR = 32  # add to the score, and answer with it
+    CH = 16  # return the number of added and changed members
+    INCR = 32  # add to the score and return the new score
 
 
 class SortFlag(enum.IntFlag):
-    """Second field of `Opcode.SORT`; part of the log format."""
+    """Third field of `Opcode.SORT`; part of the log format."""
 
     DESCENDING = 1
-    ALPHA = 2  # by bytes instead of by number
+    ALPHA = 2  # compare bytewise instead of numerically
 
 
 class RangeKind(enum.IntEnum):
-    """What the bounds of a range of a sorted set are; part of the log format."""
+    """The type of the bounds of a sorted set range; part of the log format."""
 
     RANK = 0
     SCORE = 1
@@ -195,42 +190,42 @@ class RangeKind(enum.IntEnum):
 
 
 class RangeFlag(enum.IntFlag):
-    """How a range of a sorted set is returned; part of the log format."""
+    """Options for returning a sorted set range; part of the log format."""
 
     REVERSE = 1
     WITH_SCORES = 2
 
 
 class TrimKind(enum.IntEnum):
-    """What `Opcode.XADD` and `XTRIM` keep of a stream; part of the log format."""
+    """The trimming strategy of `Opcode.XADD` and `XTRIM`; part of the log format."""
 
-    NONE = 0  # everything
-    LENGTH = 1  # so many entries
-    ID = 2  # those from an id on
+    NONE = 0  # no trimming
+    LENGTH = 1  # MAXLEN
+    ID = 2  # MINID
 
 
 class InfoKind(enum.IntEnum):
-    """What `Opcode.XINFO` describes; part of the log format."""
+    """The subject of `Opcode.XINFO`; part of the log format."""
 
     STREAM = 0
     GROUPS = 1
     CONSUMERS = 2
-    NEWS = 3  # how many entries a group has not got; for those who wait
-    LAST = 4  # the last id; likewise
+    NEWS = 3  # number of entries not yet delivered to a group; for blocked clients
+    LAST = 4  # the last id; for blocked clients
 
 
 class GeoFlag(enum.IntFlag):
-    """What a search for places returns or stores; part of the log format."""
+    """Options of a geo search; part of the log format."""
 
     WITH_DISTANCE = 1
     WITH_SCORE = 2
     WITH_PLACE = 4
-    ANY = 8  # the first ones found, not the nearest
-    DISTANCES = 16  # stored as scores
+    ANY = 8  # the first matches found instead of the nearest
+    DISTANCES = 16  # store distances as scores (STOREDIST)
 
 
 class Aggregate(enum.IntEnum):
-    """What becomes of several scores of a member; part of the log format."""
+    """How ZUNION and ZINTER combine a member's scores; part of the log format."""
 
     SUM = 0
     MIN = 1
@@ -247,7 +242,7 @@ class BitOperation(enum.IntEnum):
 
 
 class BitfieldKind(enum.IntEnum):
-    """What an operation of `Opcode.BITFIELD` does; part of the log format."""
+    """The type of an operation in `Opcode.BITFIELD`; part of the log format."""
 
     GET = 0
     SET = 1
@@ -255,7 +250,7 @@ class BitfieldKind(enum.IntEnum):
 
 
 class Overflow(enum.IntEnum):
-    """What becomes of a number that does not fit its field; part of the log format."""
+    """The OVERFLOW mode of a BITFIELD operation; part of the log format."""
 
     WRAP = 0
     SAT = 1
@@ -275,14 +270,14 @@ class ScriptKind(enum.IntEnum):
 
     TEXT = 0
     DIGEST = 1
-    LOAD = 2  # only compile it, and remember it
-    FUNCTION = 3  # of a library, by its name
-    LIBRARY = 4  # add a library
-    LIBRARIES = 5  # add those of a payload
+    LOAD = 2  # compile and cache it without running it
+    FUNCTION = 3  # call a library function by name
+    LIBRARY = 4  # load a library
+    LIBRARIES = 5  # load the libraries in a FUNCTION DUMP payload
 
 
 class CompareTarget(enum.IntEnum):
-    """What a compare of `Opcode.TXN` looks at; part of the log format."""
+    """The key property that a comparison in `Opcode.TXN` tests; part of the log format."""
 
     VALUE = 0
     EXISTS = 1
@@ -292,7 +287,7 @@ class CompareTarget(enum.IntEnum):
 
 
 class Comparison(enum.IntEnum):
-    """How a compare of `Opcode.TXN` compares; part of the log format."""
+    """The operator of a comparison in `Opcode.TXN`; part of the log format."""
 
     EQUAL = 0
     NOT_EQUAL = 1
@@ -304,13 +299,13 @@ class RangeReadFlag(enum.IntFlag):
     """Sixth field of `Opcode.KV_RANGE`; part of the log format."""
 
     KEYS_ONLY = 1
-    COUNT = 2  # answer with the number of keys
+    COUNT = 2  # return the number of keys
     ONE_DATABASE = 4  # only keys of the database that the range starts in
 
 
 class ValueCondition(enum.IntEnum):
-    """When `SET_IF`, `DELEX` and `LEASE_SET` act; part of the log format."""
+    """The condition of `SET_IF`, `DELEX` and `LEASE_SET`; part of the log format."""
 
-    ALWAYS = 0  # not SET_IF
+    ALWAYS = 0  # not used by SET_IF
     EQUAL = 1
     NOT_EQUAL = 2

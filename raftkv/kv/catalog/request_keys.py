@@ -1,11 +1,9 @@
-"""Translates a client's request into one that uses the stored names of keys.
+"""Rewrites a client's request to use the stored names of its keys.
 
-In databases 1 to 15, `qualify` adds the prefix. In database 0 names stay as they are, so one that
-begins like a prefix could reach another database: `check_unprefixed` refuses it. Both run once,
-where the request enters: on the client's own node, or in a script. Forwards and log entries
-already hold stored names.
-
-Pure. Tests: tests/unit/server/clients/test_database_isolation.py.
+In databases 1 to 15, `qualify` adds the prefix. In database 0 names are unchanged, so a name that
+starts like a prefix could reach another database; `check_unprefixed` rejects it. Both run once,
+where the request enters: on the client's own node, or in a script. Forwarded requests and log
+entries already contain stored names.
 """
 
 from __future__ import annotations
@@ -28,16 +26,16 @@ from raftkv.kv.catalog.key_specs import (
 )
 from raftkv.kv.catalog.table import ROWS
 
-Words = list[bytes]
+Args = list[bytes]
 
 _WHOLE_DATABASE: Final = frozenset((b"DBSIZE", b"RANDOMKEY", b"FLUSHDB"))
 _SCRIPTS: Final = {
     **dict.fromkeys((b"EVAL", b"EVALSHA", b"FCALL"), b"EVAL"),
     **dict.fromkeys((b"EVAL_RO", b"EVALSHA_RO", b"FCALL_RO"), b"EVAL_RO"),
 }
-# They name their database themselves, and their scripts get keys without a prefix.
+# These commands name their database explicitly, and their scripts get keys without a prefix.
 SCRIPTS_IN_DATABASE: Final = frozenset((b"KV|EVAL", b"KV|EVAL_RO"))
-# The common case: the first argument is the only name, in either spelling of the command.
+# The common case: the first argument is the only key. Holds upper-case and lower-case names.
 ONE_KEY: Final = frozenset(
     spelling
     for name in (row.name.encode() for row in ROWS)
@@ -46,135 +44,133 @@ ONE_KEY: Final = frozenset(
 )
 _SCAN_OPTIONS: Final = {b"MATCH": 1, b"COUNT": 1, b"TYPE": 1}
 _RANGE_OPTIONS: Final = {b"FROM": 1, b"LIMIT": 1, b"REV": 1}
-# Commands that may create a key, and those that may create only their second one.
+# Commands that may create any of their keys, and commands that may create only their second.
 _CREATING: Final = frozenset(row.name.encode() for row in ROWS if "denyoom" in row.flags)
 _MOVING: Final = frozenset((b"RENAME", b"RENAMENX", b"SMOVE"))
 
 
-def qualify(words: Words, database: int) -> Words:
-    """Return a request of a client in a database, with the stored names of its keys.
+def qualify(args: Args, database: int) -> Args:
+    """Return the request with its keys converted to their stored names in `database`.
 
     Raises:
-        CommandError: In database 0, it uses a reserved name.
+        CommandError: The request uses a reserved name in database 0.
     """
-    if database and words[0] in ONE_KEY and len(words) > 1:
-        return [words[0], prefix_of(database) + words[1], *words[2:]]
-    name = name_of(words)
+    if database and args[0] in ONE_KEY and len(args) > 1:
+        return [args[0], prefix_of(database) + args[1], *args[2:]]
+    name = name_of(args)
     if name == b"KV|ONCE":
-        return words[:ONCE_WORDS] + _wrapped(name, words[ONCE_WORDS:], database)
+        return args[:ONCE_WORDS] + _wrapped(name, args[ONCE_WORDS:], database)
     if name in CONDITION_WORDS:
-        return _transaction(name, words, database)
+        return _transaction(name, args, database)
     if name in SCRIPTS_IN_DATABASE:
-        return words
-    if name == b"KV|RANGE" and len(words) > 3:
-        return _range(words, database)
+        return args
+    if name == b"KV|RANGE" and len(args) > 3:
+        return _range(args, database)
     if not database:
-        check_unprefixed(words)
-        return words
-    if name in _WHOLE_DATABASE and (len(words) == 1 or name == b"FLUSHDB"):
-        return [b"KV", name, b"%d" % database, *words[1:]]
-    if name in _SCRIPTS and len(words) > 2:
-        return [b"KV", _SCRIPTS[name], b"%d" % database, name, *words[1:]]
+        check_unprefixed(args)
+        return args
+    if name in _WHOLE_DATABASE and (len(args) == 1 or name == b"FLUSHDB"):
+        return [b"KV", name, b"%d" % database, *args[1:]]
+    if name in _SCRIPTS and len(args) > 2:
+        return [b"KV", _SCRIPTS[name], b"%d" % database, name, *args[1:]]
     prefix = prefix_of(database)
-    qualified = list(words)
-    for place in (*key_places(words), *_pattern_places(name, words)):
-        qualified[place] = prefix + words[place]
-    if name == b"SCAN" and len(words) > 1:
-        # The last MATCH counts, so this one is the default.
+    qualified = list(args)
+    for at in (*key_places(args), *_pattern_positions(name, args)):
+        qualified[at] = prefix + args[at]
+    if name == b"SCAN" and len(args) > 1:
+        # The last MATCH wins, so this one acts as the default.
         qualified[2:2] = (b"MATCH", prefix + b"*")
     return qualified
 
 
-def check_unprefixed(words: Words) -> None:
-    """Refuse a command in database 0 that uses a reserved name.
+def check_unprefixed(args: Args) -> None:
+    """Reject a command in database 0 that uses a reserved name.
 
-    A name with a complete prefix belongs to another database. One that only begins with `MARK`
-    may have been stored by an earlier release: it can be read, renamed and deleted.
+    A name with a complete prefix belongs to another database. A name that merely starts with `MARK`
+    may have been stored by an earlier release, so it can be read, renamed and deleted.
 
     Raises:
-        CommandError: It uses the former, or may create the latter.
+        CommandError: The command uses the first kind of name, or may create the second.
     """
-    name = name_of(words)
+    name = name_of(args)
     if name in _SCRIPTS:
-        return  # The commands of the script are checked.
-    for place in (*key_places(words), *_pattern_places(name, words)):
-        word = words[place]
-        if word.startswith(MARK) and (
-            prefix_in(word) or name in _CREATING or (name in _MOVING and place == 2)
+        return  # The script's own commands are checked instead.
+    for at in (*key_places(args), *_pattern_positions(name, args)):
+        arg = args[at]
+        if arg.startswith(MARK) and (
+            prefix_in(arg) or name in _CREATING or (name in _MOVING and at == 2)
         ):
             raise CommandError(RESERVED_NAME)
 
 
-def without_prefixes(words: Words, database: int) -> Words:
+def without_prefixes(args: Args, database: int) -> Args:
     """Return a qualified request with its keys and patterns as the client wrote them."""
-    name, prefix = name_of(words), prefix_of(database)
-    places = _range_places(words) if name == b"KV|RANGE" else _pattern_places(name, words)
-    shown = list(words)
-    for place in (*key_places(words), *places):
-        shown[place] = (
-            b"" if words[place] == prefix_end(prefix) else words[place].removeprefix(prefix)
-        )
+    name, prefix = name_of(args), prefix_of(database)
+    positions = _range_positions(args) if name == b"KV|RANGE" else _pattern_positions(name, args)
+    shown = list(args)
+    for at in (*key_places(args), *positions):
+        shown[at] = b"" if args[at] == prefix_end(prefix) else args[at].removeprefix(prefix)
     return shown
 
 
-def _range_places(words: Words) -> list[int]:
+def _range_positions(args: Args) -> list[int]:
     """Return the positions of the bounds of a KV RANGE."""
-    if len(words) <= 3:
+    if len(args) <= 3:
         return []
-    options = options_of(words, 4, _RANGE_OPTIONS)
-    following = [place for option, place in options if option == b"FROM"]
-    return [3, *following] if words[2].upper() == b"PREFIX" else [2, 3, *following]
+    options = options_of(args, 4, _RANGE_OPTIONS)
+    following = [at for option, at in options if option == b"FROM"]
+    return [3, *following] if args[2].upper() == b"PREFIX" else [2, 3, *following]
 
 
-def _pattern_places(name: bytes, words: Words) -> list[int]:
+def _pattern_positions(name: bytes, args: Args) -> list[int]:
     """Return the positions of patterns and prefixes that select keys."""
     if name == b"KEYS":
-        return [*range(1, len(words))]
+        return [*range(1, len(args))]
     if name == b"SCAN":
-        options = options_of(words, 2, _SCAN_OPTIONS)
-        return [place for option, place in options if option == b"MATCH"]
+        options = options_of(args, 2, _SCAN_OPTIONS)
+        return [at for option, at in options if option == b"MATCH"]
     if name in (b"SORT", b"SORT_RO"):
-        return sort_patterns(words)
-    if name == b"KV|WATCH" and len(words) > 3 and words[2].upper() == b"PREFIX":
+        return sort_patterns(args)
+    if name == b"KV|WATCH" and len(args) > 3 and args[2].upper() == b"PREFIX":
         return [3]
     return []
 
 
-def _wrapped(outer: bytes, inner: Words, database: int) -> Words:
-    """Qualify a command inside a wrapper, unless the parser will refuse it there."""
+def _wrapped(outer: bytes, inner: Args, database: int) -> Args:
+    """Qualify a wrapped command, unless the parser will reject it in this wrapper."""
     return qualify(inner, database) if inner and may_wrap(outer, name_of(inner)) else inner
 
 
-def _transaction(name: bytes, words: Words, database: int) -> Words:
+def _transaction(name: bytes, args: Args, database: int) -> Args:
     """Qualify the conditions and commands of a KV EXEC or KV TXN."""
-    conditions, branches = transaction_parts(name, words)
-    position = min(conditions.stop, len(words))
-    qualified = words[:position]
-    for place in conditions:
-        qualified[place] = qualify([b"EXISTS", words[place]], database)[1]
+    conditions, branches = transaction_parts(name, args)
+    position = min(conditions.stop, len(args))
+    qualified = args[:position]
+    for at in conditions:
+        qualified[at] = qualify([b"EXISTS", args[at]], database)[1]
     for branch in branches:
         for command in branch:
-            inner = _wrapped(name, words[command], database)
-            # A command that is cut off stays so.
-            size = int(words[command.start - 1]) + len(inner) - (command.stop - command.start)
-            qualified += (*words[position : command.start - 1], b"%d" % size, *inner)
+            inner = _wrapped(name, args[command], database)
+            # Adjust the declared size, so that a truncated command stays truncated.
+            size = int(args[command.start - 1]) + len(inner) - (command.stop - command.start)
+            qualified += (*args[position : command.start - 1], b"%d" % size, *inner)
             position = command.stop
-    return qualified + words[position:]
+    return qualified + args[position:]
 
 
-def _range(words: Words, database: int) -> Words:
+def _range(args: Args, database: int) -> Args:
     """Qualify the bounds of a KV RANGE."""
     prefix = prefix_of(database)
-    is_prefix = words[2].upper() == b"PREFIX"
-    qualified = list(words)
-    for place in _range_places(words):
+    is_prefix = args[2].upper() == b"PREFIX"
+    qualified = list(args)
+    for at in _range_positions(args):
         if database:
-            qualified[place] = prefix + words[place]
-        elif prefix_in(words[place]):
-            # Database 0 has no key from there up to the end of the other databases.
-            qualified[place] = PREFIXES_END
-    if is_prefix and not database and prefix_in(words[3]):
+            qualified[at] = prefix + args[at]
+        elif prefix_in(args[at]):
+            # Database 0 has no keys between this bound and `PREFIXES_END`.
+            qualified[at] = PREFIXES_END
+    if is_prefix and not database and prefix_in(args[3]):
         qualified[2] = PREFIXES_END
-    elif database and not is_prefix and not words[3]:
+    elif database and not is_prefix and not args[3]:
         qualified[3] = prefix_end(prefix)
     return qualified

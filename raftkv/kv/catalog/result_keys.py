@@ -1,10 +1,8 @@
 """Removes the database prefix from the keys in results, and from nothing else.
 
-The command says where its result holds keys, so a value is never changed, whatever its bytes.
-Results are not modified in place: a session may still hold them. A retry of KV ONCE may hold
-another command than the one that was executed, so a result can have any shape.
-
-Pure. Tests: tests/unit/server/clients/test_database_isolation.py.
+The command determines where its result holds keys, so a value is never changed, whatever its bytes.
+Results are not modified in place, because a session may still hold them. A retry of KV ONCE may
+wrap a different command than the one that was executed, so a result can have any shape.
 """
 
 from __future__ import annotations
@@ -31,66 +29,66 @@ _STREAM_READS: Final = frozenset((b"XREAD", b"XREADGROUP"))
 _WITHOUT_KEYS: Final = frozenset((int, float, str, type(None)))
 
 
-def client_result(words: Sequence[bytes], result: Any, database: int) -> Any:
-    """Return the result of a request with keys named as the client names them.
+def client_result(args: Sequence[bytes], result: Any, database: int) -> Any:
+    """Return the result of a request with its keys named as the client names them.
 
     Args:
-        words: The request, with stored names.
-        result: What the store returned for it.
-        database: The one that the client has selected; database 0 sees stored names.
+        args: The request, with stored names.
+        result: The store's result.
+        database: The client's selected database; database 0 sees stored names.
     """
     if not database:
         return result
     if isinstance(result, list):
-        return _of_list(name_of(words), words, result, database) if result else result
+        return _of_list(name_of(args), args, result, database) if result else result
     if type(result) is ErrorReply:
-        return _of_error(words, result)
+        return _of_error(args, result)
     if type(result) is bytes and prefix_in(result):
-        return client_name(result) if name_of(words) in (b"RANDOMKEY", b"KV|RANDOMKEY") else result
+        return client_name(result) if name_of(args) in (b"RANDOMKEY", b"KV|RANDOMKEY") else result
     return result
 
 
 def may_hold_keys(results: Iterable[object]) -> bool:
-    """Whether any of some results may need converting; a quick test without their commands."""
+    """Whether any of `results` may need converting; a quick test that needs no commands."""
     for one in results:
         if type(one) not in _WITHOUT_KEYS and (type(one) is not bytes or one.startswith(MARK)):
             return True
     return False
 
 
-def _of_list(name: bytes, words: Sequence[bytes], result: list[Any], database: int) -> Any:
+def _of_list(name: bytes, args: Sequence[bytes], result: list[Any], database: int) -> Any:
     if name in _POPS:
-        return popped(result, _keys(words))
+        return popped(result, _keys(args))
     if name in _STREAM_READS:
-        return streams_read(result, _keys(words))
+        return streams_read(result, _keys(args))
     if name == b"KV|OUTCOME" and len(result) == 2 and isinstance(result[1], list):
         # The session has converted all other results already.
         return _replaced(result, 1, _of_lease(result[1], database))
-    if name == b"KV|ONCE" and len(words) > ONCE_WORDS:
-        inner = words[ONCE_WORDS:]
+    if name == b"KV|ONCE" and len(args) > ONCE_WORDS:
+        inner = args[ONCE_WORDS:]
         return client_result(inner, result, database) if may_wrap(name, name_of(inner)) else result
     if name in CONDITION_WORDS and may_hold_keys(result):
-        branches = transaction_parts(name, words).branches
+        branches = transaction_parts(name, args).branches
         return of_transaction(
             result,
-            [[words[command] for command in branch] for branch in branches],
+            [[args[command] for command in branch] for branch in branches],
             lambda inner, one: client_result(inner, one, database),
         )
     rule = _RULES.get(name)
     return result if rule is None else rule(result, database)
 
 
-def _keys(words: Sequence[bytes]) -> dict[bytes, bytes]:
-    """Return the client's names of the keys of a request, by their stored names."""
-    return {words[place]: client_name(words[place]) for place in key_places(words)}
+def _keys(args: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Map the stored names of a request's keys to the client's names."""
+    return {args[at]: client_name(args[at]) for at in key_places(args)}
 
 
-def _of_error(words: Sequence[bytes], error: ErrorReply) -> ErrorReply:
-    """Of all errors, only NOGROUP quotes a stored name, and only below level 4."""
+def _of_error(args: Sequence[bytes], error: ErrorReply) -> ErrorReply:
+    """Convert an error. Only NOGROUP quotes a stored name, and only before cluster version 4."""
     message = error.message
     if message.isascii() or not message.startswith("NOGROUP"):
         return error
-    for key in filter(prefix_in, _keys(words)):
+    for key in filter(prefix_in, _keys(args)):
         stored, own = (one.decode("utf-8", "surrogateescape") for one in (key, client_name(key)))
         for before in ("key '", "key name '"):
             if f"{before}{stored}'" in message:
@@ -98,14 +96,14 @@ def _of_error(words: Sequence[bytes], error: ErrorReply) -> ErrorReply:
     return error
 
 
-def _replaced(result: list[Any], place: int, element: object) -> list[Any]:
+def _replaced(result: list[Any], at: int, element: object) -> list[Any]:
     changed = copy(result)
-    changed[place] = element
+    changed[at] = element
     return changed
 
 
 def _refilled(result: list[Any], elements: Iterable[object]) -> list[Any]:
-    """Return a list of the same kind with other elements."""
+    """Return a list of the same type as `result`, containing `elements`."""
     changed = copy(result)
     changed[:] = elements
     return changed
@@ -125,9 +123,9 @@ def streams_read(result: list[Any], names: Mapping[bytes, bytes]) -> list[Any]:
 
 
 def of_unknown_command(result: Any, database: int) -> Any:
-    """Remove the prefix from the first element of every list, where pops have their key.
+    """Remove the prefix from the first element of every list, which is where pops put their key.
 
-    For sessions without an owner: they keep stored names, and not the commands.
+    Used for sessions without an owner, which keep results with stored names but not the commands.
     """
     if not isinstance(result, list) or not result:
         return result

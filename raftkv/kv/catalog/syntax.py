@@ -1,7 +1,6 @@
-"""What follows from the syntax of a command: its arguments, and the shape of requests.
+"""Derives the arity, key positions and argument tree of a command from its syntax line.
 
-Pure. Used by the server's table, COMMAND DOCS and the random requests of the tests;
-`catalog` explains how a syntax is written.
+`table` explains the notation.
 """
 
 from __future__ import annotations
@@ -15,19 +14,19 @@ from raftkv.kv.catalog.table import Row
 _TOKENS: Final = re.compile(r"[\[\]()]|\.\.\.|\|\||[^\s\[\]()]+")
 _CHOICE: Final = re.compile(r"\(([^|()]*) \|[^()]*\)")
 _BRACKETS: Final = re.compile(r"\[[^\[\]]*\]")
-# Arguments that repeat, with what is between them: `[key value ...]`.
+# A repeating group of arguments, such as `[key value ...]`.
 _REPEATED: Final = re.compile(r"\[([a-z][a-z -]*) \.\.\.\]")
 
 
 class Shape(NamedTuple):
-    """The words of a request, in the terms of Redis' command table.
+    """The arity and key positions of a command, as in Redis' command table.
 
     Attributes:
-        arity: Exact, or at least when negative; includes the name.
-        first_key: Position of the first key, 0 without keys.
-        last_key: Position of the last key; -1 is the last word.
+        arity: Number of arguments including the name; a negative arity is a minimum.
+        first_key: Position of the first key, 0 if there are no keys.
+        last_key: Position of the last key; -1 is the last argument.
         key_step: Distance between keys.
-        key_count_at: Position of the word that says how many keys follow it, or 0.
+        key_count_at: Position of the `numkeys` argument, or 0.
     """
 
     arity: int
@@ -43,27 +42,26 @@ def _is_key(word: str) -> bool:
 
 @cache
 def shape_of(row: Row) -> Shape:
-    """Derive what the words of a command are."""
     start = 2 if "|" in row.name else 1
     syntax = row.syntax
     needed = syntax
     while "[" in needed:
         needed = _BRACKETS.sub("", needed)
-    # Of several forms the shortest comes first.
-    words = _CHOICE.sub(r"\1", needed).split()
+    # Use the first alternative of each choice, which must be the shortest.
+    required = _CHOICE.sub(r"\1", needed).split()
     is_open = "[" in syntax
-    count = start + len(words)
-    arity = row.words or (-count if is_open else count)
+    count = start + len(required)
+    arity = row.arity or (-count if is_open else count)
     repeated = _REPEATED.search(syntax)
     group = repeated[1].split() if repeated else []
-    count_at = start + words.index("numkeys") if "numkeys" in words else 0
-    keys = [place for place, word in enumerate(words, start) if _is_key(word)]
+    count_at = start + required.index("numkeys") if "numkeys" in required else 0
+    keys = [position for position, word in enumerate(required, start) if _is_key(word)]
     if count_at:
-        keys = [place for place in keys if place < count_at]
-    elif any(map(_is_key, group)) and (keys or not words):
-        # They reach up to the words that follow all of them.
-        behind = words[keys[-1] - start + len(group) :] if keys else []
-        return Shape(arity, keys[0] if keys else start, -1 - len(behind), len(group), 0)
+        keys = [position for position in keys if position < count_at]
+    elif any(map(_is_key, group)) and (keys or not required):
+        # Repeated keys extend up to the fixed arguments at the end.
+        trailing = required[keys[-1] - start + len(group) :] if keys else []
+        return Shape(arity, keys[0] if keys else start, -1 - len(trailing), len(group), 0)
     if not keys:
         return Shape(arity, 0, 0, 0, count_at)
     return Shape(arity, keys[0], keys[-1], 1, count_at)
@@ -73,13 +71,13 @@ class Argument(NamedTuple):
     """One argument, as COMMAND DOCS describes it.
 
     Attributes:
-        name: What it is called; of a word that is typed as it is, that word.
-        kind: `token` (a word that is typed as it is), `block` (all parts, in order), `oneof`
-            (one of the parts), or `key` or `string` for a word of the caller's.
-        parts: Of a block or a choice.
-        token: The word that has to be in front of it.
-        is_optional: It may be left out.
-        is_multiple: It may be repeated.
+        name: The argument's name; for a literal, the literal itself.
+        kind: `token` (a literal), `block` (all parts, in order), `oneof` (one of the parts), or
+            `key` or `string` for a value that the caller supplies.
+        parts: The members of a block or the alternatives of a choice.
+        token: The literal that must precede the argument.
+        is_optional: Whether it may be omitted.
+        is_multiple: Whether it may be repeated.
     """
 
     name: str
@@ -91,13 +89,13 @@ class Argument(NamedTuple):
 
 
 def arguments_of(syntax: str) -> tuple[Argument, ...]:
-    """Read a syntax."""
+    """Parse a syntax line into its arguments."""
     tokens = _TOKENS.findall(syntax.replace(" | ", " || "))
     return _sequence(tokens)
 
 
 def _sequence(tokens: list[str]) -> tuple[Argument, ...]:
-    """Read up to a closing bracket, the end of an alternative or of everything."""
+    """Consume tokens up to a closing bracket, the next alternative or the end."""
     found: list[Argument] = []
     while tokens and tokens[0] not in ("]", ")", "||"):
         token = tokens.pop(0)
@@ -122,7 +120,7 @@ def _word(text: str) -> Argument:
 
 
 def _take_optional(found: list[Argument], tokens: list[str]) -> None:
-    """Read what is in brackets; `key [key ...]` is one argument that repeats."""
+    """Parse the contents of `[...]`; `key [key ...]` becomes one repeating argument."""
     alternatives = _alternatives(tokens)
     first = alternatives[0]
     if len(alternatives) > 1:
@@ -138,7 +136,7 @@ def _take_optional(found: list[Argument], tokens: list[str]) -> None:
 
 
 def _alternatives(tokens: list[str]) -> list[tuple[Argument, ...]]:
-    """Read up to the bracket that closes."""
+    """Consume alternatives up to and including the closing bracket."""
     alternatives = [_sequence(tokens)]
     while tokens.pop(0) == "||":
         alternatives.append(_sequence(tokens))
@@ -151,7 +149,7 @@ def _choice(alternatives: list[tuple[Argument, ...]]) -> Argument:
 
 
 def _joined(parts: tuple[Argument, ...]) -> Argument:
-    """Make one argument of several; a word in front of others becomes their token."""
+    """Combine several arguments into one; a leading literal becomes its token."""
     if len(parts) == 1:
         return parts[0]
     if parts[0].kind == "token":

@@ -1,33 +1,38 @@
-"""Every command, one row each, and the numbers under which the log knows what they do.
+"""The command table: one row per command, and the opcodes that identify commands in the log.
 
-Data only. The store, the server's table, COMMAND, the clients, the command line, the
-reference page and the tests take from here what they need. To add a command: its row, an opcode
-unless it shares one (reads need one, too), and its parser and handler in the module of its
-family. The tests name what else has to know the opcode.
+Data only. The store, the server, COMMAND, the clients, the CLI, the reference page and the tests
+all derive their command lists from it. A new command needs a row, an opcode unless it shares one
+(reads need one too), and a parser and a handler in the module of its family. The tests point out
+every other place that must know the opcode.
 
-A row has three lines. First the syntax: words in capitals are typed as they are, others are
-arguments, `[...]` may be left out, `|` separates alternatives, also in `(...)`, and `...` repeats.
-How many words a request has and which of them are keys follows from it (`kv.catalog.syntax`). A
-subcommand is written `CONTAINER|SUBCOMMAND`. Then what the command does. Then its group, the
-first version of Redis (of raftkv for our own) that knows it and its complexity; Redis' flags; and
-if they apply:
+A row has three lines:
 
-* `keys`: what is done to them, in Redis' words.
-* `log`: the opcodes by which it writes, where that is not the one of its own name.
-* `access`: the categories of its group in the rules of access, where they are others.
-* `words`: how many there are, in Redis' notation, where Redis is less strict than the syntax.
-* `own`: facts that Redis has no word for.
-  `read`: it reads, although Redis does not say so. `sliced`: it looks at many keys, in slices;
-  `sliced_when_long`: if it has more words than it needs. `alone`: a read that takes milliseconds,
-  one at a time on each connection. `watch`: the connection keeps what it finds out.
-  `ordered`: the server itself answers it, after everything before it.
-  `inside`: a transaction takes it, although the server itself answers it. `outside`: no
-  transaction takes it. `may_grow`: it makes the dataset larger only with some options.
-  `audited`: the log of the node tells who did it, and what came of it.
-  `harmless`: it changes nothing, so that clients may repeat it. `stateful`: it changes its
-  connection.
+1. The syntax. Upper-case words are literal, others are arguments. `[...]` is optional, `|`
+   separates alternatives (also inside `(...)`), and `...` repeats. A subcommand is written
+   `CONTAINER|SUBCOMMAND`. `kv.catalog.syntax` derives the arity and key positions from this line.
+2. The summary that users see.
+3. The group, the first Redis version with the command (raftkv version for our own) and the
+   complexity; then Redis' flags; then any of these labels:
 
-A test compares words, flags and keys with a real redis-server.
+* `keys`: Redis' key flags.
+* `log`: the opcodes with which it writes, if not just the opcode of the same name.
+* `access`: its ACL categories, in place of its group's.
+* `arity`: the arity in Redis' notation, if Redis is less strict than the syntax.
+* `own`: traits for which Redis has no flag:
+  * `read`: reads the store, although Redis does not flag it `readonly`.
+  * `sliced`: reads many keys, in slices.
+  * `sliced_when_long`: sliced only if it has optional arguments.
+  * `alone`: a read that can take milliseconds; runs one at a time per connection.
+  * `watch`: the connection stores the result.
+  * `ordered`: handled by the server, after all earlier requests of the connection.
+  * `inside`: allowed in a transaction, although the server handles it.
+  * `outside`: not allowed in a transaction.
+  * `may_grow`: grows the dataset only with some options.
+  * `audited`: the node logs the user and the outcome.
+  * `harmless`: changes nothing, so clients may retry it.
+  * `stateful`: changes the state of its connection.
+
+A test compares arities, flags and keys with a real redis-server.
 """
 
 from __future__ import annotations
@@ -37,10 +42,9 @@ from typing import Final, NamedTuple
 
 
 class Opcode(enum.IntEnum):
-    """First field of a command in the log, grouped with gaps.
+    """The first field of a command in the log. Each family has its own range of numbers.
 
-    The numbers are part of the log format and frozen for ever; a retired one is not used
-    again.
+    The numbers are part of the log format and never change; a retired number is not reused.
     """
 
     # Strings: 1 to 49.
@@ -89,7 +93,7 @@ class Opcode(enum.IntEnum):
     SWAPDB = 68
     COPY_TO = 69  # COPY to another database
 
-    # Deadlines: 80 to 99.
+    # Expiration: 80 to 99.
     EXPIRE = 80
     PERSIST = 81
     TTL = 82
@@ -98,16 +102,16 @@ class Opcode(enum.IntEnum):
     PEXPIRETIME = 85
     EXPIRE_IF = 86
 
-    # The whole store: 100 to 119.
+    # The whole keyspace: 100 to 119.
     KEYS = 100
     SCAN = 101
     RANDOMKEY = 102
     DBSIZE = 103
     FLUSH = 104
     COUNTKEYSINSLOT = 105
-    CHECKPOINT = 106  # of the leader itself: compare the images as of this entry
-    LIMIT_DATASET = 107  # of the leader itself: what `limits.maxmemory` says
-    SET_LEVEL = 108  # of the leader itself: all members read the formats of a level
+    CHECKPOINT = 106  # proposed by the leader: compare the nodes' snapshots at this entry
+    LIMIT_DATASET = 107  # proposed by the leader: its `limits.maxmemory`
+    SET_LEVEL = 108  # proposed by the leader: raise the cluster version
 
     # Hashes: 120 to 149.
     HSET = 120
@@ -192,7 +196,7 @@ class Opcode(enum.IntEnum):
     ZINTERCARD = 230
     ZPOP_FIRST = 231
 
-    # Bits of strings: 250 to 259.
+    # Bitmaps: 250 to 259.
     SETBIT = 250
     BITOP = 251
     BITFIELD = 252
@@ -201,7 +205,7 @@ class Opcode(enum.IntEnum):
     BITPOS = 255
     BITFIELD_RO = 256
 
-    # Places: 260 to 269.
+    # Geo: 260 to 269.
     GEOPOS = 260
     GEOHASH = 261
     GEODIST = 262
@@ -234,8 +238,8 @@ class Opcode(enum.IntEnum):
     TXN = 271
     REVISIONS = 272
     KV_GET = 273
-    ANSWER = 274  # only inside the two first
-    COMPACT = 275  # of the leader itself: drop old revisions, and the bounds of the history
+    ANSWER = 274  # a fixed result; only inside EXEC and TXN
+    COMPACT = 275  # proposed by the leader: drop old revisions, set the retention limits
     KV_GET_AT = 276
     KV_RANGE = 277
     HISTORY = 278
@@ -260,9 +264,9 @@ class Opcode(enum.IntEnum):
     LEASE_SET = 307
 
     # Scripts: 320 to 339.
-    EVAL = 320  # of clients: the log has what it changed, as EXEC or SCRIPTED
-    EVAL_RO = 321  # likewise, but for reads
-    SCRIPTED = 322  # inside EXEC and ONCE, and behind MARK: the result of a script, and its changes
+    EVAL = 320  # never logged: its effects are, as EXEC or SCRIPTED
+    EVAL_RO = 321  # never logged: a read
+    SCRIPTED = 322  # a script's result and effects; inside EXEC and ONCE, or after MARK
     SCRIPT_LOAD = 323
     SCRIPT_EXISTS = 324
     SCRIPT_FLUSH = 325
@@ -280,18 +284,18 @@ class Opcode(enum.IntEnum):
     ACL_LIST = 343
     ACL_USERS = 344
     ACL_DRYRUN = 345
-    # Commands that are too large for one entry: 350 to 359.
+    # Chunks of a command that is too large for one entry: 350 to 359.
     PART = 350
     WHOLE = 351
 
-    # Before what the leader carries out for another node.
+    # Precedes commands that the leader executes on behalf of another node.
     MARK = 360
 
 
 _COMMANDS: Final = """\
 SET key value [NX | XX | IFEQ value | IFNE value] [GET] \
 [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]
-    Set a key to a string, with an optional condition and time to live
+    Set a key to a string, with an optional condition and TTL
     string 1.0.0 O(1); write denyoom; keys RW access update variable_flags; log SET SET_WITH SET_IF
 GET key
     Return the string at a key
@@ -309,19 +313,19 @@ SETNX key value
     Set a key if it does not exist
     string 1.0.0 O(1); write denyoom fast; keys OW insert; log SET_WITH
 SETEX key seconds value
-    Set a key and its time to live in seconds
+    Set a key with a TTL in seconds
     string 2.0.0 O(1); write denyoom; keys OW update; log SET_WITH
 PSETEX key milliseconds value
-    Set a key and its time to live in milliseconds
+    Set a key with a TTL in milliseconds
     string 2.6.0 O(1); write denyoom; keys OW update; log SET_WITH
 GETSET key value
-    Set a key and return its old string
+    Set a key and return its previous value
     string 1.0.0 O(1); write denyoom fast; keys RW access update
 GETDEL key
     Return the string at a key and delete the key
     string 6.2.0 O(1); write fast; keys RW access delete
 GETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST]
-    Return the string at a key and change its time to live
+    Return the string at a key and optionally change its TTL
     string 6.2.0 O(1); write fast; keys RW access update
 STRLEN key
     Return the length of a string in bytes
@@ -330,16 +334,16 @@ APPEND key value
     Append to the string at a key
     string 2.0.0 O(1); write denyoom fast; keys RW insert
 GETRANGE key first last
-    Return a part of a string
+    Return a range of bytes from a string
     string 2.4.0 O(N); readonly; keys RO access
 SUBSTR key first last
-    Return a part of a string (old name of GETRANGE)
+    Return a range of bytes from a string (old name of GETRANGE)
     string 1.0.0 O(N); readonly; keys RO access
 LCS key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]
-    Return the longest text that two strings have in common, with gaps
+    Compute the longest common subsequence of two strings
     string 7.0.0 O(N*M); readonly; keys RO access; own alone
 SETRANGE key position value
-    Overwrite a part of a string
+    Overwrite a string from a byte offset, padding with zeros if needed
     string 2.2.0 O(1); write denyoom; keys RW update
 INCR key
     Add one to the integer at a key
@@ -357,66 +361,66 @@ INCRBYFLOAT key amount
     Add to the decimal number at a key
     string 2.6.0 O(1); write denyoom fast; keys RW access update
 DELEX key [IFEQ value | IFNE value]
-    Delete a key, with an optional condition on its string
+    Delete a key, optionally only if its value equals or differs from a given one
     string 8.4.0 O(1); write fast; keys RW delete variable_flags
 
 GETBIT key position
-    Return a bit of a string
+    Return one bit of a string
     bitmap 2.2.0 O(1); readonly fast; keys RO access
 SETBIT key position 0|1
-    Set a bit of a string and return the old one
+    Set one bit of a string and return its previous value
     bitmap 2.2.0 O(1); write denyoom; keys RW access update
 BITCOUNT key [start end [BYTE | BIT]]
     Count the bits that are set
     bitmap 2.6.0 O(N); readonly; keys RO access
 BITPOS key bit [start [end [BYTE | BIT]]]
-    Return the position of the first bit that is set, or clear
+    Return the offset of the first 1 bit or 0 bit
     bitmap 2.8.7 O(N); readonly; keys RO access
 BITOP AND|OR|XOR|NOT destination key [key ...]
     Store the AND, OR, XOR or NOT of strings
     bitmap 2.6.0 O(N); write denyoom; keys OW update
 BITFIELD key [GET type position | [OVERFLOW WRAP|SAT|FAIL] SET|INCRBY type position number ...]
-    Read, write and add to integers of any width in a string
+    Read, write and increment integer fields of up to 64 bits in a string
     bitmap 3.2.0 O(1); write denyoom; keys RW access update variable_flags
 BITFIELD_RO key [GET type position ...]
-    Read integers of any width in a string
+    Read integer fields of up to 64 bits from a string
     bitmap 6.0.0 O(1); readonly fast; keys RO access
 
 DEL key [key ...]
     Delete keys
     generic 1.0.0 O(N); write; keys RM delete
 UNLINK key [key ...]
-    Delete keys (the same as DEL here)
+    Delete keys (same as DEL)
     generic 4.0.0 O(1); write fast; keys RM delete; log DEL
 EXISTS key [key ...]
     Count how many of the keys exist
     generic 1.0.0 O(N); readonly fast; keys RO
 EXPIRE key seconds [NX | XX | GT | LT]
-    Set the time to live of a key in seconds
+    Set a key's TTL in seconds
     generic 1.0.0 O(1); write fast; keys RW update
 PEXPIRE key milliseconds [NX | XX | GT | LT]
-    Set the time to live of a key in milliseconds
+    Set a key's TTL in milliseconds
     generic 2.6.0 O(1); write fast; keys RW update; log EXPIRE
 EXPIREAT key unix-seconds [NX | XX | GT | LT]
-    Set when a key expires, in seconds of Unix time
+    Set when a key expires, as a Unix time in seconds
     generic 1.2.0 O(1); write fast; keys RW update; log EXPIRE
 PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]
-    Set when a key expires, in milliseconds of Unix time
+    Set when a key expires, as a Unix time in milliseconds
     generic 2.6.0 O(1); write fast; keys RW update; log EXPIRE
 TTL key
-    Return the time to live of a key in seconds
+    Return a key's remaining TTL in seconds
     generic 1.0.0 O(1); readonly fast; keys RO access
 PTTL key
-    Return the time to live of a key in milliseconds
+    Return a key's remaining TTL in milliseconds
     generic 2.6.0 O(1); readonly fast; keys RO access
 EXPIRETIME key
-    Return when a key expires, in seconds of Unix time
+    Return when a key expires, as a Unix time in seconds
     generic 7.0.0 O(1); readonly fast; keys RO access
 PEXPIRETIME key
-    Return when a key expires, in milliseconds of Unix time
+    Return when a key expires, as a Unix time in milliseconds
     generic 7.0.0 O(1); readonly fast; keys RO access
 PERSIST key
-    Remove the time to live of a key
+    Remove a key's TTL
     generic 2.2.0 O(1); write fast; keys RW update
 TYPE key
     Return the type of the value at a key
@@ -425,10 +429,10 @@ KEYS pattern
     Return all keys that match a pattern
     generic 1.0.0 O(N); readonly; access keyspace dangerous; own sliced
 SCAN cursor [MATCH pattern] [COUNT count] [TYPE kind]
-    Walk through the keys, a page at a time
+    List the keys one page at a time, using a cursor
     generic 2.8.0 O(1); readonly; own alone
 RANDOMKEY
-    Return some key
+    Return a key chosen at random
     generic 1.0.0 O(1); readonly
 RENAME key new-key
     Rename a key, replacing the target
@@ -443,37 +447,37 @@ COPY source destination [DB database] [REPLACE]
     Copy a key
     generic 6.2.0 O(N); write denyoom; keys RO access; log COPY COPY_TO
 DUMP key
-    Return a value in the format of Redis, for RESTORE
+    Serialize a value in Redis' format, for RESTORE
     generic 2.6.0 O(N); readonly; keys RO access
 RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
-    Make a key of what DUMP returned, here or in Redis
+    Create a key from a DUMP payload of raftkv or Redis
     generic 2.6.0 O(N); write denyoom; keys OW update; access keyspace dangerous
 SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] \
 [STORE destination]
-    Return or store the elements of a list, set or sorted set in an order, or what they lead to
+    Sort a list, set or sorted set, and return or store the result
     generic 1.0.0 O(N+M*log(M)); write denyoom movablekeys; keys RO access; \
     log SORT_STORE; access list set sortedset dangerous; own may_grow
 SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]
-    Return the elements of a list, set or sorted set in an order, or what they lead to
+    Sort a list, set or sorted set and return the result (read-only SORT)
     generic 7.0.0 O(N+M*log(M)); readonly movablekeys; keys RO access; \
     access list set sortedset dangerous
 TOUCH key [key ...]
     Count how many of the keys exist
     generic 3.2.1 O(N); readonly fast; keys RO
 OBJECT subcommand [argument ...]
-    Look at how a value is kept
+    Inspect how a value is stored
     generic 2.2.3 -; -; own harmless
 OBJECT|ENCODING key
-    Return the encoding of a value
+    Return the encoding that Redis would use for a value
     generic 2.2.3 O(1); readonly; keys RO
 OBJECT|FREQ key
-    Return how often a key is used
+    Return an error if the key exists: access frequency is not tracked
     generic 4.0.0 O(1); readonly; keys RO
 OBJECT|IDLETIME key
-    Return how long a key has not been used
+    Return 0 if the key exists: access times are not tracked
     generic 2.2.3 O(1); readonly; keys RO
 OBJECT|REFCOUNT key
-    Return the number of references to a value
+    Return 1 if the key exists: references are not counted
     generic 2.2.3 O(1); readonly; keys RO
 OBJECT|HELP
     List the subcommands
@@ -486,53 +490,53 @@ HSETNX key field value
     Set a field of a hash if it does not exist
     hash 2.0.0 O(1); write denyoom fast; keys RW insert; log HSET
 HMSET key field value [field value ...]
-    Set fields of a hash (old name of HSET)
+    Set fields of a hash (old form of HSET)
     hash 2.0.0 O(N); write denyoom fast; keys RW update; log HSET
 HSETEX key [FNX | FXX] \
 [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL] \
 FIELDS numfields field value [field value ...]
-    Set fields of a hash and their time to live, with an optional condition
+    Set hash fields and their TTL, with an optional condition
     hash 8.0.0 O(N); write denyoom fast; keys RW update
 HGET key field
-    Return the value of a field
+    Return the value of a hash field
     hash 2.0.0 O(1); readonly fast; keys RO access
 HMGET key field [field ...]
-    Return the values of several fields
+    Return the values of several hash fields
     hash 2.0.0 O(N); readonly fast; keys RO access
 HGETEX key \
 [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST] \
 FIELDS numfields field [field ...]
-    Return the values of fields and change their time to live
+    Return the values of hash fields and optionally change their TTL
     hash 8.0.0 O(N); write fast; keys RW access update
 HGETDEL key FIELDS numfields field [field ...]
-    Return the values of fields and delete the fields
+    Delete hash fields and return their values
     hash 8.0.0 O(N); write fast; keys RW access delete
 HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-    Set the time to live of fields in seconds
+    Set the TTL of hash fields in seconds
     hash 7.4.0 O(N); write fast; keys RW update
 HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-    Set the time to live of fields in milliseconds
+    Set the TTL of hash fields in milliseconds
     hash 7.4.0 O(N); write fast; keys RW update; log HEXPIRE
 HEXPIREAT key unix-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-    Set when fields expire, in seconds of Unix time
+    Set when hash fields expire, as a Unix time in seconds
     hash 7.4.0 O(N); write fast; keys RW update; log HEXPIRE
 HPEXPIREAT key unix-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-    Set when fields expire, in milliseconds of Unix time
+    Set when hash fields expire, as a Unix time in milliseconds
     hash 7.4.0 O(N); write fast; keys RW update; log HEXPIRE
 HPERSIST key FIELDS numfields field [field ...]
-    Remove the time to live of fields
+    Remove the TTL of hash fields
     hash 7.4.0 O(N); write fast; keys RW update
 HTTL key FIELDS numfields field [field ...]
-    Return the time to live of fields in seconds
+    Return the remaining TTL of hash fields in seconds
     hash 7.4.0 O(N); readonly fast; keys RO access
 HPTTL key FIELDS numfields field [field ...]
-    Return the time to live of fields in milliseconds
+    Return the remaining TTL of hash fields in milliseconds
     hash 7.4.0 O(N); readonly fast; keys RO access
 HEXPIRETIME key FIELDS numfields field [field ...]
-    Return when fields expire, in seconds of Unix time
+    Return when hash fields expire, as a Unix time in seconds
     hash 7.4.0 O(N); readonly fast; keys RO access
 HPEXPIRETIME key FIELDS numfields field [field ...]
-    Return when fields expire, in milliseconds of Unix time
+    Return when hash fields expire, as a Unix time in milliseconds
     hash 7.4.0 O(N); readonly fast; keys RO access
 HGETALL key
     Return all fields and values of a hash
@@ -541,44 +545,44 @@ HDEL key field [field ...]
     Delete fields of a hash
     hash 2.0.0 O(N); write fast; keys RW delete
 HEXISTS key field
-    Tell whether a hash has a field
+    Check whether a hash has a field
     hash 2.0.0 O(1); readonly fast; keys RO
 HLEN key
-    Return the number of fields
+    Count the fields of a hash
     hash 2.0.0 O(1); readonly fast; keys RO
 HSTRLEN key field
-    Return the length of the value of a field in bytes
+    Return the length in bytes of a hash field's value
     hash 3.2.0 O(1); readonly fast; keys RO
 HKEYS key
-    Return all fields of a hash
+    Return all field names of a hash
     hash 2.0.0 O(N); readonly; keys RO access
 HVALS key
     Return all values of a hash
     hash 2.0.0 O(N); readonly; keys RO access
 HINCRBY key field amount
-    Add to the integer in a field
+    Add to the integer in a hash field
     hash 2.0.0 O(1); write denyoom fast; keys RW access update
 HINCRBYFLOAT key field amount
-    Add to the decimal number in a field
+    Add to the decimal number in a hash field
     hash 2.6.0 O(1); write denyoom fast; keys RW access update
 HRANDFIELD key [count [WITHVALUES]]
-    Return some fields of a hash
+    Return hash fields chosen at random
     hash 6.2.0 O(N); readonly; keys RO access
 HSCAN key cursor [MATCH pattern] [COUNT count]
-    Walk through the fields of a hash, a page at a time
+    List the fields and values of a hash one page at a time
     hash 2.8.0 O(1); readonly; keys RO access
 
 LPUSH key element [element ...]
-    Add elements in front of a list
+    Add elements at the head of a list
     list 1.0.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 RPUSH key element [element ...]
-    Append elements to a list
+    Add elements at the tail of a list
     list 1.0.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 LPUSHX key element [element ...]
-    Add elements in front of a list that exists
+    Add elements at the head of a list, only if the list exists
     list 2.2.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 RPUSHX key element [element ...]
-    Append elements to a list that exists
+    Add elements at the tail of a list, only if the list exists
     list 2.2.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 LPOP key [count]
     Remove and return the first elements of a list
@@ -587,52 +591,52 @@ RPOP key [count]
     Remove and return the last elements of a list
     list 1.0.0 O(N); write fast; keys RW access delete; log LIST_POP
 LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
-    Remove and return elements of the first list that has any
+    Pop elements from the first of several lists that is not empty
     list 7.0.0 O(N+M); write movablekeys; keys RW access delete
 BLPOP key [key ...] seconds
-    Remove and return the first element of the first list that has any, or wait for one
+    Pop the head of the first non-empty list, or wait for an element
     list 2.0.0 O(N); write noscript blocking; keys RW access delete; log LIST_POP_FIRST
 BRPOP key [key ...] seconds
-    Remove and return the last element of the first list that has any, or wait for one
+    Pop the tail of the first non-empty list, or wait for an element
     list 2.0.0 O(N); write noscript blocking; keys RW access delete; log LIST_POP_FIRST
 BLMPOP seconds numkeys key [key ...] LEFT|RIGHT [COUNT count]
-    Remove and return elements of the first list that has any, or wait for some
+    Pop elements from the first non-empty list, or wait for some
     list 7.0.0 O(N+M); write blocking movablekeys; keys RW access delete; log LMPOP
 LLEN key
     Return the length of a list
     list 1.0.0 O(1); readonly fast; keys RO
 LRANGE key first last
-    Return a part of a list
+    Return the list elements between two indexes
     list 1.0.0 O(S+N); readonly; keys RO access
 LINDEX key index
-    Return an element by its position
+    Return the list element at an index
     list 1.0.0 O(N); readonly; keys RO access
 LSET key index element
-    Replace an element by its position
+    Replace the list element at an index
     list 1.0.0 O(N); write denyoom; keys RW update
 LINSERT key BEFORE|AFTER pivot element
-    Insert an element beside another
+    Insert an element next to the first occurrence of a pivot
     list 2.2.0 O(N); write denyoom; keys RW insert
 LREM key count element
-    Remove elements that are equal to a value
+    Remove occurrences of an element from a list
     list 1.0.0 O(N+M); write; keys RW delete
 LTRIM key first last
-    Keep only a part of a list
+    Keep only the list elements between two indexes
     list 1.0.0 O(N); write; keys RW delete
 LMOVE source destination LEFT|RIGHT LEFT|RIGHT
-    Move an element from one end of a list to one end of another
+    Move an element from either end of a list to either end of another
     list 6.2.0 O(1); write denyoom; keys RW access delete
 RPOPLPUSH source destination
-    Move the last element of a list in front of another (old form of LMOVE)
+    Move the tail of a list to the head of another (old form of LMOVE)
     list 1.2.0 O(1); write denyoom; keys RW access delete; log LMOVE
 BLMOVE source destination LEFT|RIGHT LEFT|RIGHT seconds
-    Move an element from one end of a list to one end of another, or wait for one
+    Like LMOVE, but wait for an element if the source is empty
     list 6.2.0 O(1); write denyoom noscript blocking; keys RW access delete; log LMOVE
 BRPOPLPUSH source destination seconds
-    Move the last element of a list in front of another, or wait for one (old form of BLMOVE)
+    Like RPOPLPUSH, but wait for an element if the source is empty (old form of BLMOVE)
     list 2.2.0 O(1); write denyoom noscript blocking; keys RW access delete; log LMOVE
 LPOS key element [RANK rank] [COUNT count] [MAXLEN length]
-    Return the positions of elements that are equal to a value
+    Find the indexes at which an element occurs in a list
     list 6.0.6 O(N); readonly; keys RO access
 
 SADD key member [member ...]
@@ -642,53 +646,53 @@ SREM key member [member ...]
     Remove members from a set
     set 1.0.0 O(N); write fast; keys RW delete
 SISMEMBER key member
-    Tell whether a set has a member
+    Check whether a set contains a member
     set 1.0.0 O(1); readonly fast; keys RO
 SMISMEMBER key member [member ...]
-    Tell which of several members a set has
+    Check which of several members a set contains
     set 6.2.0 O(N); readonly fast; keys RO access
 SMEMBERS key
     Return all members of a set
     set 1.0.0 O(N); readonly; keys RO access
 SCARD key
-    Return the number of members
+    Count the members of a set
     set 1.0.0 O(1); readonly fast; keys RO
 SPOP key [count]
-    Remove and return some members
+    Remove and return set members chosen at random
     set 1.0.0 O(1); write fast; keys RW access delete
 SRANDMEMBER key [count]
-    Return some members
+    Return set members chosen at random
     set 1.0.0 O(1); readonly; keys RO access
 SMOVE source destination member
     Move a member from one set to another
     set 1.0.0 O(1); write fast; keys RW access delete
 SINTER key [key ...]
-    Return the members that all sets have
+    Compute the intersection of sets
     set 1.0.0 O(N*M); readonly; keys RO access
 SINTERCARD numkeys key [key ...] [LIMIT limit]
-    Count the members that all sets have
+    Count the members in the intersection of sets
     set 7.0.0 O(N*M); readonly movablekeys; keys RO access
 SINTERSTORE destination key [key ...]
-    Store the members that all sets have
+    Compute the intersection of sets and store it
     set 1.0.0 O(N*M); write denyoom; keys RW update
 SUNION key [key ...]
-    Return the members that any of the sets has
+    Compute the union of sets
     set 1.0.0 O(N); readonly; keys RO access
 SUNIONSTORE destination key [key ...]
-    Store the members that any of the sets has
+    Compute the union of sets and store it
     set 1.0.0 O(N); write denyoom; keys OW update
 SDIFF key [key ...]
-    Return the members that only the first set has
+    Return the members of the first set that are in none of the others
     set 1.0.0 O(N); readonly; keys RO access
 SDIFFSTORE destination key [key ...]
-    Store the members that only the first set has
+    Store the members of the first set that are in none of the others
     set 1.0.0 O(N); write denyoom; keys OW update
 SSCAN key cursor [MATCH pattern] [COUNT count]
-    Walk through the members of a set, a page at a time
+    List the members of a set one page at a time
     set 2.8.0 O(1); readonly; keys RO access
 
 ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]
-    Add members with scores, or change their scores
+    Add members to a sorted set, or change their scores
     sorted-set 1.2.0 O(log(N)); write denyoom fast; keys RW update
 ZINCRBY key amount member
     Add to the score of a member
@@ -703,49 +707,49 @@ ZMSCORE key member [member ...]
     Return the scores of several members
     sorted-set 6.2.0 O(N); readonly fast; keys RO access
 ZCARD key
-    Return the number of members
+    Count the members of a sorted set
     sorted-set 1.2.0 O(1); readonly fast; keys RO
 ZCOUNT key min max
-    Count the members in a range of scores
+    Count the members in a score range
     sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
 ZLEXCOUNT key min max
-    Count the members in a range of names
+    Count the members in a lexicographic range
     sorted-set 2.8.9 O(log(N)); readonly fast; keys RO access
 ZRANK key member
-    Return the position of a member, lowest score first
+    Return the rank of a member, lowest score first
     sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
 ZREVRANK key member
-    Return the position of a member, highest score first
+    Return the rank of a member, highest score first
     sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
 ZRANGE key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
-    Return the members in a range of positions, scores or names
+    Return the members in a rank, score or lexicographic range
     sorted-set 1.2.0 O(log(N)+M); readonly; keys RO access
 ZRANGESTORE destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]
-    Store the members in a range of positions, scores or names
+    Store the members in a rank, score or lexicographic range
     sorted-set 6.2.0 O(log(N)+M); write denyoom; keys OW update
 ZREVRANGE key first last [WITHSCORES]
-    Return the members in a range of positions, highest score first
+    Return the members in a rank range, highest score first
     sorted-set 1.2.0 O(log(N)+M); readonly; keys RO access
 ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
-    Return the members in a range of scores
+    Return the members in a score range
     sorted-set 1.0.5 O(log(N)+M); readonly; keys RO access
 ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
-    Return the members in a range of scores, highest first
+    Return the members in a score range, highest first
     sorted-set 2.2.0 O(log(N)+M); readonly; keys RO access
 ZRANGEBYLEX key min max [LIMIT offset count]
-    Return the members in a range of names
+    Return the members in a lexicographic range
     sorted-set 2.8.9 O(log(N)+M); readonly; keys RO access
 ZREVRANGEBYLEX key max min [LIMIT offset count]
-    Return the members in a range of names, highest first
+    Return the members in a lexicographic range, highest first
     sorted-set 2.8.9 O(log(N)+M); readonly; keys RO access
 ZREMRANGEBYRANK key first last
-    Remove the members in a range of positions
+    Remove the members in a rank range
     sorted-set 2.0.0 O(log(N)+M); write; keys RW delete; log ZREMRANGE
 ZREMRANGEBYSCORE key min max
-    Remove the members in a range of scores
+    Remove the members in a score range
     sorted-set 1.2.0 O(log(N)+M); write; keys RW delete; log ZREMRANGE
 ZREMRANGEBYLEX key min max
-    Remove the members in a range of names
+    Remove the members in a lexicographic range
     sorted-set 2.8.9 O(log(N)+M); write; keys RW delete; log ZREMRANGE
 ZPOPMIN key [count]
     Remove and return the members with the lowest scores
@@ -754,53 +758,53 @@ ZPOPMAX key [count]
     Remove and return the members with the highest scores
     sorted-set 5.0.0 O(log(N)*M); write fast; keys RW access delete; log ZPOP
 ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
-    Remove and return members of the first sorted set that has any
+    Pop members from the first of several sorted sets that is not empty
     sorted-set 7.0.0 O(K); write movablekeys; keys RW access delete
 BZPOPMIN key [key ...] seconds
-    Remove and return the lowest member of the first sorted set that has any, or wait for one
+    Pop the lowest-scored member of the first non-empty sorted set, or wait for one
     sorted-set 5.0.0 O(log(N)); write noscript blocking fast; keys RW access delete; log ZPOP_FIRST
 BZPOPMAX key [key ...] seconds
-    Remove and return the highest member of the first sorted set that has any, or wait for one
+    Pop the highest-scored member of the first non-empty sorted set, or wait for one
     sorted-set 5.0.0 O(log(N)); write noscript blocking fast; keys RW access delete; log ZPOP_FIRST
 BZMPOP seconds numkeys key [key ...] MIN|MAX [COUNT count]
-    Remove and return members of the first sorted set that has any, or wait for some
+    Pop members from the first non-empty sorted set, or wait for some
     sorted-set 7.0.0 O(K)+O(M*log(N)); write blocking movablekeys; keys RW access delete; log ZMPOP
 ZRANDMEMBER key [count [WITHSCORES]]
-    Return some members
+    Return sorted set members chosen at random
     sorted-set 6.2.0 O(N); readonly; keys RO access
 ZSCAN key cursor [MATCH pattern] [COUNT count]
-    Walk through the members and scores, a page at a time
+    List the members and scores of a sorted set one page at a time
     sorted-set 2.8.0 O(1); readonly; keys RO access
 ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
-    Return the members that any of the sorted sets has
+    Compute the union of sorted sets
     sorted-set 6.2.0 O(N); readonly movablekeys; keys RO access
 ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]
-    Store the members that any of the sorted sets has
+    Compute the union of sorted sets and store it
     sorted-set 2.0.0 O(N); write denyoom movablekeys; keys OW update
 ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
-    Return the members that all sorted sets have
+    Compute the intersection of sorted sets
     sorted-set 6.2.0 O(N*K); readonly movablekeys; keys RO access
 ZINTERCARD numkeys key [key ...] [LIMIT limit]
-    Count the members that all sorted sets have
+    Count the members in the intersection of sorted sets
     sorted-set 7.0.0 O(N*K); readonly movablekeys; keys RO access
 ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]
-    Store the members that all sorted sets have
+    Compute the intersection of sorted sets and store it
     sorted-set 2.0.0 O(N*K); write denyoom movablekeys; keys OW update
 ZDIFF numkeys key [key ...] [WITHSCORES]
-    Return the members that only the first sorted set has
+    Return the members of the first sorted set that are in none of the others
     sorted-set 6.2.0 O(L + (N-K)log(N)); readonly movablekeys; keys RO access
 ZDIFFSTORE destination numkeys key [key ...]
-    Store the members that only the first sorted set has
+    Store the members of the first sorted set that are in none of the others
     sorted-set 6.2.0 O(L + (N-K)log(N)); write denyoom movablekeys; keys OW update
 
 PFADD key [element ...]
-    Count different elements, approximately
+    Record elements in a HyperLogLog, to estimate how many are distinct
     hyperloglog 2.8.9 O(1); write denyoom fast; keys RW insert
 PFCOUNT key [key ...]
-    Return how many different elements several keys have counted, approximately
+    Estimate the number of distinct elements across HyperLogLogs
     hyperloglog 2.8.9 O(N); readonly; keys RW access
 PFMERGE destination [key ...]
-    Let a key have counted what others have, too
+    Combine HyperLogLogs into the destination key
     hyperloglog 2.8.9 O(N); write denyoom; keys RW access insert
 
 XADD key [NOMKSTREAM] [(MAXLEN length | MINID id) [LIMIT count]] id field value [field value ...]
@@ -810,69 +814,69 @@ XTRIM key MAXLEN|MINID threshold [LIMIT count]
     Remove the oldest entries of a stream
     stream 5.0.0 O(N); write; keys RW delete
 XDEL key id [id ...]
-    Remove entries of a stream
+    Remove stream entries by id
     stream 5.0.0 O(N); write fast; keys RW delete
 XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]
     Set the last id of a stream
     stream 5.0.0 O(1); write denyoom fast; keys RW update
 XLEN key
-    Return the number of entries of a stream
+    Count the entries of a stream
     stream 5.0.0 O(1); readonly fast; keys RO
 XRANGE key start end [COUNT count]
-    Return entries of a stream by their ids
+    Return the stream entries in an id range
     stream 5.0.0 O(N); readonly; keys RO access
 XREVRANGE key end start [COUNT count]
-    Return entries of a stream by their ids, the last one first
+    Return the stream entries in an id range, newest first
     stream 5.0.0 O(N); readonly; keys RO access
 XREAD [COUNT count] [BLOCK milliseconds] STREAMS stream [stream ...] id [id ...]
-    Return the entries of streams after some ids, or wait for some
-    stream 5.0.0 O(N); readonly blocking movablekeys; keys RO access; words -4
+    Return the stream entries after given ids, optionally waiting for new ones
+    stream 5.0.0 O(N); readonly blocking movablekeys; keys RO access; arity -4
 XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] \
 STREAMS stream [stream ...] id [id ...]
-    Return new entries to one consumer of a group, or what it has not acknowledged
-    stream 5.0.0 O(N); write blocking movablekeys; keys RO access; words -7
+    Deliver new entries to a consumer in a group, or redeliver its pending entries
+    stream 5.0.0 O(N); write blocking movablekeys; keys RO access; arity -7
 XACK key group id [id ...]
-    Acknowledge entries that a group got
+    Acknowledge entries that were delivered to a consumer group
     stream 5.0.0 O(N); write fast; keys RW update
 XPENDING key group [[IDLE milliseconds] start end count [consumer]]
-    Return what a group got and has not acknowledged
+    List a consumer group's delivered but unacknowledged entries
     stream 5.0.0 O(N); readonly; keys RO access
 XCLAIM key group consumer milliseconds id [id ...] [IDLE milliseconds] \
 [TIME unix-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]
-    Give entries that others have not acknowledged to a consumer
+    Reassign pending entries to a consumer, by id
     stream 5.0.0 O(log(N)); write fast; keys RW update
 XAUTOCLAIM key group consumer milliseconds start [COUNT count] [JUSTID]
-    Give a consumer the next entries that others have held for too long
+    Reassign pending entries that have been idle too long to a consumer
     stream 6.2.0 O(1); write fast; keys RW delete
 XGROUP subcommand [argument ...]
-    Manage the groups of a stream
+    Manage the consumer groups of a stream
     stream 5.0.0 -; -
 XGROUP|CREATE key group id [MKSTREAM] [ENTRIESREAD count]
-    Create a group
+    Add a consumer group to a stream
     stream 5.0.0 O(1); write denyoom; keys RW insert; log XGROUP_CREATE
 XGROUP|SETID key group id [ENTRIESREAD count]
-    Let a group go on from another id
+    Set the id after which a consumer group continues reading
     stream 5.0.0 O(1); write; keys RW update; log XGROUP_SETID
 XGROUP|DESTROY key group
-    Remove a group
+    Remove a consumer group
     stream 5.0.0 O(N); write; keys RW delete; log XGROUP_DESTROY
 XGROUP|CREATECONSUMER key group consumer
     Add a consumer to a group
     stream 6.2.0 O(1); write denyoom; keys RW insert; log XGROUP_CREATECONSUMER
 XGROUP|DELCONSUMER key group consumer
-    Remove a consumer of a group, with what it has not acknowledged
+    Remove a consumer and its pending entries from a group
     stream 5.0.0 O(1); write; keys RW delete; log XGROUP_DELCONSUMER
 XGROUP|HELP
     List the subcommands
     stream 5.0.0 O(1); loading stale; own read
 XINFO subcommand [argument ...]
-    Describe a stream
+    Inspect a stream and its consumer groups
     stream 5.0.0 -; -
 XINFO|STREAM key [FULL [COUNT count]]
     Describe a stream
     stream 5.0.0 O(1); readonly; keys RO access
 XINFO|GROUPS key
-    Describe the groups of a stream
+    Describe the consumer groups of a stream
     stream 5.0.0 O(1); readonly; keys RO access
 XINFO|CONSUMERS key group
     Describe the consumers of a group
@@ -882,13 +886,13 @@ XINFO|HELP
     stream 5.0.0 O(1); loading stale; own read
 
 GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]
-    Add members with their places to a sorted set, or move them
+    Add members with coordinates to a sorted set, or update their coordinates
     geo 3.2.0 O(log(N)); write denyoom; keys RW update; log ZADD
 GEOPOS key [member ...]
-    Return the places of members
+    Return the coordinates of members
     geo 3.2.0 O(N); readonly; keys RO access
 GEOHASH key [member ...]
-    Return the places of members as standard geohashes
+    Return the coordinates of members as standard geohashes
     geo 3.2.0 O(N); readonly; keys RO access
 GEODIST key member member [M | KM | FT | MI]
     Return the distance between two members
@@ -915,28 +919,28 @@ GEORADIUS_RO key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH
 GEORADIUSBYMEMBER key member radius unit [WITHCOORD] [WITHDIST] [WITHHASH] \
 [COUNT count [ANY]] [ASC | DESC] \
 [STORE destination | STOREDIST destination]
-    Return or store the members near one of them (old form of GEOSEARCH)
+    Return or store the members within a radius of a member (old form of GEOSEARCH)
     geo 3.2.0 O(N+log(M)); write denyoom movablekeys; keys RO access; \
     log GEOSEARCHSTORE; own may_grow
 GEORADIUSBYMEMBER_RO key member radius unit [WITHCOORD] [WITHDIST] [WITHHASH] \
 [COUNT count [ANY]] [ASC | DESC]
-    Return the members near one of them (old form of GEOSEARCH)
+    Return the members within a radius of a member (old form of GEOSEARCH)
     geo 3.2.10 O(N+log(M)); readonly; keys RO access
 
 WATCH key [key ...]
-    Let the next EXEC depend on keys being unchanged
+    Make the next EXEC abort if any of the keys changes
     transactions 2.2.0 O(1); noscript loading stale fast allow_busy; keys RO; own watch stateful
 MULTI
     Queue the commands that follow, until EXEC
     transactions 1.2.0 O(1); noscript loading stale fast allow_busy; own stateful
 EXEC
-    Execute the queued commands as one
+    Execute the queued commands atomically
     transactions 1.2.0 O(N); noscript loading stale skip_slowlog; own stateful
 DISCARD
-    Forget the queued commands
+    Drop the queued commands and leave MULTI
     transactions 2.0.0 O(N); noscript loading stale fast allow_busy; own stateful
 UNWATCH
-    Forget all watched keys
+    Stop watching all keys
     transactions 2.2.0 O(N); noscript loading stale fast allow_busy; own inside stateful
 
 EVAL script numkeys [key ...] [argument ...]
@@ -944,51 +948,51 @@ EVAL script numkeys [key ...] [argument ...]
     scripting 2.6.0 -; noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RW access update; log EVAL SCRIPTED
 EVALSHA digest numkeys [key ...] [argument ...]
-    Run a Lua script that is known by its digest
+    Run a cached Lua script by its SHA-1 digest
     scripting 2.6.0 -; noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RW access update; log EVAL SCRIPTED
 EVAL_RO script numkeys [key ...] [argument ...]
-    Run a Lua script that only reads
+    Run a Lua script that may not write
     scripting 7.0.0 -; readonly noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RO access; own alone
 EVALSHA_RO digest numkeys [key ...] [argument ...]
-    Run a Lua script that only reads and is known by its digest
+    Run a cached Lua script that may not write, by its SHA-1 digest
     scripting 7.0.0 -; readonly noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RO access; own alone
 SCRIPT subcommand [argument ...]
-    Manage the scripts that are known by their digests
+    Manage the script cache
     scripting 2.6.0 -; -
 SCRIPT|LOAD script
-    Remember a script on all nodes and return its digest
+    Cache a script on all nodes and return its SHA-1 digest
     scripting 2.6.0 O(N); noscript stale; log EVAL SCRIPT_LOAD
 SCRIPT|EXISTS digest [digest ...]
-    Tell which scripts are known
+    Check which scripts are cached
     scripting 2.6.0 O(N); noscript; own read
 SCRIPT|FLUSH [ASYNC | SYNC]
-    Forget all scripts
+    Empty the script cache
     scripting 2.6.0 O(N); noscript; log SCRIPT_FLUSH
 SCRIPT|KILL
-    End the script that runs: there never is one that lasts
+    Always reply NOTBUSY: scripts are stopped by their limits instead
     scripting 2.6.0 O(1); noscript allow_busy
 SCRIPT|DEBUG YES|SYNC|NO
-    Accepted with NO: there is no debugger
+    Accept only NO: there is no debugger
     scripting 3.2.0 O(1); noscript
 SCRIPT|HELP
     List the subcommands
     scripting 5.0.0 O(1); loading stale
 FCALL function numkeys [key ...] [argument ...]
-    Call a function of a library
+    Call a function from a loaded library
     scripting 7.0.0 -; noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RW access update; log EVAL SCRIPTED
 FCALL_RO function numkeys [key ...] [argument ...]
-    Call a function of a library that only reads
+    Call a read-only function from a loaded library
     scripting 7.0.0 -; readonly noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RO access; own alone
 FUNCTION subcommand [argument ...]
-    Manage the libraries of functions
+    Manage function libraries
     scripting 7.0.0 -; -
 FUNCTION|LOAD [REPLACE] code
-    Add a library on all nodes and return its name
+    Load a library on all nodes and return its name
     scripting 7.0.0 O(1); write denyoom noscript; log EVAL FUNCTION_LOAD
 FUNCTION|DELETE library
     Remove a library
@@ -997,50 +1001,50 @@ FUNCTION|FLUSH [ASYNC | SYNC]
     Remove all libraries
     scripting 7.0.0 O(N); write noscript; log FUNCTION_FLUSH
 FUNCTION|LIST [LIBRARYNAME pattern] [WITHCODE]
-    Tell which libraries and functions there are
+    List the libraries and their functions
     scripting 7.0.0 O(N); noscript; own read
 FUNCTION|DUMP
-    Return all libraries as one payload, in the format of Redis
+    Serialize all libraries into one payload in Redis' format
     scripting 7.0.0 O(N); noscript; own read
 FUNCTION|RESTORE payload [FLUSH | APPEND | REPLACE]
-    Add the libraries of such a payload
+    Load the libraries in a FUNCTION DUMP payload
     scripting 7.0.0 O(N); write denyoom noscript; log EVAL FUNCTION_LOAD
 FUNCTION|STATS
-    Tell how many libraries and functions there are
+    Count the libraries and functions
     scripting 7.0.0 O(1); noscript allow_busy; own read
 FUNCTION|KILL
-    End the function that runs: there never is one that lasts
+    Always reply NOTBUSY: functions are stopped by their limits instead
     scripting 7.0.0 O(1); noscript allow_busy
 FUNCTION|HELP
     List the subcommands
     scripting 7.0.0 O(1); loading stale
 
 SUBSCRIBE channel [channel ...]
-    Listen to channels
+    Subscribe to channels
     pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
 UNSUBSCRIBE [channel ...]
-    Listen to channels no longer, or to none
+    Unsubscribe from the given channels, or from all
     pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
 PSUBSCRIBE pattern [pattern ...]
-    Listen to channels that match patterns
+    Subscribe to channel patterns
     pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
 PUNSUBSCRIBE [pattern ...]
-    Listen to patterns no longer, or to none
+    Unsubscribe from the given patterns, or from all
     pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
 PUBLISH channel message
-    Send a message to whoever listens to a channel, on every node
+    Send a message to a channel's subscribers on every node
     pubsub 2.0.0 O(N+M); pubsub loading stale fast; own ordered
 SSUBSCRIBE shardchannel [shardchannel ...]
-    Listen to shard channels, which are a name space of their own
+    Subscribe to shard channels, which have their own namespace
     pubsub 7.0.0 O(N); pubsub noscript loading stale; keys not_key; own ordered stateful
 SUNSUBSCRIBE [shardchannel ...]
-    Listen to shard channels no longer, or to none
+    Unsubscribe from the given shard channels, or from all
     pubsub 7.0.0 O(N); pubsub noscript loading stale; keys not_key; own ordered stateful
 SPUBLISH shardchannel message
-    Send a message to whoever listens to a shard channel, on every node
+    Send a message to a shard channel's subscribers on every node
     pubsub 7.0.0 O(N); pubsub loading stale fast; keys not_key; own ordered
 PUBSUB subcommand [argument ...]
-    Look at the subscriptions of this node
+    Inspect the subscriptions on this node
     pubsub 2.8.0 -; -
 PUBSUB|CHANNELS [pattern]
     List the channels with subscribers on this node
@@ -1062,16 +1066,16 @@ PUBSUB|HELP
     pubsub 6.2.0 O(1); loading stale
 
 PING [message]
-    Answer PONG, or the given text
+    Reply with PONG or the given message
     connection 1.0.0 O(1); fast; own inside harmless
 ECHO message
-    Answer the given text
+    Reply with the given message
     connection 1.0.0 O(1); loading stale fast; own inside harmless
 QUIT
-    Close the connection after all replies
-    connection 1.0.0 O(1); noscript loading stale fast no_auth allow_busy; words -1; own stateful
+    Close the connection after sending all pending replies
+    connection 1.0.0 O(1); noscript loading stale fast no_auth allow_busy; arity -1; own stateful
 RESET
-    Put the connection back to its first state
+    Return the connection to its initial state
     connection 6.2.0 O(1); noscript loading stale fast no_auth allow_busy; own stateful
 SELECT database
     Choose a database, 0 to 15
@@ -1083,10 +1087,10 @@ AUTH [username] password
     Log in
     connection 1.0.0 O(N); noscript loading stale fast no_auth allow_busy; own stateful
 CLIENT subcommand [argument ...]
-    Look at and manage connections
+    Inspect and manage connections
     connection 2.4.0 -; -; own stateful
 CLIENT|ID
-    Return the number of this connection
+    Return the id of this connection
     connection 5.0.0 O(1); noscript loading stale
 CLIENT|GETNAME
     Return the name of this connection
@@ -1098,7 +1102,7 @@ CLIENT|LIST [TYPE type | ID id [id ...]]
     List the connections of this node
     connection 2.4.0 O(N); admin noscript loading stale
 CLIENT|SETINFO LIB-NAME|LIB-VER value
-    Name the library behind this connection
+    Record the name or version of this connection's client library
     connection 7.2.0 O(1); noscript loading stale
 CLIENT|INFO
     Describe this connection
@@ -1107,137 +1111,137 @@ CLIENT|KILL address|option [value] [option value ...]
     Close connections of this node
     connection 2.4.0 O(N); admin noscript loading stale
 CLIENT|UNBLOCK id [TIMEOUT | ERROR]
-    End the wait of a client for a key
+    Wake a client that is waiting in a blocking command
     connection 5.0.0 O(log N); admin noscript loading stale
 CLIENT|PAUSE milliseconds [WRITE | ALL]
-    Let requests of all clients of this node wait, or from the first write on
+    Pause this node's clients, immediately or at their next write
     connection 2.9.50 O(1); admin noscript loading stale
 CLIENT|UNPAUSE
-    End that wait
+    End a CLIENT PAUSE
     connection 6.2.0 O(N); admin noscript loading stale
 CLIENT|REPLY ON|OFF|SKIP
-    Answer this connection, or not, or leave the next reply out
+    Turn replies on or off for this connection, or skip the next one
     connection 3.2.0 O(1); noscript loading stale; own ordered
 CLIENT|TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
-    Tell this connection when to forget keys that it has read
+    Turn invalidation messages for client-side caching on or off
     connection 6.0.0 O(1); noscript loading stale
 CLIENT|TRACKINGINFO
-    Describe this tracking
+    Describe the tracking settings of this connection
     connection 6.2.0 O(1); noscript loading stale
 CLIENT|CACHING YES|NO
-    Say whether the next command counts for tracking
+    Choose whether the keys of the next command are tracked
     connection 6.0.0 O(1); noscript loading stale
 CLIENT|GETREDIR
-    Return which connection is told instead
+    Return the id of the connection that receives this one's invalidations
     connection 6.0.0 O(1); noscript loading stale
 CLIENT|NO-EVICT ON|OFF
-    Accepted for compatibility: connections are never evicted
+    Accepted for compatibility; has no effect
     connection 7.0.0 O(1); admin noscript loading stale
 CLIENT|NO-TOUCH ON|OFF
-    Accepted for compatibility: reads leave no trace at a key
+    Accepted for compatibility: access times are not tracked
     connection 7.2.0 O(1); noscript loading stale
 CLIENT|HELP
     List the subcommands
     connection 5.0.0 O(1); loading stale
 
 DBSIZE
-    Return the number of keys
+    Count the keys in the selected database
     server 1.0.0 O(1); readonly fast; access keyspace
 SWAPDB database database
-    Let two databases change places
+    Exchange the contents of two databases
     server 4.0.0 O(N); write fast; access keyspace dangerous; own audited
 FLUSHDB [ASYNC | SYNC]
-    Delete all keys
+    Delete all keys in the selected database
     server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous; own audited
 FLUSHALL [ASYNC | SYNC]
-    Delete all keys
+    Delete all keys in all databases
     server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous; own audited
 MEMORY subcommand [argument ...]
-    Look at the use of memory
+    Inspect memory usage
     server 4.0.0 -; -; own harmless
 MEMORY|USAGE key [SAMPLES count]
-    Estimate the memory of a key in bytes
+    Estimate the memory used by a key, in bytes
     server 4.0.0 O(N); readonly; keys RO
 MEMORY|STATS
-    Return what the memory of this node is used for
+    Return a breakdown of this node's memory usage
     server 4.0.0 O(1); -
 MEMORY|DOCTOR
-    Say what is wrong with the memory of this node
+    Report memory problems of this node
     server 4.0.0 O(1); -
 MEMORY|MALLOC-STATS
-    Return what the allocator of this node tells
+    Accepted for compatibility: the allocator has no statistics
     server 4.0.0 O(1); -
 MEMORY|PURGE
-    Give free memory of this node back to the system
+    Return this node's free memory to the operating system
     server 4.0.0 O(N); -
 MEMORY|HELP
     List the subcommands
     server 4.0.0 O(1); loading stale
 SAVE
-    Write a snapshot of this node and wait for it
+    Write a snapshot of this node and wait until it is complete
     server 1.0.0 O(N); admin noscript no_async_loading no_multi; own audited
 BGSAVE [SCHEDULE]
-    Begin a snapshot of this node
+    Start a snapshot of this node in the background
     server 1.0.0 O(1); admin noscript no_async_loading; own audited
 WAIT replicas timeout
-    Return how many other nodes certainly have the writes of this connection
+    Return how many other nodes are guaranteed to have this connection's writes
     connection 3.0.0 O(1); noscript; own ordered harmless
 LASTSAVE
-    Return when a snapshot of this node last held everything, in seconds of Unix time
+    Return the Unix time at which this node's snapshot was last up to date
     server 1.0.0 O(1); loading stale fast; access admin dangerous; own harmless
 SLOWLOG subcommand [argument ...]
-    Look at the requests that took long on this node
+    Inspect the log of slow requests on this node
     server 2.2.12 -; -
 SLOWLOG|GET [count]
-    Return the newest of them
+    Return the most recent slow requests
     server 2.2.12 O(N); admin loading stale
 SLOWLOG|LEN
-    Return how many are kept
+    Count the entries in the slow log
     server 2.2.12 O(1); admin loading stale
 SLOWLOG|RESET
-    Forget them
+    Empty the slow log
     server 2.2.12 O(N); admin loading stale
 SLOWLOG|HELP
     List the subcommands
     server 6.2.0 O(1); loading stale
 LATENCY subcommand [argument ...]
-    Look at how long requests take on this node
+    Inspect request latency on this node
     server 2.8.13 -; -
 LATENCY|LATEST
-    Return the newest second in which requests were slow
+    Return the most recent latency spike
     server 2.8.13 O(1); admin noscript loading stale
 LATENCY|HISTORY event
-    Return the seconds in which requests were slow
+    List the recorded latency spikes, at most one per second
     server 2.8.13 O(1); admin noscript loading stale
 LATENCY|RESET [event ...]
-    Forget these seconds
+    Delete the recorded latency spikes
     server 2.8.13 O(1); admin noscript loading stale
 LATENCY|HISTOGRAM [name ...]
-    Return how long writes took, as a histogram
+    Return a histogram of write latency
     server 7.0.0 O(N); admin noscript loading stale
 LATENCY|DOCTOR
-    Say in words how long requests take
+    Summarize request latency as text
     server 2.8.13 O(1); admin noscript loading stale
 LATENCY|HELP
     List the subcommands
     server 2.8.13 O(1); loading stale
 MODULE subcommand [argument ...]
-    Look at the modules, of which there are none
+    Inspect modules, which raftkv does not support
     server 4.0.0 -; -; own harmless
 MODULE|LIST
-    List the loaded modules: none
+    Return an empty list: raftkv has no modules
     server 4.0.0 O(N); admin noscript
 MODULE|HELP
     List the subcommands
     server 5.0.0 O(1); loading stale
 MONITOR
-    Be told every request of this node's clients
+    Stream the requests of this node's clients to this connection
     server 1.0.0 O(N); admin noscript loading stale; own ordered stateful
 LOLWUT [VERSION version]
-    Return the version
-    server 5.0.0 O(1); readonly fast; words -1; own harmless
+    Return the server version
+    server 5.0.0 O(1); readonly fast; arity -1; own harmless
 TIME
-    Return the wall clock of this node
+    Return the wall-clock time of this node
     server 2.6.0 O(1); loading stale fast; own harmless
 COMMAND [subcommand] [argument ...]
     Describe all commands
@@ -1249,10 +1253,10 @@ COMMAND|INFO [name ...]
     Describe commands
     server 2.8.13 O(N); loading stale; access connection
 COMMAND|DOCS [name ...]
-    Document commands
+    Return the summary and arguments of commands
     server 7.0.0 O(N); loading stale; access connection
 COMMAND|GETKEYS command argument [argument ...]
-    Return the keys of a command
+    Return the keys that a request would access
     server 2.8.13 O(N); loading stale; access connection
 COMMAND|LIST [FILTERBY MODULE|ACLCAT|PATTERN value]
     List the names of all commands
@@ -1261,13 +1265,13 @@ COMMAND|HELP
     List the subcommands
     server 5.0.0 O(1); loading stale; access connection
 ACL subcommand [argument ...]
-    Look at and change users and what they may do
+    Manage users and their permissions
     server 6.0.0 -; -
 ACL|SETUSER username [rule ...]
-    Make or change a user, on all nodes
+    Create or change a user on all nodes
     server 6.0.0 O(N); admin noscript loading stale; log ACL_SETUSER; own audited outside
 ACL|DELUSER username [username ...]
-    Remove users, and end their connections
+    Remove users and close their connections
     server 6.0.0 O(N); admin noscript loading stale; log ACL_DELUSER; own audited outside
 ACL|GETUSER username
     Describe a user
@@ -1276,62 +1280,62 @@ ACL|LIST
     List the users with their rules
     server 6.0.0 O(N); admin noscript loading stale; own read outside
 ACL|USERS
-    List the names of the users
+    List the user names
     server 6.0.0 O(N); admin noscript loading stale; own read outside
 ACL|DRYRUN username command [argument ...]
-    Tell whether a user may send a request, without carrying it out
+    Check whether a user may send a request, without executing it
     server 7.0.0 O(N); admin noscript loading stale; own read outside
 ACL|WHOAMI
     Return the user of this connection
     server 6.0.0 O(1); noscript loading stale
 ACL|CAT [category]
-    List the categories of commands, or the commands of one
+    List the command categories, or the commands in one
     server 6.0.0 O(N); noscript loading stale
 ACL|GENPASS [bits]
-    Make a password
+    Generate a random password
     server 6.0.0 O(1); noscript loading stale
 ACL|LOG [count | RESET]
-    Return what this node has refused lately, and to whom
+    Return or clear this node's recent access denials
     server 6.0.0 O(N); admin noscript loading stale
 ACL|SAVE
-    Accepted for compatibility: users are in the log
+    Accepted for compatibility: users are stored in the replicated log
     server 6.0.0 O(1); admin noscript loading stale
 ACL|LOAD
-    Refused: there is no file of users
+    Always fail: there is no ACL file
     server 6.0.0 O(1); admin noscript loading stale
 ACL|HELP
     List the subcommands
     server 6.0.0 O(1); loading stale
 CONFIG subcommand [argument ...]
-    Look at and change settings
+    Inspect and change settings
     server 2.0.0 -; -
 CONFIG|GET pattern [pattern ...]
     Return settings that match patterns
     server 2.0.0 O(N); admin noscript loading stale
 CONFIG|SET name value [name value ...]
-    Change settings that may change at run time
+    Change settings at run time
     server 2.0.0 O(N); admin noscript loading stale; own audited
 CONFIG|RESETSTAT
-    Set the counters of INFO to zero
+    Reset the INFO counters
     server 2.0.0 O(1); admin noscript loading stale
 CONFIG|HELP
     List the subcommands
     server 5.0.0 O(1); loading stale
 INFO [section ...]
-    Return facts and counters of this node
+    Return the status and counters of this node
     server 1.0.0 O(1); loading stale; access dangerous; own harmless
 ROLE
-    Return the role of this node in the terms of replication
+    Return this node's role in the format of Redis replication
     server 2.8.12 O(1); noscript loading stale fast; access admin dangerous; own harmless
 
 CLUSTER subcommand [argument ...]
-    Look at the cluster in the terms of Redis Cluster
+    Inspect the cluster in the format of Redis Cluster
     cluster 3.0.0 -; -; own harmless
 CLUSTER|SLOTS
-    Map the slots to nodes: the leader first
+    Map the hash slots to nodes, with the leader first
     cluster 3.0.0 O(N); stale
 CLUSTER|SHARDS
-    Describe the one shard and its nodes
+    Describe the single shard and its nodes
     cluster 7.0.0 O(N); stale
 CLUSTER|NODES
     List the nodes as text
@@ -1343,16 +1347,16 @@ CLUSTER|MYID
     Return the id of this node
     cluster 3.0.0 O(1); stale
 CLUSTER|KEYSLOT name
-    Return the slot of a key
+    Compute the hash slot of a key
     cluster 3.0.0 O(N); stale
 CLUSTER|COUNTKEYSINSLOT slot
-    Count the keys of a slot on this node
+    Count the keys in a hash slot on this node
     cluster 3.0.0 O(1); stale
 CLUSTER|HELP
     List the subcommands
     cluster 5.0.0 O(1); loading stale
 READONLY
-    Allow stale reads on a node that does not lead
+    Allow stale reads from a follower on this connection
     cluster 3.0.0 O(1); loading stale fast; access connection; own stateful
 READWRITE
     Undo READONLY
@@ -1362,140 +1366,140 @@ ASKING
     cluster 3.0.0 O(1); fast; access connection; own stateful
 
 SENTINEL subcommand [argument ...]
-    Answer as a Sentinel that watches this cluster
+    Emulate a Redis Sentinel that monitors this cluster
     sentinel 2.8.4 -; loading stale
 SENTINEL|GET-MASTER-ADDR-BY-NAME name
-    Return host and port of the leader
+    Return the leader's host and port
     sentinel 2.8.4 O(1); loading stale
 SENTINEL|MASTERS
-    Describe the one master: the leader
+    List the leader as the only master
     sentinel 2.8.4 O(1); loading stale
 SENTINEL|MASTER name
     Describe the leader
     sentinel 2.8.4 O(1); loading stale
 SENTINEL|REPLICAS name
-    Describe the other members
+    Describe the other members as replicas
     sentinel 5.0.0 O(N); loading stale
 SENTINEL|SLAVES name
-    Describe the other members
+    Describe the other members as replicas (old name of SENTINEL REPLICAS)
     sentinel 2.8.0 O(N); loading stale
 SENTINEL|SENTINELS name
     Describe the other members as Sentinels
     sentinel 2.8.4 O(N); loading stale
 SENTINEL|CKQUORUM name
-    Tell whether a leader is known
+    Check whether a leader is known
     sentinel 2.8.4 O(N); loading stale
 SENTINEL|HELP
     List the subcommands
     sentinel 6.2.0 O(1); loading stale
 
 RAFT subcommand [argument ...]
-    Look at and manage the replicated log and its members
+    Inspect and manage the Raft log and cluster membership
     raft 0.1.0 -; -
 RAFT|STATUS
-    Return role, term, indexes and members of this node
+    Return this node's role, term, log indexes and members
     raft 0.1.0 O(N); loading stale; own harmless
 RAFT|MEMBERS
     List the members of the cluster
     raft 0.1.0 O(N); loading stale; own harmless
 RAFT|ROUTING [redirect | proxy]
-    Return or choose what this connection does on a follower: redirect or proxy
+    Get or set whether a follower redirects or proxies this connection's requests
     raft 0.1.0 O(1); loading stale fast; own stateful
 RAFT|READS [linearizable | lease | bounded milliseconds | stale | default]
-    Return or choose the read level of this connection
+    Get or set the read level of this connection
     raft 0.1.0 O(1); loading stale fast; own stateful
 RAFT|STALENESS
-    Return how old this node's store is at most, in milliseconds
+    Return an upper bound on the staleness of this node's data, in milliseconds
     raft 0.1.0 O(1); loading stale fast; own harmless
 RAFT|TOKEN
-    Return a token of what this connection has seen
+    Return a token for the state that this connection has seen, for RAFT AFTER
     raft 0.1.0 O(1); loading stale fast; own ordered
 RAFT|AFTER token
-    Wait until this node has applied what a token names, and read nothing older here
+    Wait until this node has caught up with a token, so that later reads are not older
     raft 0.1.0 O(1); loading stale
 RAFT|TRACE NEXT|LAST
-    Follow the next request of this connection, or return its steps with their times
+    Trace this connection's next request, or return the last trace with its timings
     raft 0.2.0 O(1); loading stale fast; own stateful
 RAFT|SNAPSHOT
     Write a snapshot of this node and return its index
     raft 0.1.0 O(N); admin loading stale; own audited
 RAFT|RESETUSER [username record proof]
-    Give a user a new password by the secret of the nodes, for `raftkv acl reset`
+    Reset a user's password with proof of the peer secret; used by `raftkv acl reset`
     raft 0.2.0 O(1); no_auth noscript loading stale
 RAFT|MEMBER ADD|PROMOTE|DEMOTE|REMOVE|MOVE node [client-address peer-address]
     Add, promote, demote, remove or move a member
     raft 0.1.0 O(N); admin loading stale; own audited
 RAFT|TRANSFER [node]
-    Hand leadership over to another voter
+    Transfer leadership to another voter
     raft 0.1.0 O(1); admin loading stale; own audited
 RAFT|HELP
     List the subcommands
     raft 0.1.0 O(1); loading stale
 
 KV subcommand [argument ...]
-    What the data model has beyond Redis
+    Commands that Redis lacks: revisions, ranges, watches, leases and sessions
     kv 0.2.0 -; -
 KV|GET key [REV revision]
-    Return a value with its revisions, as it is or as it was at a revision
+    Return a value and its revisions, now or at a past revision
     kv 0.2.0 O(1); readonly fast; keys RO access; own sliced_when_long
 KV|RANGE (start end | PREFIX prefix) [FROM key] [LIMIT count] [REV revision] [KEYSONLY] [COUNT]
-    Return keys in order, with values and revisions, a page at a time
+    Return keys in order, with values and revisions, one page at a time
     kv 0.2.0 O(N); readonly; own sliced
 KV|HISTORY
-    Return which revisions can be read and watched, and what they take
+    Return the revisions that can still be read and watched, and their size
     kv 0.2.0 O(1); readonly fast
 KV|REVISIONS key [key ...]
     Return the modify revisions of keys
     kv 0.2.0 O(N); readonly fast; keys RO
 KV|TXN compares [key target op operand ...] commands [words word ...] commands [words word ...]
-    Execute the one or the other list of commands, as compares decide
+    Evaluate comparisons, then atomically execute one of two command lists
     kv 0.2.0 O(N); write denyoom; log TXN; own outside
 KV|EXEC keys [key revision ...] commands [words word ...]
-    Execute a whole MULTI in one request
+    Execute a whole MULTI transaction in one request
     kv 0.2.0 O(N); write denyoom; log EXEC; own outside
 KV|LEASE GRANT|KEEPALIVE|REVOKE|TTL|LIST|ATTACH|DETACH [argument ...]
-    Grant, renew, revoke and describe leases, and bind keys to them
+    Grant, renew, revoke and inspect leases, and attach keys to them
     kv 0.2.0 O(N); write fast; \
     log LEASE_GRANT LEASE_KEEPALIVE LEASE_REVOKE LEASE_TTL LEASE_LIST LEASE_ATTACH LEASE_DETACH
 KV|SET key value LEASE lease [option ...]
-    Set a key to a string and bind it to a lease
+    Set a key to a string and attach it to a lease
     kv 0.2.0 O(1); write denyoom fast; keys RW access update variable_flags; log LEASE_SET
 KV|WATCH (KEY name | PREFIX prefix) [FROM revision] [PREV]
-    Be told the changes of a key, or of those with a prefix, from a revision on
+    Subscribe to changes of a key or prefix, optionally from a past revision
     kv 0.2.0 O(1); noscript loading stale; own ordered
 KV|UNWATCH [watch ...]
-    End watches of this connection, or all of them
+    Cancel the given watches of this connection, or all of them
     kv 0.2.0 O(N); noscript loading stale; own ordered
 KV|PROGRESS [watch ...]
-    Be told up to which revision watches of this connection have been told everything
+    Request the revision up to which this connection's watches have sent all changes
     kv 0.2.0 O(N); noscript loading stale; own ordered
 KV|DBSIZE database
-    Count the keys of a database, whichever is selected
+    Count the keys in a given database
     kv 0.2.0 O(1); readonly
 KV|RANDOMKEY database
-    Return some key of a database
+    Return a random key from a given database
     kv 0.2.0 O(N); readonly
 KV|FLUSHDB database [ASYNC | SYNC]
-    Delete every key of a database
+    Delete all keys in a given database
     kv 0.2.0 O(N); write; log FLUSH; own audited
 KV|EVAL database EVAL|EVALSHA|FCALL script numkeys [key ...] [argument ...]
-    Run a script in a database
+    Run a script in a given database
     kv 0.2.0 -; noscript movablekeys; log EVAL SCRIPTED
 KV|EVAL_RO database EVAL_RO|EVALSHA_RO|FCALL_RO script numkeys [key ...] [argument ...]
-    Run a script that only reads in a database
+    Run a read-only script in a given database
     kv 0.2.0 -; readonly noscript movablekeys; own alone
 KV|HELP
     List the subcommands
     kv 0.2.0 O(1); loading stale; own harmless
 
 KV|ONCE session number lowest command [argument ...]
-    Execute a write once, however many copies of it arrive
+    Execute a numbered write exactly once, even if it is retried
     sessions 0.2.0 O(N); write denyoom; log ONCE; own outside
 KV|OUTCOME session number
-    Say what became of a write, and fence it if it was not executed
+    Return the outcome of a numbered write, and fence it if it was not executed
     sessions 0.2.0 O(1); write fast; log OUTCOME; own outside
 KV|SESSION OPEN|KEEPALIVE|CLOSE|INFO|LIST [argument ...]
-    Open, keep alive, close or show sessions
+    Open, renew, close and inspect sessions
     sessions 0.2.0 O(1); write fast; log SESSION_OPEN SESSION_KEEPALIVE SESSION_CLOSE; own outside
 """
 
@@ -1504,18 +1508,18 @@ class Row(NamedTuple):
     """One command or subcommand.
 
     Attributes:
-        name: In capitals; a subcommand is `CONTAINER|SUBCOMMAND`.
-        syntax: The words after the name.
-        summary: What it does, in a line.
-        group: Its family.
-        since: The first version that knows it.
+        name: In upper case; a subcommand is `CONTAINER|SUBCOMMAND`.
+        syntax: The arguments after the name.
+        summary: One-line description.
+        group: The command family.
+        since: The first version that has the command.
         complexity: In Redis' notation.
-        flags: Those of Redis.
-        key_flags: What is done to its keys.
-        logged: Names of the opcodes by which it writes.
-        categories: What `access` says, or None.
-        words: Their number in Redis' notation, where it does not follow from the syntax; or 0.
-        traits: What the introduction calls `own`.
+        flags: Redis' command flags.
+        key_flags: Redis' key flags.
+        logged: Names of the opcodes with which it writes.
+        categories: The ACL categories from the `access` label, or None.
+        arity: The arity from the `arity` label; 0 if it follows from the syntax.
+        traits: The traits from the `own` label.
     """
 
     name: str
@@ -1528,12 +1532,12 @@ class Row(NamedTuple):
     key_flags: tuple[str, ...]
     logged: tuple[str, ...]
     categories: tuple[str, ...] | None
-    words: int
+    arity: int
     traits: frozenset[str]
 
     @property
     def is_container(self) -> bool:
-        """Whether it is nothing without a subcommand."""
+        """Whether the command requires a subcommand."""
         return self.syntax.startswith("subcommand")
 
 
@@ -1555,14 +1559,14 @@ def _row(syntax: str, summary: str, facts: str) -> Row:
         key_flags=tuple(labelled.get("keys", ())),
         logged=tuple(labelled.get("log", own_opcode)),
         categories=tuple(labelled["access"]) if "access" in labelled else None,
-        words=int(labelled.get("words", ["0"])[0]),
+        arity=int(labelled.get("arity", ["0"])[0]),
         traits=frozenset(labelled.get("own", ())),
     )
 
 
 def _rows() -> tuple[Row, ...]:
     lines = [line for line in _COMMANDS.split("\n") if line]
-    return tuple(_row(*lines[place : place + 3]) for place in range(0, len(lines), 3))
+    return tuple(_row(*lines[start : start + 3]) for start in range(0, len(lines), 3))
 
 
 ROWS: Final = _rows()

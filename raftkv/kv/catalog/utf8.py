@@ -1,11 +1,10 @@
 """Quotes arguments in errors, and converts the texts of a result to valid UTF-8.
 
-A text may quote a key or another argument, which can be any bytes. Such a text holds surrogate
-escapes, so that the client gets its bytes back. MessagePack strings must be UTF-8, so the state
-hash, sessions and the logged results of scripts use the converted text instead.
+An error may quote a key or another argument, which can contain any bytes. Such a text holds
+surrogate escapes, so that the client gets its bytes back. MessagePack strings must be UTF-8, so the
+state hash, sessions and the logged results of scripts use the converted text instead.
 
-The conversion is part of the log format. It leaves valid text unchanged, so converting twice is
-the same as converting once. Pure. Tests: tests/unit/kv/catalog/test_utf8.py.
+The conversion is part of the log format. It leaves valid text unchanged, so it is idempotent.
 """
 
 from __future__ import annotations
@@ -20,16 +19,16 @@ QUOTED_BYTES_MAX: Final = 1024
 _TYPES_WITHOUT_TEXT: Final = frozenset((bytes, int, float, bool, type(None)))
 
 
-def quoted(name: bytes, level: int = cluster_version.NEWEST) -> str:
-    """Return an argument as an error quotes it; from level 4 on, only the start of a long one."""
-    if len(name) > QUOTED_BYTES_MAX and level >= cluster_version.VERSION_4:
+def quoted(name: bytes, version: int = cluster_version.NEWEST) -> str:
+    """Decode an argument for an error text. From cluster version 4, long ones are truncated."""
+    if len(name) > QUOTED_BYTES_MAX and version >= cluster_version.VERSION_4:
         name = name[:QUOTED_BYTES_MAX] + b"..."
     return name.decode("utf-8", "surrogateescape")
 
 
-def quoted_key(key: bytes, level: int) -> str:
-    """Do the same for a stored key, which from level 4 on is quoted without its prefix."""
-    return quoted(client_name(key) if level >= cluster_version.VERSION_4 else key, level)
+def quoted_key(key: bytes, version: int) -> str:
+    """Like `quoted`, for a stored key. From cluster version 4, its database prefix is removed."""
+    return quoted(client_name(key) if version >= cluster_version.VERSION_4 else key, version)
 
 
 def utf8_text(text: str) -> str:
