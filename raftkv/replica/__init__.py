@@ -1,1 +1,1 @@
-"""The turn: persist, send, apply, reply."""
+"""Drives the engine and performs its effects: persist, send, apply, reply."""

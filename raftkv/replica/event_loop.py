@@ -1,12 +1,9 @@
-"""The asyncio side of a replica: when to take a turn, and threads that may block.
+"""The asyncio side of a replica: turn scheduling, the system clock and worker threads.
 
-`TurnScheduler` calls `Replica.turn` after each pass of the event loop in which
-something arrived, when a deadline passes, and at once if there is nothing to wait
-for. `ThreadWorker` runs one blocking job after the other on a thread of its own
-and reports on the loop's thread.
-There is no lock: everything except the jobs runs on one thread.
-
-Who calls: node. Tests: tests/unit/replica/test_event_loop.py.
+`TurnScheduler` calls `Replica.turn` after each pass of the event loop in which input arrived, when
+a deadline passes, and immediately if there is nothing to wait for. `ThreadWorker` runs blocking
+jobs in order on its own thread, and calls back on the loop's thread. There are no locks, because
+everything except the jobs runs on one thread.
 """
 
 from __future__ import annotations
@@ -25,16 +22,17 @@ from raftkv.replica.replica import Replica
 
 T = TypeVar("T")
 
-# Longest sleep of the scheduler; deadlines move rarely and always earlier by a wake.
+# Longest sleep of the scheduler. Deadlines rarely move, and `wake` is called whenever one moves
+# earlier.
 _SLEEP_MS_MAX = 1000
-# Behind its last job a worker waits so long before it tidies up.
+# How long a worker waits after its last job before it calls `when_idle`.
 IDLE_S = 1.0
-# Longest wait for a job that is under way when the node stops.
+# Longest wait for a running job when the node stops.
 _JOIN_S = 0.5
-# A sync runs on the loop while the average of the last ones is below this, ...
+# Syncs run on the event loop while their recent average is below this ...
 SYNC_FAST_S = 0.002
 _SYNC_SAMPLES = 16
-# ... and none of the last ones took longer than other clients should wait.
+# ... and none of the recent ones took longer than this, the most that clients should wait.
 SYNC_SLOW_S = 0.004
 _SYNC_PENALTY = 32
 
@@ -51,7 +49,7 @@ class SystemClock:
         return time.time_ns() // 1_000_000
 
     def boot(self) -> str:
-        """Name of the time since the machine was started; empty where it has none."""
+        """Return the kernel's boot id, or "" if the system has none."""
         try:
             return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
         except (OSError, ValueError):
@@ -62,7 +60,7 @@ _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class ThreadWorker:
-    """One thread for blocking jobs, in order."""
+    """Runs blocking jobs in order on one thread."""
 
     def __init__(
         self,
@@ -75,10 +73,11 @@ class ThreadWorker:
         """Start the thread.
 
         Args:
-            loop: Where outcomes are reported.
-            name: Of the thread.
-            when_idle: Called on the thread, once whenever no job follows, the first one included.
-            idle_s: How long none must follow.
+            loop: Event loop that runs the callbacks.
+            name: Name of the thread.
+            when_idle: Called on the thread once per idle period, including one before the first
+                job.
+            idle_s: Time without a job after which the thread is idle.
         """
         self._loop = loop
         self._when_idle = when_idle
@@ -92,7 +91,7 @@ class ThreadWorker:
 
     @property
     def busy(self) -> bool:
-        """Whether a job was submitted that has not been reported on."""
+        """Whether a submitted job has not yet been reported."""
         return self._unfinished > 0
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
@@ -105,9 +104,9 @@ class ThreadWorker:
         done(outcome)
 
     def stop(self) -> None:
-        """Finish the jobs that were submitted, and end the thread.
+        """Finish the submitted jobs and end the thread.
 
-        A job that hangs in the disk is left behind: it must not keep the process.
+        A job that hangs in disk I/O is abandoned, so that it cannot keep the process alive.
         """
         self._jobs.put(None)
         self._thread.join(_JOIN_S)
@@ -126,9 +125,9 @@ class ThreadWorker:
             try:
                 self._loop.call_soon_threadsafe(self._report, done, outcome)
             except RuntimeError:
-                # The loop was closed: the node has stopped and nobody waits.
+                # The loop is closed: the node has stopped, and nothing waits for the result.
                 return
-            # Else these would hold what the job worked on until the next one.
+            # Otherwise these would keep the job's data alive until the next job.
             del item, job, done, outcome
 
     def _next_job(self) -> tuple[Callable[[], Any], Callable[[Any], None]] | None:
@@ -141,16 +140,15 @@ class ThreadWorker:
 
 
 class SyncWorker(ThreadWorker):
-    """A thread for syncs, spared while the disk answers faster than a thread wakes.
+    """Runs syncs on the event loop while the disk is fast, and on a thread otherwise.
 
-    Handing a job to a thread and its report back costs two changes of the
-    interpreter's owner, which is more than a fast disk takes. So a job runs at once,
-    on the loop, while the last ones were fast; a slow one sends those after it to the
-    thread for a while, and so does other work on the disk.
+    Passing a job to a thread and back hands over the GIL twice, which takes longer than a sync on a
+    fast disk. So a job runs directly on the loop while the recent ones were fast. A slow sync moves
+    the following ones to the thread for a while, and so does other work on the disk.
 
-    What a sync takes on the thread says little: until the thread has the interpreter
-    again, the loop may have had it for milliseconds. So the fastest of those on the
-    thread tells whether the next one may be tried on the loop.
+    A time measured on the thread is unreliable, because it includes waiting for the GIL, which the
+    loop may hold for milliseconds. So the fastest sync on the thread decides whether to try the
+    loop again.
     """
 
     def __init__(
@@ -166,12 +164,12 @@ class SyncWorker(ThreadWorker):
         """Start the thread.
 
         Args:
-            loop: Where reports arrive, and fast syncs run.
-            name: Of the thread.
-            others_busy: Whether something else is working on the disk.
-            fast_s: Highest average of the last syncs for which the loop waits.
-            slow_s: What takes longer sends the next ones to the thread.
-            took: Hears the seconds of each sync, on the loop.
+            loop: Event loop that runs the callbacks and the fast syncs.
+            name: Name of the thread.
+            others_busy: Returns whether other work is using the disk.
+            fast_s: Highest average sync time for which syncs stay on the loop.
+            slow_s: A single sync longer than this moves the following ones to the thread.
+            took: Called on the loop with the duration of each sync, in seconds.
         """
         super().__init__(loop, name)
         self._others_busy = others_busy
@@ -184,7 +182,7 @@ class SyncWorker(ThreadWorker):
         self._fastest_s = math.inf
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        """Run `job` at once or on the thread, then `done` on the loop."""
+        """Run `job` immediately or on the thread, then `done` on the loop."""
         if self._under_way or self._slow_left > 0 or self._others_busy():
             self._under_way = True
             super().submit(partial(_timed, job), partial(self._finished, done))
@@ -211,7 +209,7 @@ class SyncWorker(ThreadWorker):
             self._leave_loop()
 
     def _leave_loop(self) -> None:
-        """Run the next syncs on the thread, and forget what is known of earlier ones."""
+        """Move the next syncs to the thread, and reset the statistics."""
         self._slow_left = _SYNC_PENALTY
         self._average_s = 0.0
         self._fastest_s = math.inf
@@ -229,7 +227,7 @@ def _timed(job: Callable[[], T]) -> tuple[T | BaseException, float]:
 
 
 class TurnScheduler:
-    """Calls `Replica.turn` when something arrived or a deadline passed."""
+    """Calls `Replica.turn` when input has arrived or a deadline has passed."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, clock: SystemClock) -> None:
         self._loop = loop
@@ -242,29 +240,27 @@ class TurnScheduler:
         self._timer_ms = 0
 
     def start(self, replica: Replica) -> None:
-        """Begin to take turns."""
         self._replica = replica
         self.wake()
 
     def stop(self) -> None:
-        """Take no more turns."""
         self._replica = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def wake(self) -> None:
-        """Take a turn in this pass of the loop, after everything that has arrived."""
+        """Schedule a turn for the end of this pass of the loop, after all input has been read."""
         self._wanted = True
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._end_pass)
 
     def hurry(self) -> None:
-        """Take the wanted turn now. Must not be called from a turn.
+        """Run the requested turn now. Must not be called from a turn.
 
-        Other sockets must still be read, so this works once in a pass of the loop, and
-        not while the replica works through a backlog.
+        Other sockets must still be read, so this works once per pass of the loop, and not while the
+        replica works through a backlog.
         """
         if self._wanted and self._may_hurry:
             self._may_hurry = False
@@ -289,7 +285,7 @@ class TurnScheduler:
             self._arm(replica.next_deadline_ms())
 
     def _arm(self, deadline_ms: int) -> None:
-        """Keep one timer; move it only if it would be late."""
+        """Keep a single timer, and reset it only if it would fire too late."""
         now_ms = self._clock.now_ms()
         deadline_ms = min(deadline_ms, now_ms + _SLEEP_MS_MAX)
         if self._timer is not None:
@@ -304,7 +300,7 @@ class TurnScheduler:
         replica = self._replica
         if replica is None:
             return
-        # The deadline that it was set for may have moved since.
+        # The deadline may have moved since the timer was set.
         deadline_ms = replica.next_deadline_ms()
         if deadline_ms <= self._clock.now_ms():
             self.wake()

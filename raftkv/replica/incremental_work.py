@@ -1,9 +1,7 @@
-"""Long work on the owning thread, cut so that nobody waits for it.
+"""Long work on the main thread, split into slices so that it does not block other clients.
 
-Reads that look at every key, and the freeing of a store that was replaced, run
-one bounded slice a turn, in turn with each other.
-
-Owner: replica.replica. Tests: tests/unit/replica/test_incremental_work.py.
+Reads that visit every key, and the freeing of a replaced store, each run one bounded slice per
+turn. Several reads take turns.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from raftkv.seams import Failure, Slot
 
 
 class Slices:
-    """Generators that still have slices to run."""
+    """Queues of unfinished sliced reads and of stores to free."""
 
     def __init__(self) -> None:
         self._reads: deque[tuple[Generator[None, None, object], Slot]] = deque()
@@ -29,11 +27,11 @@ class Slices:
         return bool(self._reads or self._retired)
 
     def add(self, generator: Generator[None, None, object], slot: Slot) -> None:
-        """Run a read to its end, a slice at a time, and resolve with its one result."""
+        """Run a read one slice at a time, and complete with its one result."""
         self._reads.append((generator, slot))
 
     def retire(self, store: KvStore) -> None:
-        """Free a store that another one has replaced."""
+        """Free a store that has been replaced."""
         store.retire()
         self._retired.append(store)
 
@@ -53,7 +51,7 @@ class Slices:
                 self._retired.popleft()
 
     def close(self, failure: Failure) -> None:
-        """Answer whoever still waits."""
+        """Fail the unfinished reads."""
         while self._reads:
             generator, slot = self._reads.popleft()
             generator.close()

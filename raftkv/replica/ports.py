@@ -1,10 +1,4 @@
-"""What a replica needs from its surroundings, and how it says that it stopped.
-
-Types only, beside the mapping from the error that stopped a replica to the exit
-code of its node.
-
-Users: replica.replica, node, tests/sim.
-"""
+"""Interfaces that a replica needs from its node, and the exit code for each way it can stop."""
 
 from __future__ import annotations
 
@@ -20,67 +14,67 @@ EXIT_REFUSED = 7
 
 
 class RandomSource(Protocol):
-    """Jitter of elections, and seeds of batches."""
+    """Source of election jitter and batch seeds."""
 
     def random(self) -> float:
         """Return a number in [0, 1)."""
         ...
 
     def getrandbits(self, count: int, /) -> int:
-        """Return a number of that many bits."""
+        """Return an integer with `count` random bits."""
         ...
 
 
 class Listener(Protocol):
-    """Who serves this replica's clients."""
+    """Callbacks into the server that serves this replica's clients."""
 
     def leader_changed(self) -> None:
-        """Role, term or known leader are other ones."""
+        """Called when the role, term or leader changes."""
         ...
 
     def accepting_changed(self) -> None:
-        """`Replica.accepting` is another one."""
+        """Called when `Replica.accepting` changes."""
         ...
 
     def turn_ended(self) -> None:
-        """Every slot that this turn could fill is filled."""
+        """Called at the end of a turn, after all of its completions."""
         ...
 
     def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Called when another node's entry contained requests of these forwards."""
+        """Called when an entry proposed by another node contained these forwarded requests."""
         ...
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:
-        """Scripts that have taken effect want this published: words of PUBLISH and SPUBLISH."""
+        """Publish the messages of applied scripts, given as PUBLISH or SPUBLISH arguments."""
         ...
 
 
 class Collector(Protocol):
-    """Who looks for cycles among the objects of this process."""
+    """Controls the cyclic garbage collector of this process."""
 
     def before_bulk(self) -> None:
-        """Very many objects will be made that are in no cycle."""
+        """Called before many objects without reference cycles are allocated."""
         ...
 
     def after_bulk(self) -> None:
-        """They are made."""
+        """Called after they have been allocated."""
         ...
 
 
 class Stopwatch(Protocol):
-    """Who wants to know how long something takes."""
+    """Measures the latency of one kind of operation."""
 
     def begin(self) -> float:
-        """Return the time at which it begins."""
+        """Return the start time of an operation."""
         ...
 
     def end(self, begun_s: float, clients: int) -> None:
-        """Take the time of what ends now, for so many clients."""
+        """Record an operation that ends now and served `clients` clients."""
         ...
 
 
 class Stopwatches(NamedTuple):
-    """One for each thing that a replica times; None where nobody wants to know."""
+    """One stopwatch per operation that a replica times; None if it is not measured."""
 
     write: Stopwatch | None = None
     read: Stopwatch | None = None
@@ -90,13 +84,13 @@ class Stopwatches(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """Why a replica does nothing any more.
+    """Why a replica has stopped.
 
     Attributes:
-        exit_code: As design and CLI reference list them.
-        reason: For people; one or more lines.
-        orderly: Nothing is wrong with this node: it may answer, sync and say
-            goodbye as at any other end.
+        exit_code: Exit code of the node, as listed in the CLI reference.
+        reason: Human-readable explanation; one or more lines.
+        orderly: The node is healthy, so it may reply, sync and close its links as in a normal
+            shutdown.
     """
 
     exit_code: int
@@ -105,7 +99,7 @@ class Stopped:
 
 
 def stopped_by(error: BaseException) -> Stopped:
-    """Say how a node ends that this error has stopped."""
+    """Return the exit code and message for a node that `error` has stopped."""
     if isinstance(error, DamagedDataError):
         return Stopped(EXIT_DAMAGED, f"{error}\n{error.advice}".rstrip())
     if isinstance(error, IdentityRefusedError):

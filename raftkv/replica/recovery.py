@@ -1,13 +1,11 @@
-"""From a data directory to a running core and store.
+"""Startup recovery: builds the Raft core and the store from a data directory.
 
-Owns the order of the start: identity, newest snapshot into a store, WAL, join
-the two, apply what is committed and does not fit into memory, core. Everything
-found is verified before anything is used; damage stops the node with file and
-position. A new directory gets an identity of its own, durable before anything
-else is written.
+The order is: load the identity, load the newest snapshot into a store, recover the WAL, join it
+with the snapshot, apply the committed entries that do not fit in memory, and create the core.
+Everything is verified before it is used, and damage stops the node with the file and position. A
+new directory gets an identity, which is durable before anything else is written.
 
-Blocking; runs before the node serves anybody. Who calls: node, tests/sim.
-Tests: tests/unit/replica/test_recovery.py.
+Recovery blocks, and runs before the node serves any client.
 """
 
 from __future__ import annotations
@@ -37,25 +35,25 @@ from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import DIRECTORY
 from raftkv.types import Configuration, Index, SnapshotMeta, WriteSequence
 
-# Bytes of entries read at once while they are applied.
+# Bytes of entries read at a time while they are applied.
 APPLY_BYTES = 1 << 20
 
 
 class RandomSource(Protocol):
-    """Names of clusters and disks, jitter of elections."""
+    """Source of cluster ids, disk ids and election jitter."""
 
     def random(self) -> float:
         """Return a number in [0, 1)."""
         ...
 
     def getrandbits(self, count: int, /) -> int:
-        """Return a number of that many bits."""
+        """Return an integer with `count` random bits."""
         ...
 
 
 @dataclass(slots=True, kw_only=True)
 class Recovered:
-    """What a replica starts from; all of it is durable."""
+    """The state that a replica starts from; all of it is durable."""
 
     disk: Disk
     identity: Identity
@@ -65,12 +63,12 @@ class Recovered:
     core: RaftCore
     snapshot_index: Index
     snapshot_revision: int
-    # Of entries that were applied behind the snapshot already.
+    # Bytes of the entries after the snapshot that recovery has already applied.
     applied_bytes: int
 
 
 def engine_settings(config: Config) -> EngineSettings:
-    """Return the engine's share of the settings."""
+    """Return the settings that the engine needs."""
     least, most = config.timing.election_timeout_ms
     return EngineSettings(
         heartbeat_ms=config.timing.heartbeat_ms,
@@ -94,14 +92,14 @@ def recover(
 
     Args:
         config: Validated settings.
-        disk: The directory, locked by this process.
-        clock: For the start time.
-        observer: Hears what was dropped or created.
-        random: For new identifiers and for the engine.
-        core_class: Another engine, for tests that undo a mend.
+        disk: The data directory, locked by this process.
+        clock: Provides the start time.
+        observer: Receives log events about what was dropped or created.
+        random: Used for new ids and by the engine.
+        core_class: Replacement engine, for tests that plant a bug.
 
     Raises:
-        DamagedDataError: Something that was durable is damaged or missing.
+        DamagedDataError: Durable data is damaged or missing.
         IdentityRefusedError: The directory belongs to another node.
         DiskFullError, DiskFailedError: The disk cannot be used.
         EntryFailedError: A committed entry cannot be applied.
@@ -165,10 +163,10 @@ def recover(
 
 
 def load_store(disk: Disk, snapshots: SnapshotStore, meta: SnapshotMeta) -> KvStore:
-    """Load a snapshot and check that it holds what its header says.
+    """Load a snapshot, and check that its data matches its header.
 
     Raises:
-        DamagedDataError: A checksum or the digest of the image does not fit.
+        DamagedDataError: A checksum or the hash of the data does not match.
     """
     loader = ImageLoader()
     reader = snapshots.reader(meta)
@@ -198,7 +196,7 @@ def _identity(config: Config, disk: Disk, random: RandomSource, observer: Observ
 
 
 def _join(disk: Disk, wal: Wal, log: RecoveredLog, newest: SnapshotMeta | None) -> RecoveredLog:
-    """Make log and snapshot meet, and tell the WAL if it has to start again."""
+    """Join the log with the snapshot, and record in the WAL if the log must restart."""
     snapshot_index = newest.index if newest else 0
     if log.base_index > snapshot_index:
         raise damaged(
@@ -222,10 +220,10 @@ def _join(disk: Disk, wal: Wal, log: RecoveredLog, newest: SnapshotMeta | None) 
 def _apply_evicted(
     disk: Disk, wal: Wal, log: RecoveredLog, store: KvStore, identity: Identity
 ) -> tuple[RecoveredLog, int]:
-    """Apply the committed entries that did not fit into memory, some at a time.
+    """Apply the committed entries that did not fit in memory, a few at a time.
 
     Returns:
-        The log with the configurations among them, and how many bytes were applied.
+        The log, with the configurations found among those entries, and the bytes applied.
     """
     evicted = log.evicted
     configurations = []
@@ -243,7 +241,7 @@ def _apply_evicted(
                 configurations.append((command, index, term))
             size += len(command) - 1
         while store.free_slice():
-            pass  # There are no turns yet that would do it.
+            pass  # No turns are running yet to do this.
         if not entries:
             raise damaged(disk, DIRECTORY, 0, f"entry {first} is not in the WAL")
     return replace(log, configurations=tuple(configurations)), size
@@ -252,7 +250,7 @@ def _apply_evicted(
 def _note_cluster(
     disk: Disk, identity: Identity, wal: Wal, core: RaftCore, observer: Observer
 ) -> Identity:
-    """Remember which cluster this is, if the entry that says so is applied and the file silent."""
+    """Save the cluster id if a committed configuration has one and the identity file does not."""
     committed = core.committed_configuration
     if not committed.cluster_id:
         return identity

@@ -1,21 +1,18 @@
-"""The turn: everything that arrived becomes one step, and its effects, in order.
+"""The replica's turn: one engine step for everything that has arrived, followed by its effects.
 
-`Replica` owns term, log, commit index and store of one node (through `RaftCore`
-and `KvStore`) and is a plain, synchronous class: the asyncio shell and the
-simulator call the same methods. Everything a turn received, from all clients
-and peers, is one step of the engine: one log batch, one WAL write, one fsync,
-one message a peer.
+`Replica` owns one node's term, log, commit index and store, through `RaftCore` and `KvStore`. It is
+a plain synchronous class used by one thread; the asyncio event loop and the simulator call the same
+methods. The input from all clients and peers shares one step, and so one log batch, one WAL write,
+one fsync and one message per peer.
 
-Order of effects in a turn: persist (one write), send what may leave, apply what
-is committed, answer, sync (on a worker where the disk is slow; reports through
-`_report_synced`). A follower syncs before it applies. Nothing leaves before what
-it speaks for is durable: see `replica.log.outbox`.
+Order of effects: persist, send the messages that may be sent, apply committed entries, reply, sync.
+A slow disk moves the sync to a worker, which reports to `_report_synced`. A follower syncs before
+it applies. No message is sent before the state that it depends on is durable; see
+`replica.log.outbox`.
 
-A failed write or fsync, damaged data, a broken invariant and any error that nobody
-expected, in a turn or in the report of a worker, stop the node at once, with no
-further message or reply; nothing is retried.
-
-Who calls: the one owning thread. Tests: tests/unit/replica, tests/sim.
+A failed write or fsync, damaged data, a broken invariant or any unexpected error, in a turn or in a
+worker's callback, stops the node immediately. It sends no further message or reply, and retries
+nothing.
 """
 
 from __future__ import annotations
@@ -108,16 +105,17 @@ from raftkv.types import (
     WriteSequence,
 )
 
-# How often a node looks at what is seldom due. A heartbeat brings a turn for it.
+# Interval between checks for rarely due work. Heartbeats provide the turns for it.
 UPKEEP_INTERVAL_MS = 20
-# A stall of this part of the shortest election timeout is long; timers tolerate shorter ones.
+# A stall is long if it exceeds the shortest election timeout divided by this. Timers tolerate
+# shorter ones.
 _LONG_STALL_DIVISOR = 3
-# Why a proposal certainly was and will not be committed, if another node leads now.
+# Reasons for which a proposal definitely failed because another node is now the leader.
 _LEADER_CHANGED = (NOT_LEADER.reason, DISCARDED.reason)
 
 
 class Replica(ReadLevels):
-    """One node's share of the cluster, without sockets, threads or clocks of its own."""
+    """One node's part of the cluster, without sockets, threads or clocks of its own."""
 
     def __init__(
         self,
@@ -139,25 +137,26 @@ class Replica(ReadLevels):
         newest_level: int = cluster_version.NEWEST,
         stopwatches: Stopwatches | None = None,
     ) -> None:
-        """Take over what recovery found; `start` begins.
+        """Build the replica's parts from the recovered state.
 
         Args:
             config: Validated settings of this node.
-            recovered: Core, store, WAL and snapshots of this node's directory.
-            clock: Of this node.
+            recovered: Core, store, WAL and snapshots from the data directory.
+            clock: This node's clock.
             network: Links to the other members.
             syncer: Runs fsync jobs, one at a time.
             background: Runs all other blocking jobs, one at a time.
-            observer: Hears rare events.
-            random: For seeds; the engine has its own reference to it.
-            wake: Asks for a turn soon.
-            on_stop: Hears once that this replica has stopped itself.
-            on_configuration: Hears whom to have links with, whenever that changes.
-            gather_clients_min: Clients on their way for whom newcomers wait.
-            arrivals_bytes_max: What a turn takes of messages, apart from the last one.
-            collector: Hears of large batches that are applied.
-            newest_level: What this node claims to know, as `kv.catalog.cluster_version` says.
-            stopwatches: Hear how long things take.
+            observer: Receives log events.
+            random: Source of batch seeds; the engine has its own reference to it.
+            wake: Requests a turn soon.
+            on_stop: Called once if this replica stops itself.
+            on_configuration: Called with the nodes to keep links with, whenever they change.
+            gather_clients_min: Number of clients in flight from which group commit delays new
+                requests.
+            arrivals_bytes_max: Bytes of peer messages per turn, not counting the last message.
+            collector: Notified before and after large batches are applied.
+            newest_level: Newest cluster version that this node claims to support.
+            stopwatches: Receive latency measurements.
         """
         syncer = GuardedWorker(syncer, self.fail)
         background = GuardedWorker(background, self.fail)
@@ -319,7 +318,7 @@ class Replica(ReadLevels):
     # --------------------------------------------------------- input from peers
 
     def peer_up(self, node: NodeId, hello: PeerHello) -> None:
-        """A link to a member is established."""
+        """Called when a link to a member is established."""
         if hello.skipped and hello.skipped != self._standing.identity.skipped:
             self._adopt_skipped(node, hello)
         self._membership.linked(node)
@@ -330,9 +329,12 @@ class Replica(ReadLevels):
         self._wake()
 
     def _adopt_skipped(self, node: NodeId, hello: PeerHello) -> None:
-        """Skip what a peer skips. The handshake allows the difference only for a new node."""
+        """Adopt a peer's skipped entries.
+
+        The handshake lets the lists differ only on a new node.
+        """
         if self._standing.identity.skipped or not self._core.hello().founding:
-            # Another link has brought entries or a list since that handshake.
+            # Since that handshake, another link has delivered entries or a skip list.
             self.fail(IdentityRefusedError(f"{node}: {RefusalReason.OTHER_SKIPS.text}"))
             return
         try:
@@ -344,7 +346,7 @@ class Replica(ReadLevels):
             self._network.drop(other, "this node has adopted the entries that its cluster skips")
 
     def peer_down(self, node: NodeId) -> None:
-        """A link to a member is lost."""
+        """Called when a link to a member is lost."""
         self._outbox.forget(node)
         self._levels.lost(node)
         self._placement.lost(node)
@@ -352,21 +354,21 @@ class Replica(ReadLevels):
         self._wake()
 
     def peer_refused(self, node: NodeId, reason: RefusalReason) -> None:
-        """A node that proved who it is refuses to link with this one."""
+        """Called when an authenticated node refuses to link with this one."""
         error = self._membership.refused(node, reason)
         if error is not None:
             self.fail(error)
 
     def receive(self, node: NodeId, kind: int, body: bytes) -> None:
-        """Take one frame of a member.
+        """Handle one frame from a member.
 
         Raises:
-            ProtocolError: It is not a message of ours; the link should end.
+            ProtocolError: The frame is invalid; the link should be closed.
         """
         if kind == PEER_RAFT:
             self._arrivals.add(PeerMessage(node, body))
-            # The answer of the last follower is news, but nobody waits for it: it goes
-            # into the next step, which a heartbeat brings soon.
+            # Nothing waits for the last follower's reply, so it needs no turn of its own. The next
+            # heartbeat will bring one soon.
             core = self._core
             if not (core.is_leader and messages.is_reply(body)) or core.expects_replies():
                 self._wake()
@@ -389,9 +391,9 @@ class Replica(ReadLevels):
     # -------------------------------------------------------------------- turn
 
     def awaits_more(self) -> bool:
-        """Whether a turn should wait for another pass of the loop, which may bring more.
+        """Whether to delay the turn by one pass of the event loop, to collect more requests.
 
-        Never for long, and never while a member has said something.
+        The delay is always short, and never applies while input from a member is waiting.
         """
         if self._arrivals:
             return False
@@ -401,14 +403,14 @@ class Replica(ReadLevels):
         ) or self._read_gathering.grows(now_ms, self._reads.new_count)
 
     def turn(self) -> None:
-        """Carry out one step and its effects. Must not be called from a slot."""
+        """Run one step and its effects. Must not be called from a completion."""
         if self.stopped is not None:
             return
         try:
             self._turn()
         except Exception as error:
-            # A turn that ended in the middle leaves effects undone that the
-            # engine believes in: whatever the reason, this node must stop.
+            # The engine assumes that all effects of a step happen, so an interrupted turn must stop
+            # the node, whatever the cause.
             self.fail(error)
 
     def _turn(self) -> None:
@@ -424,10 +426,11 @@ class Replica(ReadLevels):
         if self._journeys.followed:
             self._journeys.stepped(ready)
         self._outbox.post(ready.messages)
-        # At once: the others work on it while this node applies and answers.
+        # Flush now, so that the peers work while this node applies and replies.
         self._network.flush()
         if not self._core.is_leader:
-            # Before it applies: the leader waits for this sync, and nobody here for a result.
+            # A follower syncs first: the leader waits for this sync, and no client here waits for
+            # the results.
             self._durability.start_sync()
             if self.stopped is not None:
                 return
@@ -445,10 +448,11 @@ class Replica(ReadLevels):
         if self.listener is not None:
             self._tell_listener(ready)
         if self._collector is not None and self.stalls.length_ms > self._long_stall_ms:
-            # One pass over all that a long command has made could not be interrupted.
+            # A collector pass over everything that a long command allocated could not be
+            # interrupted.
             self._collector.after_bulk()
-        # Last on a leader: what its clients and followers wait for has left, so that a
-        # fast sync may be waited for here.
+        # A leader syncs last. Its replies and messages are already sent, so it can afford to block
+        # on a fast sync.
         self._durability.start_sync()
         if self.stopped is not None:
             return
@@ -461,11 +465,14 @@ class Replica(ReadLevels):
 
     @property
     def busy_ms(self) -> int:
-        """Total time so far in which this node or its leader was executing a long command."""
+        """Total time that this node or its leader has spent executing long commands."""
         return self.stalls.waited_ms
 
     def _end_stall(self) -> int:
-        """Return how long this node has been busy; keep that from ending requests and leases."""
+        """End the current stall and return its length.
+
+        A long stall extends deadlines and leases.
+        """
         stalled_ms = self.stalls.take_ms()
         if stalled_ms > self._election_ms:
             self._batch_clock.pause_leases(stalled_ms - self._election_ms, self.store)
@@ -474,7 +481,7 @@ class Replica(ReadLevels):
         return stalled_ms
 
     def _step(self, now_ms: int, proposals: list[Proposal], stalled_ms: int) -> Ready:
-        """Give the engine everything that has arrived."""
+        """Pass everything that has arrived to the engine."""
         if self._journeys.followed:
             self._journeys.batched(proposals)
         inbox = self._take_inbox(proposals)
@@ -498,17 +505,17 @@ class Replica(ReadLevels):
         return ready
 
     def _takes_reads(self, now_ms: int, proposals: list[Proposal]) -> bool:
-        """Whether this step begins a round; one that proposes begins it at no cost."""
+        """Whether this step starts a read round. A step that proposes gets one for free."""
         if not self._reads.has_new:
             return False
         gathers = self._read_gathering.goes_on(now_ms, under_way=self._reads.waits_for_round)
         return bool(proposals) or not gathers
 
     def _end_gathering(self, now_ms: int) -> None:
-        """Take another turn for those who waited for what has been answered."""
+        """Request another turn for the requests that waited for a batch or round that has ended."""
         batches, reads = self._batches, self._reads
         if batches.has_scripts and self._scripts.may_run(self.store):
-            # Those just answered ask again at once: they come along.
+            # Clients that just got a reply often send again at once; let them join the batch.
             self._batch_gathering.expect_return(now_ms, STOP_RETURN_MS)
             self._wake()
         if self._batch_gathering.ends(now_ms, under_way=batches.pending) and batches.has_new:
@@ -538,11 +545,11 @@ class Replica(ReadLevels):
         self._standing.note_durable(self._outbox.synced)
 
     def _report_synced(self, sequence: WriteSequence) -> None:
-        """Release what waited for this write, and tell the engine."""
+        """Send the messages that waited for this write, and notify the engine."""
         if self.stopped is not None:
             return
         try:
-            # Before any vote that waited for this write leaves.
+            # Save the admission before any vote that waited for this write is sent.
             self._standing.note_durable(sequence)
         except StorageError as error:
             self.fail(error)
@@ -552,7 +559,7 @@ class Replica(ReadLevels):
         self._outbox.release(sequence)
         self._arrivals.add(Synced(sequence))
         self._network.flush()
-        # Elsewhere the report can wait for the next turn: all that hung on it has left.
+        # Otherwise the engine can learn of it in the next turn: the waiting messages are sent.
         if self._core.sync_may_commit():
             self._wake()
 
@@ -578,7 +585,7 @@ class Replica(ReadLevels):
             self._install(ready.install)
 
     def _install(self, meta: SnapshotMeta) -> None:
-        """Replace the store by the one that was loaded from this snapshot."""
+        """Replace the store with the one loaded from this snapshot."""
         store = self._snapshots.take_loaded(meta)
         if store.level != self.store.level:
             self._levels.raised(store.level, meta.index)
@@ -593,7 +600,7 @@ class Replica(ReadLevels):
         self._observer.event("snapshot_installed", index=meta.index, keys=meta.keys)
 
     def _report_alarms(self) -> None:
-        """Log the defects that commands and reads have run into."""
+        """Log the internal errors that commands and reads have hit."""
         alarms, self.store.alarms = self.store.alarms, []
         for alarm in alarms:
             self._observer.event("command_failed", **alarm._asdict())
@@ -602,7 +609,7 @@ class Replica(ReadLevels):
         for outcome in ready.outcomes:
             failure = Failure(outcome.reason, definite=outcome.definite)
             if outcome.definite and outcome.reason in _LEADER_CHANGED:
-                # Surely not executed: the request finds its way to the next leader.
+                # Definitely not executed, so the request can be routed to the next leader.
                 failure = NOT_LEADER
             if type(outcome.token) is Batch:
                 self._batches.fail(outcome.token, failure)
@@ -623,7 +630,7 @@ class Replica(ReadLevels):
     # ------------------------------------------------------------- housekeeping
 
     def _housekeeping(self, ready: Ready, now_ms: int) -> None:
-        """Go on with what is under way; most turns find nothing else to do."""
+        """Continue background work; most turns have none."""
         if ready.wanted:
             self._reader.start(ready.wanted)
         self._space.prepare()
@@ -643,7 +650,7 @@ class Replica(ReadLevels):
             self._wake()
 
     def _upkeep(self, ready: Ready, now_ms: int) -> None:
-        """Look at everything that may be due."""
+        """Run all periodic work that is due."""
         core, store = self._core, self.store
         leads = core.has_own_noop
         self._snapshots.sender.turn(ready.snapshot_peers, core.term, now_ms)
@@ -714,10 +721,10 @@ class Replica(ReadLevels):
         """Write a sync mark if everything is durable, and start to sync it."""
         self._durability.mark()
 
-    # -------------------------------------------------------------------- ends
+    # ---------------------------------------------------------------- shutdown
 
     def drain(self) -> None:
-        """Take no more writes; what is proposed will still be answered."""
+        """Stop accepting writes. Those already proposed still get their replies."""
         self._draining = True
         self._durability.draining = True
         self._batches.fail_new(SHUTTING_DOWN)
@@ -726,7 +733,7 @@ class Replica(ReadLevels):
     def close(self) -> None:
         """Release the files. The replica must be stopped or drained."""
         if self.stopped is None or self.stopped.orderly:
-            # Else nothing more is written here.
+            # After a failure, nothing more may be written.
             self._time_keeper.close()
         if self.stopped is None:
             self.stopped = Stopped(0, "closed")
@@ -740,7 +747,7 @@ class Replica(ReadLevels):
         self._wal.close()
 
     def fail(self, error: BaseException) -> None:
-        """Stop for good: no further message, record or reply."""
+        """Stop permanently: send no further message or reply, and write no further record."""
         if self.stopped is not None:
             return
         if isinstance(error, ContradictionError):
@@ -750,12 +757,12 @@ class Replica(ReadLevels):
         self.stalls.close()
         self.stopped = stopped_by(error)
         if isinstance(error, EntryFailedError):
-            # Its frames hold what has exhausted the memory, if anything has.
+            # If memory ran out, the traceback's frames hold what used it.
             clear_frames(error.cause.__traceback__)
             with contextlib.suppress(MemoryError):
                 reason = report_failed_entry(error, self._disk, self._observer)
                 self.stopped = Stopped(self.stopped.exit_code, reason)
-        # First: without memory the report may fail, and this must not.
+        # Before logging: that may fail without memory, and stopping must not.
         self._on_stop(self.stopped)
         self._observer.event(
             "stopped", exit_code=self.stopped.exit_code, reason=self.stopped.reason

@@ -1,9 +1,7 @@
-"""What clients ask of a replica: to write, to read, to change what the cluster is.
+"""The replica's interface for client requests: writes, reads and cluster administration.
 
-Takes requests, and answers at once what can be refused at once; everything else
-waits for the turn that carries it out (`replica.replica`).
-
-Base of replica.replica.Replica. Tests: tests/unit/replica, tests/sim.
+A request that can be rejected immediately is; all others wait for the next turn
+(`replica.replica`).
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ _ONCE = int(Opcode.ONCE)
 
 
 class ReplicaRequests(ReplicaViews):
-    """The side of a replica that clients see."""
+    """Base class of `Replica` that accepts client requests."""
 
     _batches: Batches
     _reads: Reads
@@ -51,11 +49,11 @@ class ReplicaRequests(ReplicaViews):
     stopped: Stopped | None
 
     def propose(self, commands: Sequence[Command], slot: Slot) -> None:
-        """Ask that one run of commands take effect through the log, in order.
+        """Propose a run of commands, to be executed in order through the log.
 
-        Reads among them are evaluated at their place. The slot is answered
-        exactly once; `NOT_LEADER`, `OVERLOADED` and `SHUTTING_DOWN` come at
-        once and mean that nothing was proposed.
+        Reads in the run are evaluated at their position. The completion is called exactly once.
+        `NOT_LEADER`, `OVERLOADED` and `SHUTTING_DOWN` are reported immediately, and mean that
+        nothing was proposed.
         """
         if not self._core.is_leader:
             slot.fail(NOT_LEADER)
@@ -70,23 +68,23 @@ class ReplicaRequests(ReplicaViews):
         else:
             self._batches.add(list(commands), slot)
             if not self._batch_gathering.active:
-                # While a script has to wait, a turn could do nothing for the writes.
+                # While a script waits for its barrier, a turn could not propose anything.
                 if not self._batches.has_scripts or self._scripts.may_run(self.store):
                     self._wake()
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
-        """Tell each step that the slots of an asker take, with a detail; None ends it."""
+        """Trace a client's requests: call `tell` with each stage and a detail. None stops it."""
         self._journeys.follow(asker, tell)
 
     def expect_large(self) -> None:
-        """Look at the size of each write for a while, because a large one is on its way."""
+        """Check the size of each write for a while, because a large request is arriving."""
         self._batches.expect_large(self._clock.now_ms())
 
     def _refuse(self, commands: Sequence[Command], refusals: list[ErrorReply], slot: Slot) -> None:
-        """Answer commands that not all members know.
+        """Reject commands that some members do not support.
 
-        A numbered one is fenced before its client hears of it: a copy may still be on its way,
-        and arrive when all have been upgraded.
+        A numbered (exactly-once) write is fenced before its client gets the error, because a copy
+        may still be in flight and arrive after all members have been upgraded.
         """
         fences = [
             (int(Opcode.OUTCOME), *command[1:3]) for command in commands if command[0] == _ONCE
@@ -97,11 +95,11 @@ class ReplicaRequests(ReplicaViews):
         self.propose(fences, _Refusal(commands, refusals, slot))
 
     def read(self, commands: Sequence[Command], slot: Slot) -> None:
-        """Evaluate reads linearizably; this node must lead, and `commands` stay as they are."""
-        self._add_read(Read(commands, slot, False))  # by name it takes twice as long
+        """Evaluate reads linearizably on the leader. The caller must not modify `commands`."""
+        self._add_read(Read(commands, slot, False))  # a keyword takes twice as long
 
     def read_sliced(self, command: Command, slot: Slot, *, linearizable: bool) -> None:
-        """Evaluate a read of the whole store in slices; resolves with one result."""
+        """Evaluate a read of the whole store in slices, and complete with its one result."""
         read = Read([command], slot, sliced=True)
         if linearizable:
             self._add_read(read)
@@ -109,20 +107,20 @@ class ReplicaRequests(ReplicaViews):
             self._execute_one(read)
 
     def read_stale(self, command: Command) -> object:
-        """Evaluate one read on this node's store, at once."""
+        """Evaluate one read on this node's store immediately."""
         return self.store.execute(command)
 
     def await_keys(self, keys: Container[bytes]) -> None:
-        """Note from now on which of these keys get something that can be popped."""
+        """Start recording which of these keys receive elements that a blocked client can pop."""
         self._awaited = keys
         self.store.await_keys(keys)
 
     def take_ready(self) -> Iterable[bytes]:
-        """Return the keys that were noted since the last call."""
+        """Return the awaited keys that have received elements since the last call."""
         return self.store.take_ready()
 
     def take_snapshot(self, slot: Slot) -> None:
-        """Write a snapshot of this node's store; resolves with its index."""
+        """Write a snapshot of this node's store, and complete with its index."""
         if self.stopped is not None:
             slot.fail(SHUTTING_DOWN)
             return
@@ -130,18 +128,18 @@ class ReplicaRequests(ReplicaViews):
         self._wake()
 
     def transfer_leadership(self, target: NodeId | None, slot: Slot) -> None:
-        """Hand leadership to another voter; resolves with the id of who leads then.
+        """Transfer leadership to another voter, and complete with the new leader's id.
 
-        Proposals wait meanwhile and are neither lost nor unknown because of it.
+        Proposals wait during the transfer, so it never loses one or leaves its outcome unknown.
         """
         self._handover.begin(target, slot)
         self._wake()
 
     def change_membership(self, change: MembershipChange, slot: Slot) -> None:
-        """Change one member; resolves with `["OK"]` when the change is committed.
+        """Change one member, and complete with `["OK"]` once the change is committed.
 
-        What makes no sense resolves with an `ErrorReply`; what cannot be done yet
-        fails definitely.
+        An invalid change completes with an `ErrorReply`. One that cannot be made yet fails with a
+        definite error.
         """
         if self._draining or self.stopped is not None:
             slot.fail(SHUTTING_DOWN)
@@ -160,7 +158,7 @@ class ReplicaRequests(ReplicaViews):
                 self._wake()
 
     def _execute(self, reads: Sequence[Read]) -> None:
-        """Evaluate the reads of a round; one that asks for one key has no call for itself."""
+        """Evaluate the reads of a round. Single GETs share one call into the store."""
         gets: list[Command] = []
         slots: list[Slot] = []
         others: list[Read] = []
@@ -185,7 +183,7 @@ class ReplicaRequests(ReplicaViews):
 
 
 class _Refusal:
-    """Waits until the numbers of refused commands are fenced, and then says so."""
+    """Completion that delivers version errors once the rejected numbered writes are fenced."""
 
     def __init__(self, commands: Sequence[Command], refusals: list[ErrorReply], slot: Slot) -> None:
         self._commands = commands
@@ -193,7 +191,7 @@ class _Refusal:
         self._slot = slot
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Answer each; one that was executed before, as then."""
+        """Deliver the errors; a write that was already executed gets its original result."""
         outcomes = iter(results)
         answers: list[object] = []
         for command, refusal in zip(self._commands, self._refusals, strict=True):
@@ -206,5 +204,4 @@ class _Refusal:
         self._slot.resolve(answers)
 
     def fail(self, failure: Failure) -> None:
-        """Pass the failure on."""
         self._slot.fail(failure)

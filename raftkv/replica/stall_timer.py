@@ -1,12 +1,9 @@
 """Interrupts long commands with a timer signal, so that `replica.runtime.stalls` can announce them.
 
-The timer counts processor time, and Python runs the handler on the main thread between two
-bytecodes. So a process that is idle, frozen or waiting for its disk announces nothing, and no
-lock is needed. The handler acts only if it has interrupted code that could itself have sent a
-frame at that point: never the engine, the storage, a link or TLS.
-
-Who calls: node. Tests: tests/unit/replica/test_stall_timer.py,
-tests/integration/faults/test_busy.py.
+The timer counts CPU time, and Python runs the handler on the main thread between two bytecodes. So
+a process that is idle, frozen or waiting for its disk announces nothing, and no lock is needed. The
+handler acts only if the interrupted code could itself have sent a frame at that point: never in the
+engine, the storage, a link or TLS.
 """
 
 from __future__ import annotations
@@ -24,7 +21,8 @@ from raftkv.replica.runtime import stalls
 
 TICK_S: Final = 0.01
 
-# The innermost frame in one of these modules decides. Other modules are helpers of their caller.
+# The innermost stack frame in one of these modules decides. Other modules count as part of their
+# caller.
 _INTERRUPTIBLE: Final = ("raftkv.kv.", "raftkv.resp.", "raftkv.server.", "raftkv.replica.")
 _PROTECTED: Final = (
     "raftkv.engine.",
@@ -40,7 +38,7 @@ _PROTECTED: Final = (
 
 @contextlib.contextmanager
 def ticking(loop: asyncio.AbstractEventLoop, announcer: stalls.Stalls) -> Iterator[None]:
-    """Run the timer of this process. Off the main thread, which alone has signals, do nothing."""
+    """Run the timer. Does nothing off the main thread, because only that thread gets signals."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
@@ -63,7 +61,7 @@ def ticking(loop: asyncio.AbstractEventLoop, announcer: stalls.Stalls) -> Iterat
         yield
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
-        # A signal may still be on its way, and by default it ends the process.
+        # A signal may still be pending, and its default action terminates the process.
         signal.signal(signal.SIGVTALRM, signal.SIG_IGN)
 
 
@@ -73,7 +71,7 @@ def may_interrupt(frame: FrameType | None) -> bool:
         module = frame.f_globals.get("__name__", "")
         if module.startswith(_PROTECTED):
             return False
-        # The shell has the clock, which protected code reads too.
+        # `event_loop` contains the clock, which protected code also reads.
         if module.startswith(_INTERRUPTIBLE) and module != event_loop.__name__:
             return True
         frame = frame.f_back

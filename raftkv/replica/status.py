@@ -1,7 +1,4 @@
-"""The frozen view of a node that INFO, health checks and the CLI show.
-
-Pure assembly; owns nothing. Who calls: replica.replica.
-"""
+"""Builds the immutable node status that INFO, health checks and the CLI show."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ def build_status(
     password_warning: str = "",
     waits_to_be_added: bool = False,
 ) -> Status:
-    """Return what a node knows of itself and of the others at this moment."""
+    """Return what this node currently knows about itself and its peers."""
     log = core.log
     return Status(
         node_id=node_id,

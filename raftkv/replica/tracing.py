@@ -1,9 +1,7 @@
-"""Tells the clients who asked for it which steps their request takes in the replica.
+"""Reports the stages of a traced client's request as it passes through the replica.
 
-Only looks: nothing here changes what happens to a request. A turn calls it only while
-somebody is followed. It reads no clock; whoever is told a step notes the time.
-
-Owner: replica.replica. Tests: tests/integration/page/test_traces.py.
+Tracing never changes what happens to a request, and a turn calls it only while a client is traced.
+It reads no clock; the callback records the time.
 """
 
 from __future__ import annotations
@@ -20,13 +18,13 @@ from raftkv.replica.writes.proposals import Batch
 from raftkv.seams import Slot
 from raftkv.types import NodeId, WriteSequence
 
-# Takes the name of a step, and a detail.
+# Called with the name of a stage and a detail.
 Tell = Callable[[str, str], None]
 
 
 @dataclass(slots=True)
 class _Journey:
-    """What one client's request waits for; None where it does not."""
+    """What one traced request is waiting for; None if it is not."""
 
     tell: Tell
     batch: Batch | None = None
@@ -37,20 +35,19 @@ class _Journey:
 
 
 class Journeys:
-    """The requests that are followed on one node.
+    """Tracks the traced requests of one node.
 
     Attributes:
-        followed: By who asks; empty as a rule.
+        followed: Traces by client; usually empty.
     """
 
     def __init__(self, core: RaftCore, *, waits_for_syncs: bool) -> None:
-        """Follow nobody yet."""
         self._core = core
         self._waits_for_syncs = waits_for_syncs
         self.followed: dict[object, _Journey] = {}
 
     def follow(self, asker: object, tell: Tell | None) -> None:
-        """Begin to follow the slots of an asker, or end it."""
+        """Start tracing a client's requests, or stop if `tell` is None."""
         if tell is None:
             self.followed.pop(asker, None)
         else:
@@ -60,7 +57,7 @@ class Journeys:
         return [self.followed[asker] for asker in self.followed.keys() & map(asker_of, slots)]
 
     def batched(self, proposals: list[Proposal]) -> None:
-        """These go into the next step."""
+        """Called with the proposals of the next step."""
         for proposal in proposals:
             batch = cast(Batch | None, proposal.token)
             if batch is not None:
@@ -69,13 +66,13 @@ class Journeys:
                     journey.tell("batched", str(sum(count for _, count in batch.runs)))
 
     def asked(self, reads: Iterable[Read], ticket: int) -> None:
-        """A round has begun for these reads."""
+        """Called when a round has begun for these reads."""
         for journey in self._of(read.slot for read in reads):
             journey.ticket = ticket
             journey.tell("asked", "")
 
     def stepped(self, ready: Ready) -> None:
-        """The records of a step are written, and what it has committed is not applied yet."""
+        """Called after a step's records are written, before its committed entries are applied."""
         for journey in self.followed.values():
             if journey.batch is not None:
                 self._follow_entry(journey, ready)
@@ -99,14 +96,14 @@ class Journeys:
             journey.tell("committed", "")
 
     def synced(self, sequence: WriteSequence) -> None:
-        """This node's disk holds everything up to a write."""
+        """Called when every write up to `sequence` is durable on this node."""
         for journey in self.followed.values():
             if journey.sequence is not None and journey.sequence <= sequence:
                 journey.sequence = None
                 journey.tell("synced", "")
 
     def applied(self, ready: Ready) -> None:
-        """What a step has committed is in the store."""
+        """Called after a step's committed entries are applied."""
         for journey in self.followed.values():
             if _is_committed(journey, ready):
                 journey.batch = None

@@ -1,9 +1,4 @@
-"""What a replica lets others see of it: who leads, who belongs to the cluster, who it is.
-
-Reads only; everything here is answered at once from what the replica owns.
-
-Base of replica.replica.Replica. Tests: tests/unit/replica, tests/sim.
-"""
+"""Read-only views of a replica: leadership, membership, identity and status."""
 
 from __future__ import annotations
 
@@ -32,7 +27,7 @@ from raftkv.types import Configuration, Member, NodeId, Status, Term
 
 
 class ReplicaViews:
-    """Names for what the core and the identity hold."""
+    """Base class of `Replica` with its read-only properties."""
 
     _config: Config
     _core: RaftCore
@@ -51,19 +46,17 @@ class ReplicaViews:
     _clock: Clock
     store: KvStore
     _last_leader: NodeId | None = None
-    # The node says it: the replica knows no certificates.
+    # Set by the node; the replica does not handle certificates.
     certificate_warning: str = ""
-    # And the front-end this: it knows who may connect.
+    # Set by the server, which handles authentication.
     password_warning: str = ""
 
     @property
     def node_id(self) -> NodeId:
-        """Name of this node."""
         return self._config.node.id
 
     @property
     def term(self) -> Term:
-        """The latest term that this node knows."""
         return Term(self._core.term)
 
     @property
@@ -73,32 +66,30 @@ class ReplicaViews:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads."""
         return self._core.is_leader
 
     @property
     def history(self) -> History:
-        """The last changes that are applied here; another one once a snapshot was installed."""
+        """Recent changes applied on this node. Installing a snapshot replaces this object."""
         return self.store.history
 
     @property
     def accepting(self) -> bool:
-        """False while more input would only pile up: stop reading from clients."""
+        """False while the server should stop reading from clients, because input would pile up."""
         return not self._batches.is_full and not self._handover.pending
 
     @property
     def dataset_is_full(self) -> bool:
-        """Whether commands that may make the dataset larger would be refused now."""
+        """Whether commands that may grow the dataset would be rejected now."""
         return self.store.dataset_is_full
 
     @property
     def busy(self) -> bool:
-        """Whether a proposed batch waits for its fate or a write for its sync."""
+        """Whether a proposed batch has no outcome yet, or a write is not yet synced."""
         return self._batches.pending or not self._durability.is_idle
 
     @property
     def has_leader(self) -> bool:
-        """Whether a leader is known."""
         return self._core.leader_id is not None
 
     @property
@@ -109,26 +100,26 @@ class ReplicaViews:
 
     @property
     def configuration(self) -> Configuration:
-        """Members in force."""
+        """The current members: the latest configuration in the log."""
         return self._core.configuration
 
     @property
     def contacts(self) -> tuple[Member, ...]:
-        """Every node to have a link with: members, and some that were or may become it."""
+        """Every node to keep a link with: members, and some former or future members."""
         return self._core.contacts
 
     @property
     def cluster_id(self) -> str:
-        """Name of the cluster, once a first configuration is committed."""
+        """Id of the cluster; empty until the first configuration is committed."""
         return self._standing.identity.cluster_id
 
     @property
     def disk_id(self) -> str:
-        """Name of this node's data directory."""
+        """Id of this node's data directory."""
         return self._standing.identity.disk_id
 
     def hello(self) -> PeerHello:
-        """What to tell a peer when a link comes up."""
+        """Return this node's state for the handshake of a new link."""
         return self._core.hello()._replace(
             level=self._levels.newest,
             misplaced=bool(self._placement.warning),
@@ -137,12 +128,12 @@ class ReplicaViews:
 
     @property
     def level_required(self) -> int:
-        """What a peer must know to be linked with, as `kv.catalog.cluster_version` says."""
+        """Cluster version that a peer must support to be linked."""
         return self._levels.required(self.store.level)
 
     @property
     def is_raising_level(self) -> bool:
-        """Whether newer formats are about to begin, as in the first moments of a cluster."""
+        """Whether the cluster version is about to rise, as it does just after bootstrap."""
         level, switch = self.store.level, self._levels
         if level == cluster_version.UNKNOWN and not self._core.is_leader:
             # Members may still be starting; a leader does not wait for those that are down.
@@ -150,19 +141,19 @@ class ReplicaViews:
         return level < switch.newest and not switch.held_back_by(level, self.configuration)
 
     def follows(self, node: NodeId) -> bool:
-        """Whether this node takes its entries from that other one."""
+        """Whether `node` is this node's leader."""
         return self._core.leader_id == node
 
     def is_news(self, hello: PeerHello) -> bool:
-        """Whether a node that is not known here may be a member that this node missed."""
+        """Whether an unknown peer may be a member that was added by entries this node lacks."""
         return self._core.is_news(hello)
 
     def log_tail(self, count_max: int) -> LogTail:
-        """The newest entries of this node's log, without their contents."""
+        """Return the newest entries of this node's log, without their contents."""
         return log_tail(self._core.log, count_max)
 
     def status(self) -> Status:
-        """Frozen view of this node."""
+        """Return an immutable summary of this node's state."""
         return build_status(
             node_id=self.node_id,
             core=self._core,

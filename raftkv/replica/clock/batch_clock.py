@@ -1,12 +1,9 @@
-"""Where log time begins for a leader, what it stamps, and when it only moves time.
+"""The leader's clock: stamps each batch, and decides when an empty batch must advance time.
 
-Keys expire by log time alone, leases and sessions by lease time, so time must move in
-the log also when nobody writes: when a deadline is due, and about once a second while
-any key has one, so that TTL replies do not freeze. While there are leases it moves
-oftener: what passed since the last stamp of a leader is lost with it, and makes
-every lease longer.
-
-Owner: replica.replica. Tests: tests/unit/replica/clock/test_batch_clock.py.
+Keys expire by log time only, and leases and sessions by lease time. So time must advance in the log
+even without writes: when a deadline is due, and about once per second while any key has a TTL, so
+that TTL replies do not freeze. It advances more often while leases exist, because the time since a
+leader's last stamp is lost with that leader, which lengthens every lease.
 """
 
 from __future__ import annotations
@@ -17,23 +14,23 @@ from raftkv.replica.clock.log_time import LogTime
 from raftkv.seams import Clock
 from raftkv.types import Term
 
-# Limit: time-only batches come at most this often.
+# Limit: minimum time between two empty batches.
 TICK_INTERVAL_MS = 20
-# While keys with a deadline exist, log time is at most this old on an idle cluster.
+# Maximum age of log time on an idle cluster while any key has a TTL.
 FRESH_MS = 1000
-# While leases exist, lease time is. A part of what an election lengthens them by.
+# Maximum age of lease time while leases exist. An election may lengthen leases by this much extra.
 LEASE_FRESH_MS = 200
-# How often a leader looks at the wall clocks of the voters.
+# How often the leader samples the voters' wall clocks.
 STEERING_INTERVAL_MS = 1000
-# How long the first leader of all waits for the wall clocks of all voters.
+# How long a cluster's first leader waits for the wall clocks of all voters.
 WALLS_WAIT_MS = 1000
 
 
 class BatchClock:
-    """Both replicated times, while this node leads.
+    """Log time and lease time while this node is the leader.
 
     Attributes:
-        term: Of the last `lead`.
+        term: Term of the last call to `lead`.
     """
 
     def __init__(self, clock: Clock, core: RaftCore) -> None:
@@ -49,7 +46,7 @@ class BatchClock:
         self._waiting_ms = 0
 
     def begin(self, now_ms: int, store: KvStore) -> bool:
-        """Return whether this leader can stamp: it has to know where log time stands."""
+        """Return whether this leader knows the current log time, and so can stamp batches."""
         term = self._core.term
         if term != self.term:
             present_ms = self._present_ms(now_ms)
@@ -59,12 +56,12 @@ class BatchClock:
         return True
 
     def _present_ms(self, now_ms: int) -> int:
-        """Return the log time at which this leader begins; 0 while it is not known."""
+        """Return the log time at which this leader starts, or 0 if it is not known yet."""
         core = self._core
         known_ms = core.quorum_log_time_ms
         if known_ms:
             return known_ms
-        # Nobody has followed it: the cluster is new, or was of a version before 0.2.0.
+        # No voter has an estimate: the cluster is new, or ran a release before 0.2.0.
         if core.term != self._waiting_term:
             self._waiting_term, self._waiting_ms = core.term, now_ms
         if core.all_walls_known or now_ms - self._waiting_ms >= WALLS_WAIT_MS:
@@ -72,7 +69,7 @@ class BatchClock:
         return 0
 
     def steer(self, now_ms: int) -> None:
-        """Look about once a second at the wall clocks of the voters, and approach their median."""
+        """About once per second, set the target of log time to the voters' median wall clock."""
         if now_ms < self._steered_ms + STEERING_INTERVAL_MS:
             return
         self._steered_ms = now_ms
@@ -80,12 +77,12 @@ class BatchClock:
         self._wall_offset_ms = None if wall_ms is None else wall_ms - now_ms
 
     def lead(self, term: Term, present_ms: int, store: KvStore) -> None:
-        """Begin a term of this leader; harmless when repeated.
+        """Start the clocks for a new term; does nothing if the term is unchanged.
 
         Args:
-            term: Of this leader.
-            present_ms: What the quorum that elected it takes for the present log time.
-            store: Of this node.
+            term: This leader's term.
+            present_ms: The electing quorum's estimate of the current log time.
+            store: This node's store.
         """
         if term == self.term:
             return
@@ -107,17 +104,17 @@ class BatchClock:
         return time.log_time_ms, time.lease_time_ms
 
     def pause_leases(self, paused_ms: int, store: KvStore) -> None:
-        """Keep time in which this leader could hear no renewal out of lease time."""
+        """Exclude from lease time a period in which this leader could not receive renewals."""
         if self._core.is_leader and self.term == self._core.term:
             self._advance(store).pause_leases(paused_ms, self._stamped_lease_ms)
 
     def tick_due(self, now_ms: int, store: KvStore) -> bool:
-        """Whether time should move although nobody writes."""
+        """Whether an empty batch is due to advance time."""
         due_ms = self.next_tick_ms(store)
         return due_ms is not None and now_ms >= due_ms
 
     def next_tick_ms(self, store: KvStore) -> int | None:
-        """Return the boot time at which a time-only batch is due, if anything has a deadline."""
+        """Return the boot time at which an empty batch is due, or None if nothing expires."""
         deadline, lease_deadline = store.next_deadline_ms, store.next_lease_deadline_ms
         if (deadline is None and lease_deadline is None) or self._time is None:
             return None

@@ -1,27 +1,24 @@
 """The two times that a leader stamps on every batch.
 
-* Log time judges expiry. It is monotone, starts a term at what the quorum that
-  elected the leader took for the present log time (never below what was stamped
-  before), and goes on with the leader's boot clock. The wall clocks of the voters
-  steer it, slowly, and never that of the leader alone: no wrong clock kills or
-  freezes keys, and a new leader changes no time to live.
-* Lease time counts only what passed while some leader led, so that an election
-  never shortens a lease. Nor does it count a long stall of the leader, in which no
-  renewal could be heard.
+* Log time decides expiry, and never decreases. A term starts at the electing quorum's estimate
+  (never below an earlier stamp), and continues with the leader's boot clock. It slews slowly
+  towards the voters' wall clocks, never towards the leader's alone. So one wrong clock cannot
+  expire or freeze keys, and a new leader changes no TTL.
+* Lease time advances only while there is a leader, so an election never shortens a lease. It also
+  excludes long stalls of the leader, during which no renewal could be received.
 
-Pure arithmetic on clock readings that the caller passes in.
-Owner: replica.replica. Tests: tests/unit/replica/clock/test_log_time.py.
+The caller passes in all clock readings.
 """
 
 from __future__ import annotations
 
-# Log time runs at most this much faster or slower than the boot clock while it
-# approaches the wall clocks: a lock of ten minutes lives three seconds more or less.
+# Maximum rate at which log time runs faster or slower than the boot clock while it approaches the
+# wall clocks: a ten-minute lock is off by at most three seconds.
 SLEW_RATE = 0.005
 
 
 class LogTime:
-    """Stamps of one term of one leader."""
+    """Log time and lease time during one term of one leader."""
 
     def __init__(
         self,
@@ -34,9 +31,9 @@ class LogTime:
         """Start a term.
 
         Args:
-            log_time_ms: Of the store.
-            lease_time_ms: Of the store.
-            present_ms: What the electing quorum takes for the present log time.
+            log_time_ms: The store's log time.
+            lease_time_ms: The store's lease time.
+            present_ms: The electing quorum's estimate of the current log time.
             now_ms: Boot clock.
         """
         self._log_time = float(max(log_time_ms, present_ms))
@@ -59,15 +56,15 @@ class LogTime:
         self._log_time = steady + max(-room, min(room, error))
 
     def pause_leases(self, paused_ms: int, stamped_ms: int) -> None:
-        """Take time out of lease time, but never go back behind `stamped_ms`, the last stamp."""
+        """Subtract a pause from lease time, but never go below the last stamp, `stamped_ms`."""
         self._lease_base -= max(0, min(paused_ms, self.lease_time_ms - stamped_ms))
 
     def catch_up(self, log_time_ms: int, lease_time_ms: int) -> None:
-        """Go on from later times that were stamped before this term, where there are any.
+        """Jump forward to any later times that were stamped before this term.
 
-        They come with the entries that were in the log, and not applied, when it began.
-        Times that stayed below them would stand still in the log until they had caught
-        up. What passes until they are applied is part of the gap that no leader counts.
+        They come from entries that were in the log but not yet applied when the term began. Without
+        the jump, time in the log would stand still until this clock had caught up. The time until
+        those entries are applied belongs to the election gap, which no leader counts.
         """
         self._log_time = max(self._log_time, float(log_time_ms))
         self._lease_base += max(0, lease_time_ms - self.lease_time_ms)

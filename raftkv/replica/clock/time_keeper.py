@@ -1,14 +1,13 @@
-"""What a node takes for the present log time, also when nobody leads.
+"""Every node's estimate of the current log time, which continues while there is no leader.
 
-Log time must go on by the time that passes, whoever leads next and whatever that node's
-wall clock shows: a lock of ten minutes would end early, or never. So every node follows the
-stamps of the leaders with its boot clock, which only counts, and says with its vote what log
-time it has come to. That survives a restart of the process. After one of the machine, what
-its own wall clock gained is all that there is.
+Log time must advance with real time, whichever node leads next and whatever its wall clock shows.
+Otherwise a ten-minute lock could end early, or never. So every node extrapolates the leaders'
+stamps with its monotonic boot clock, and sends the estimate with its votes. A saved anchor carries
+the estimate across a process restart. After a reboot, the elapsed time can only be taken from the
+node's own wall clock.
 
-The wall clock is compared with it, and nothing else: a node whose clock is off says so.
-
-Owner: replica.replica. Tests: tests/unit/replica/clock/test_time_keeper.py, tests/sim.
+Otherwise the wall clock is only compared with the estimate, so that the node can log that it is
+wrong.
 """
 
 from __future__ import annotations
@@ -23,17 +22,17 @@ from raftkv.seams import Clock, Disk, Observer, Worker
 from raftkv.storage.clock_anchor import Anchor, load_anchor, save_anchor
 from raftkv.types import CLOCK_ERROR_MS_MAX
 
-# A stamp is older when it arrives than when it was made, by more or less. The present is
-# what the quickest ones show; this share of the time that passes, it may be less, because
-# leaders correct log time (replica.log_time) and boot clocks are not quite alike.
+# Stamps arrive after a varying delay, so the estimate follows the fastest ones. It may fall back by
+# this fraction of the elapsed time, because leaders slew log time (`replica.clock.log_time`) and
+# boot clocks drift.
 DECAY = 0.01
-# How often the anchor is saved. Between two, only what leaders correct is forgotten.
+# How often the anchor is saved. A crash loses only the slewing since the last save.
 SAVE_INTERVAL_MS = 30_000
 WATCH_INTERVAL_MS = 1000
 
 
 class TimeKeeper:
-    """The present log time, as far as this node knows."""
+    """This node's estimate of the current log time."""
 
     def __init__(
         self,
@@ -45,15 +44,15 @@ class TimeKeeper:
         store: KvStore,
         fail: Callable[[BaseException], None],
     ) -> None:
-        """Go on from what the last process saved.
+        """Continue from the anchor that the previous process saved.
 
         Args:
             disk: The data directory.
             background: Saves the anchor.
-            clock: Of this node.
-            observer: Hears when the wall clock is wrong, and when it is right again.
-            store: As recovered.
-            fail: Told what must stop the node.
+            clock: This node's clock.
+            observer: Notified when the wall clock becomes wrong, and when it is right again.
+            store: The recovered store.
+            fail: Stops the node.
         """
         self._disk = disk
         self._background = background
@@ -63,31 +62,32 @@ class TimeKeeper:
         self._at_ms = clock.now_ms()
         anchor = load_anchor(disk)
         self._log_time_ms = float(_since(anchor, clock, store.log_time_ms))
-        # Built on a wall clock, or on nothing: the first stamp of a leader knows better.
+        # The estimate rests on a wall clock or on nothing, so the first stamp replaces it.
         self._is_guess = anchor is None or not anchor.boot or anchor.boot != clock.boot()
         self._stamp_ms = store.log_time_ms
-        # Stamps up to here were made long before they arrive, and tell nothing of now.
+        # Entries up to this index were stamped long before they are applied, so their stamps are
+        # ignored.
         self._old_index = 0
         self._due_ms = self._save_due_ms = self._at_ms
         self._is_saving = self._is_wrong = False
 
     def log_time_ms(self, now_ms: int) -> int:
-        """Return the present log time; 0 where no leader has ever stamped one."""
+        """Return the current log time, or 0 if no leader has ever stamped one."""
         if not self._log_time_ms:
             return 0
         return int(self._log_time_ms) + max(0, now_ms - self._at_ms)
 
     def error_ms(self, now_ms: int) -> int:
-        """Return how far this node's wall clock is ahead of log time, or behind it."""
+        """Return this node's wall clock minus log time."""
         log_time_ms = self.log_time_ms(now_ms)
         return self._clock.wall_ms() - log_time_ms if log_time_ms else 0
 
     def note_old(self, last_index: int) -> None:
-        """Some log, of this node or of one that is now linked, reaches so far already."""
+        """Ignore stamps up to `last_index`, which this node's log or a new peer's already has."""
         self._old_index = max(self._old_index, last_index)
 
     def note(self, index: int, stamp_ms: int, now_ms: int) -> None:
-        """Take the stamp of the batch at an index, which has just been applied."""
+        """Update the estimate from the stamp of the batch just applied at `index`."""
         if index <= self._old_index or stamp_ms == self._stamp_ms:
             return
         self._stamp_ms = stamp_ms
@@ -98,7 +98,7 @@ class TimeKeeper:
         self._at_ms = max(now_ms, self._at_ms)
 
     def turn(self, now_ms: int) -> None:
-        """Look about once a second whether the wall clock is wrong, and save the anchor."""
+        """Check the wall clock about once per second, and save the anchor when it is due."""
         if now_ms < self._due_ms:
             return
         self._due_ms = now_ms + WATCH_INTERVAL_MS
@@ -113,7 +113,7 @@ class TimeKeeper:
             self._background.submit(partial(save_anchor, self._disk, self._anchor()), self._saved)
 
     def close(self) -> None:
-        """Save the anchor at an orderly end; blocks."""
+        """Save the anchor at an orderly shutdown. Blocks."""
         if self._log_time_ms and not self._is_saving:
             with contextlib.suppress(StorageError):
                 save_anchor(self._disk, self._anchor())
@@ -131,7 +131,7 @@ class TimeKeeper:
 
 
 def _since(anchor: Anchor | None, clock: Clock, log_time_ms: int) -> int:
-    """Return the present log time, never below that of the log; 0 where nothing tells it."""
+    """Extrapolate log time from an anchor, never below `log_time_ms`; 0 without an anchor."""
     if anchor is None:
         return 0
     if anchor.boot and anchor.boot == clock.boot():

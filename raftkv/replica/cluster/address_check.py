@@ -1,12 +1,10 @@
-"""Whether this node is where the cluster sends clients and peers.
+"""Checks that this node's addresses match those that the cluster gives to clients and peers.
 
-Two things say where a node can be reached: its own config file, which whoever moves it
-changes, and the membership in the log, from which everybody else learns it. Where they
-differ, clients of a leader are sent to an address at which perhaps nobody listens. Such a
-node says so, and hands the leadership to one whose addresses agree. If there is none it goes
-on leading, since `member move`, the remedy, needs a leader.
-
-Owner: replica.replica. Tests: tests/unit/replica/cluster/test_address_check.py.
+A node's addresses are in its own config file, which the operator edits to move it, and in the
+membership in the log, which all other nodes use. If they differ on the leader, clients are
+redirected to an address where nothing may be listening. Such a node logs a warning, and transfers
+leadership to a node whose addresses match. If there is none it stays the leader, because the
+remedy, `member move`, needs one.
 """
 
 from __future__ import annotations
@@ -21,35 +19,35 @@ from raftkv.replica.cluster.leader_transfer import Handover
 from raftkv.seams import Failure, Network, Observer
 from raftkv.types import Configuration, Member, NodeId
 
-# How long a leader that should not lead waits before it tries again to hand over: writes wait
-# during each attempt, so it waits twice as long after each, up to the second number.
+# Time between transfer attempts. Writes wait during each attempt, so the time doubles up to the
+# maximum.
 RETRY_MS = 2000
 RETRY_MS_MAX = 60_000
 
 
 class _Unasked:
-    """Takes the answer to a handover that nobody asked for."""
+    """Completion that ignores the outcome of an automatic leadership transfer."""
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Pass over it."""
+        """Ignore the result."""
 
     def fail(self, failure: Failure) -> None:
-        """Pass over it."""
+        """Ignore the failure."""
 
 
 class Placement:
-    """Compares both; knows which of the linked members have the same trouble.
+    """Compares this node's addresses, and tracks which linked members have a mismatch.
 
     Attributes:
-        warning: What differs and what to do; empty if all is well.
+        warning: The mismatch and its remedy; empty if the addresses match.
     """
 
     def __init__(self, own: Member | None, observer: Observer) -> None:
-        """Know the file, and nothing of the log yet.
+        """Start without a configuration to compare with.
 
         Args:
-            own: This node, as its config file lists it.
-            observer: Hears when a difference is found, and when it is gone.
+            own: This node as its config file lists it.
+            observer: Notified when a mismatch appears or disappears.
         """
         self._own = own
         self._observer = observer
@@ -60,15 +58,14 @@ class Placement:
         self.warning = ""
 
     def linked(self, node: NodeId, hello: PeerHello) -> None:
-        """A member has said whether its addresses agree."""
+        """Record whether a member's addresses match, from its handshake."""
         self._misplaced[node] = hello.misplaced
 
     def lost(self, node: NodeId) -> None:
-        """A member is gone."""
         self._misplaced.pop(node, None)
 
     def compare(self, committed: Configuration) -> None:
-        """Look at a committed configuration."""
+        """Compare the config file with a committed configuration."""
         before, self.warning = self.warning, self._difference(committed)
         if self.warning != before:
             self._pause_ms = RETRY_MS
@@ -80,14 +77,15 @@ class Placement:
             self._is_untold = not self._is_untold
 
     def take_untold(self) -> bool:
-        """Whether the peers believe otherwise, which they hear when a link comes up; once."""
+        """Return, once, whether the peers' view from the last handshake is out of date."""
         untold, self._is_untold = self._is_untold, False
         return untold
 
     def turn(self, core: RaftCore, network: Network, handover: Handover, now_ms: int) -> None:
-        """Do not lead where clients are sent to another address than this node's."""
+        """Transfer leadership away on a mismatch, and keep the peers' view up to date."""
         if not core.is_leader:
-            # At once, since a leader may look for a successor. One that leads would stall.
+            # Reconnect now, since the leader may be looking for a successor. A leader does not,
+            # because it would stall.
             if self.take_untold():
                 for member in core.contacts:
                     network.drop(member.id, "this node's addresses are told anew")
@@ -109,13 +107,13 @@ class Placement:
         *,
         commit_index: int = 0,
     ) -> NodeId | None:
-        """Return to whom a leader should hand over now, if it should and can.
+        """Return the voter to transfer leadership to now, or None.
 
         Args:
-            committed: Configuration.
-            match_index: How much of the log a member has.
+            committed: The committed configuration.
+            match_index: Returns a member's match index.
             now_ms: Boot time.
-            commit_index: Whoever has less cannot take over at once.
+            commit_index: A member with a shorter log cannot take over immediately.
         """
         if not self.warning:
             return None
@@ -149,7 +147,7 @@ class Placement:
 def _elsewhere(one: str, other: str) -> bool:
     """Whether two addresses certainly differ.
 
-    Names say little: `localhost`, `127.0.0.1` and the name of the machine may all be one.
+    Host names are not compared: `localhost`, `127.0.0.1` and the machine's name may be one host.
     """
     (host, port), (other_host, other_port) = split_address(one), split_address(other)
     if port != other_port:

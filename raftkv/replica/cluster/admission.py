@@ -1,12 +1,9 @@
-"""Whom this directory belongs to and whether its word counts, kept on the disk.
+"""Keeps the `identity` file up to date: the directory's cluster, and whether its votes count.
 
-Owns changes of the file `identity` while the node runs: the cluster id, once a
-first configuration is committed, and the admission of this disk, durable before
-any vote of it leaves and after the log that it rests on: a disk that counts
-itself must not have forgotten the term. An identity that contradicts what the cluster has
-committed stops the node.
-
-Owner: replica.replica. Tests: tests/unit/replica/cluster/test_admission.py.
+The cluster id is saved once the first configuration is committed. The admission of this disk is
+saved before any of its votes is sent, but after the log that it is based on is durable: an admitted
+disk must not forget its term. An identity that contradicts what the cluster has committed stops the
+node.
 """
 
 from __future__ import annotations
@@ -21,10 +18,10 @@ from raftkv.types import Configuration, EntryId, Member, WriteSequence
 
 
 class Standing:
-    """The identity of this directory.
+    """Owns this directory's identity while the node runs.
 
     Attributes:
-        identity: As it is on the disk.
+        identity: The identity as saved on disk.
     """
 
     def __init__(self, disk: Disk, identity: Identity, wal: Wal, observer: Observer) -> None:
@@ -37,16 +34,15 @@ class Standing:
     def note_admission(
         self, admitted: bool, committed: Member | None, sequence: WriteSequence
     ) -> None:
-        """Take note of whether this disk counts; `note_durable` saves that it does.
+        """Record whether this disk is admitted. `note_durable` saves an admission later.
 
         Args:
-            admitted: What the engine says.
-            committed: This node in the newest committed configuration.
-            sequence: The write of the step that decided it.
+            admitted: The engine's decision.
+            committed: This node in the latest committed configuration.
+            sequence: WAL write of the step that made the decision.
 
         Raises:
-            IdentityRefusedError: The cluster has committed another disk for
-                this node.
+            IdentityRefusedError: The cluster has committed a different disk for this node.
         """
         self._admitted_with = None
         if admitted == self.identity.admitted:
@@ -67,10 +63,10 @@ class Standing:
                 self._observer.event("admitted", disk_id=self.identity.disk_id)
 
     def note_committed(self, configuration: Configuration) -> None:
-        """Remember which cluster this directory belongs to.
+        """Record which cluster this directory belongs to.
 
         Raises:
-            IdentityRefusedError: It belonged to another one.
+            IdentityRefusedError: It already belongs to a different cluster.
         """
         cluster_id = configuration.cluster_id
         if self.identity.cluster_id == cluster_id:
@@ -88,17 +84,17 @@ class Standing:
         """Skip the same entries as the cluster that this new directory joins.
 
         Raises:
-            StorageError: That cannot be made durable, so the node must take no entry.
+            StorageError: The list cannot be saved, so the node must not accept any entry.
         """
         identity = replace(self.identity, skipped=skipped)
         save_identity(self._disk, identity)
         self.identity = identity
 
     def _save(self, identity: Identity) -> bool:
-        """Replace the file; False where there is no space for it at present.
+        """Replace the identity file; return False if the disk is full.
 
-        What is missing from it then is found again in the log at the next start:
-        until a committed configuration names this disk it does not vote.
+        The unsaved change is then recovered from the log at the next start. The node does not vote
+        until a committed configuration names this disk.
         """
         try:
             save_identity(self._disk, identity)

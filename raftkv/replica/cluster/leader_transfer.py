@@ -1,7 +1,4 @@
-"""One transfer of leadership at a time, and the answer to whoever asked for it.
-
-Owner: replica.replica. Tests: tests/unit/replica/cluster/test_leader_transfer.py.
-"""
+"""Runs one leadership transfer at a time, and reports its outcome to the requester."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from raftkv.types import NodeId
 
 
 class Handover:
-    """A transfer under way, from the request to its outcome."""
+    """Tracks a leadership transfer from the request to its outcome."""
 
     def __init__(self, core: RaftCore, patience_ms: int) -> None:
         self._core = core
@@ -26,7 +23,7 @@ class Handover:
         return self._core.transfer_target is not None
 
     def begin(self, target: NodeId | None, slot: Slot) -> None:
-        """Start a transfer; the slot is resolved with the new leader's id."""
+        """Start a transfer, and complete with the new leader's id."""
         refusal = self._core.transfer_refusal(target)
         if refusal or self._slot is not None:
             slot.fail(Failure(refusal or "a transfer is under way", definite=True))
@@ -36,7 +33,7 @@ class Handover:
         self._gave_up_ms = None
 
     def turn(self, now_ms: int) -> None:
-        """Answer once somebody else leads, or once the transfer was given up."""
+        """Complete the request once another node leads, or the transfer is abandoned."""
         slot = self._slot
         if slot is None:
             return
@@ -55,7 +52,7 @@ class Handover:
                 slot.fail(Failure("leadership given up, nobody leads yet", definite=False))
 
     def close(self, failure: Failure) -> None:
-        """Answer whoever still waits; the node stops."""
+        """Fail the waiting request, because the node is stopping."""
         slot, self._slot = self._slot, None
         if slot is not None:
             slot.fail(failure)

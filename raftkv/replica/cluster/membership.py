@@ -1,14 +1,12 @@
-"""Requests to change the membership, and how a node learns that it is no member.
+"""Tracks membership change requests, and detects that this node was removed.
 
-A change is one entry of the log; its slot is answered when the entry commits,
-or with a definite refusal, or as unknown when leadership was lost before. The
-rules of a change are the engine's (`engine.syncobj_conf_change`).
+A change is one log entry. Its request succeeds when the entry commits, fails definitely if it is
+rejected, and has an unknown outcome if leadership is lost first. The rules for changes are in
+`engine.syncobj_conf_change`.
 
-A node that was removed hears it from the log, or, if it was down meanwhile,
-from the other voters, who refuse its links: it ends when a majority of those it
-knows do so, and only if it counted before. One that was never added waits.
-
-Owner: replica.replica. Tests: tests/unit/replica/cluster/test_membership.py, tests/sim.
+A removed node learns of its removal from the log or, if it was down at the time, from the other
+voters refusing its links. It stops once a majority of the voters that it knows refuse it, but only
+if it had been admitted. A node that was never added waits.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ _ADVICE = "To let it join again, move its data directory away and add it with `r
 
 
 class PendingChange:
-    """A request on its way through the log; travels through the engine as its token."""
+    """A proposed membership change. It is the proposal's token in the engine."""
 
     __slots__ = ("deadline_ms", "slot")
 
@@ -37,13 +35,13 @@ class PendingChange:
         self.deadline_ms = deadline_ms
 
     def resolve(self) -> None:
-        """The change is committed."""
+        """Called when the change is committed."""
         if self.slot is not None:
             slot, self.slot = self.slot, None
             slot.resolve(["OK"])
 
     def fail(self, failure: Failure, *, lasting: bool = False) -> None:
-        """It is refused, for now or because it makes no sense, or nobody will know."""
+        """Report a failure; if `lasting`, as an error reply, because the change is invalid."""
         if self.slot is None:
             return
         slot, self.slot = self.slot, None
@@ -54,10 +52,10 @@ class PendingChange:
 
 
 class Membership:
-    """Changes that wait, and refusals by other members.
+    """Pending membership changes, and link refusals from other members.
 
     Attributes:
-        waits_to_be_added: This node is new, and members that it reached do not know it.
+        waits_to_be_added: This node is new, and the members that it has reached do not know it.
     """
 
     def __init__(self, core: RaftCore, observer: Observer, request_timeout_ms: int) -> None:
@@ -73,14 +71,14 @@ class Membership:
     # ----------------------------------------------------------------- changes
 
     def add(self, change: MembershipChange, slot: Slot) -> None:
-        """Take a change into the next step."""
+        """Queue a change for the next step."""
         if not self._core.is_leader:
             slot.fail(NOT_LEADER)
         else:
             self._new.append((change, slot))
 
     def take(self, now_ms: int) -> list[ChangeRequest]:
-        """Return what the next step is to propose."""
+        """Return the changes for the next step to propose."""
         if not self._new:
             return []
         new, self._new = self._new, []
@@ -92,23 +90,23 @@ class Membership:
         return requests
 
     def expire(self, now_ms: int) -> None:
-        """Answer changes whose time is over; they may still be committed."""
+        """Time out overdue changes. They may still be committed."""
         while self._pending and (
             self._pending[0].slot is None or self._pending[0].deadline_ms <= now_ms
         ):
             self._pending.popleft().fail(TIMEOUT)
 
     def postpone(self, stalled_ms: int) -> None:
-        """Extend all deadlines by a time in which this node could not have answered."""
+        """Extend all deadlines by the length of a stall."""
         for pending in self._pending:
             pending.deadline_ms += stalled_ms
 
     def next_deadline_ms(self) -> int | None:
-        """Return when `expire` has something to do."""
+        """Return the next deadline for `expire`."""
         return self._pending[0].deadline_ms if self._pending else None
 
     def close(self, failure: Failure) -> None:
-        """Answer whoever still waits; the node stops."""
+        """Fail all waiting requests, because the node is stopping."""
         new, self._new = self._new, []
         for _, slot in new:
             slot.fail(failure)
@@ -116,15 +114,15 @@ class Membership:
             pending.fail(Failure(failure.reason, definite=False))
         self._pending.clear()
 
-    # ---------------------------------------------------------------- standing
+    # ----------------------------------------------------------------- removal
 
     def linked(self, node: NodeId) -> None:
-        """A member accepts this node."""
+        """Called when a member has accepted a link with this node."""
         self._refusals.pop(node, None)
         self.waits_to_be_added = False
 
     def refused(self, node: NodeId, reason: RefusalReason) -> IdentityRefusedError | None:
-        """Note that a member, proven to be one, refuses this node; say if that ends it."""
+        """Record an authenticated member's refusal; return an error if this node must stop."""
         configuration = self._core.configuration
         others = [voter.id for voter in configuration.voters if voter.id != self._core.node_id]
         if node not in others:
@@ -152,7 +150,7 @@ class Membership:
         )
 
     def retirement(self) -> Stopped | None:
-        """Return, once, how the node is to end because the log says that it was removed."""
+        """Return, once, why the node must stop if the log says that it was removed."""
         if self._retired or not self._core.is_removed:
             return None
         self._retired = True

@@ -1,12 +1,10 @@
-"""In which formats a leader writes, and when the cluster goes on to newer ones.
+"""Chooses the cluster version that the leader writes, and raises it after a rolling upgrade.
 
-While a cluster is upgraded, some members know less than others. They tell it when their
-links come up; one that says nothing is as old as can be. A leader writes what the log has
-agreed on so far (`kv.catalog.cluster_version`), and refuses what goes beyond. Once every member,
-learners included, is linked and knows more, it proposes SET_LEVEL. From then on no older version
-can join, and there is no way back.
-
-Owner: replica.replica. Tests: tests/unit/replica/cluster/test_version_upgrade.py, tests/sim.
+Each member reports the newest version that it supports when a link comes up; one that reports
+nothing counts as the oldest. The leader writes the version recorded in the log
+(`kv.catalog.cluster_version`), and rejects commands that need a newer one. Once every member,
+including learners, is linked and supports a newer version, the leader proposes SET_LEVEL. From then
+on older releases cannot join, and there is no downgrade.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from raftkv.seams import Observer
 from raftkv.types import Configuration, NodeId
 
 _NOT_EXECUTED = ErrorReply("ERR not executed: a command sent together with it is not available")
-# Requests that members of versions before 0.2.0 take, unless their files say something else.
+# Default request size limit of releases before 0.2.0.
 _OLD_REQUEST_BYTES_MAX = 8 * MIB
 _COMPOUND = frozenset((int(Opcode.EXEC), int(Opcode.TXN)))
 
@@ -38,10 +36,10 @@ _TOO_LARGE = (
 
 
 class LevelSwitch(LeaderProposal):
-    """What the linked members know, and the proposal to use it.
+    """Tracks the versions that the linked members support, and proposes the upgrade.
 
     Attributes:
-        newest: The level that this node knows.
+        newest: Newest cluster version that this node supports.
     """
 
     def __init__(
@@ -52,14 +50,15 @@ class LevelSwitch(LeaderProposal):
         limits: Limits = Limits(),  # noqa: B008 frozen
         recovered_index: int = 0,
     ) -> None:
-        """Know nobody yet.
+        """Start without linked members.
 
         Args:
-            node_id: Of this node.
-            observer: Hears when the level has risen.
+            node_id: This node's id.
+            observer: Notified when the cluster version rises.
             newest: See `newest`.
-            limits: Of this node: where its file says nothing, neither do those of the others.
-            recovered_index: End of the log at the start; what is replayed is no news.
+            limits: This node's limits. If it uses the default request size, the other members are
+                assumed to use their defaults too.
+            recovered_index: Last log index at startup; upgrades replayed up to it are not logged.
         """
         super().__init__()
         is_set = limits.request_bytes_max != Limits().request_bytes_max
@@ -73,25 +72,24 @@ class LevelSwitch(LeaderProposal):
         self._enforced = 0
 
     def linked(self, node: NodeId, hello: PeerHello) -> None:
-        """A member has said what it knows."""
+        """Record the version that a member reported in its handshake."""
         self._linked[node] = hello
 
     @property
     def linked_nodes(self) -> tuple[NodeId, ...]:
-        """The members that are linked."""
         return tuple(self._linked)
 
     def lost(self, node: NodeId) -> None:
-        """It may come back as another version."""
+        """Forget a member's version; it may come back with another release."""
         self._linked.pop(node, None)
 
-    # ------------------------------------------------------------ what is written
+    # -------------------------------------------------------------------- writing
 
     def written(self, level: int) -> int:
-        """Return the level at which this node writes as a leader.
+        """Return the cluster version that this node writes as the leader.
 
         Args:
-            level: Of the store. Where nothing has been written yet, the members decide.
+            level: The store's cluster version. If it has none yet, the linked members decide.
         """
         if level != cluster_version.UNKNOWN:
             return level
@@ -99,7 +97,7 @@ class LevelSwitch(LeaderProposal):
         return cluster_version.WITHOUT_HISTORY if says_nothing else cluster_version.WITH_HISTORY
 
     def refusals(self, commands: Sequence[Command], level: int) -> list[ErrorReply] | None:
-        """Return an error for each command where one of them is not known to all members."""
+        """Return one error per command if any of them is unsupported by some member, else None."""
         written = self.written(level)
         if written >= self.newest:
             return None
@@ -112,22 +110,22 @@ class LevelSwitch(LeaderProposal):
             return None
         return [_refusal(opcode) if opcode else _NOT_EXECUTED for opcode in beyond]
 
-    # ----------------------------------------------------------------- the switch
+    # ------------------------------------------------------------------ upgrading
 
     def required(self, level: int) -> int:
-        """Return what a peer must know to be linked with; 0 while that may be anything."""
+        """Return the cluster version that a peer must support to be linked; 0 for any."""
         required = max(level, self._proposed) if self.is_under_way else level
         return required if required >= cluster_version.SAID else 0
 
     def raised(self, level: int, index: int) -> None:
-        """The store has a new level, by the entry or the snapshot of this index."""
+        """Log that the entry or snapshot at `index` has raised the store's cluster version."""
         if level >= cluster_version.SAID and index > self._recovered_index:
             self._observer.event("formats_raised", to=level)
 
     def take_outdated(self, level: int) -> tuple[NodeId, ...]:
-        """Return, once, who is linked and knows less than has just become required.
+        """Return, once, the linked nodes that do not support a newly required version.
 
-        No member does, but one that wants to be added may.
+        These are never members, only nodes that are waiting to be added.
         """
         required = self.required(level)
         if required == self._enforced:
@@ -136,7 +134,7 @@ class LevelSwitch(LeaderProposal):
         return tuple(node for node, hello in self._linked.items() if hello.level < required)
 
     def held_back_by(self, level: int, configuration: Configuration) -> tuple[NodeId, ...]:
-        """Return the members for which the cluster waits before it uses what this node knows."""
+        """Return the members that keep the cluster from using this node's newest version."""
         if level >= self.newest:
             return ()
         return tuple(
@@ -147,16 +145,16 @@ class LevelSwitch(LeaderProposal):
 
     @property
     def may_all_know_the_newest(self) -> bool:
-        """Whether no member that is linked knows less than this node."""
+        """Whether every linked member supports this node's newest version."""
         return all(hello.level >= self.newest for hello in self._linked.values())
 
     def version_of(self, node: NodeId) -> str:
-        """Return the version that a linked member runs; empty where it has not said it."""
+        """Return a linked member's raftkv release, or "" if it has not reported one."""
         hello = self._linked.get(node)
         return hello.version if hello is not None else ""
 
     def _wanted(self, store: KvStore, configuration: Configuration, _now_ms: int) -> Command | None:
-        """Look whether all members, the latest that the log has, know more than is used."""
+        """Propose SET_LEVEL if all members of the latest configuration support a newer version."""
         if store.level >= self.newest:
             return None
         others = (self._known_by(m.id) for m in configuration.members if m.id != self._node_id)
@@ -172,9 +170,9 @@ class LevelSwitch(LeaderProposal):
 
 
 def _first_beyond(command: Command, level: int) -> Opcode | None:
-    """Return the first opcode of a command, or inside it, that began after a level."""
+    """Return the first opcode in a command, nested or not, that needs a newer version."""
     if command[0] == Opcode.EVAL:
-        # The log gets an EXEC in its place.
+        # The log receives an EXEC in its place.
         return None
     commands: Iterable[Command] = (command,)
     if command[0] == Opcode.ONCE:

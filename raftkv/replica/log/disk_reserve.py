@@ -1,9 +1,7 @@
-"""How much of the disk is kept for the next snapshot, and when that is looked at.
+"""Computes how much disk space to reserve for the next snapshot, and how often to check.
 
-The image of a store takes no more than its data counts for: `kv.state.memory_accounting` counts
-more for each key and element than their frames in an image take, and so do history and sessions.
-
-Owner: replica.compaction. Tests: tests/unit/replica/log/test_disk_reserve.py.
+A snapshot is never larger than the store's accounted size: `kv.state.memory_accounting` counts more
+per key and element than their encoding takes, and the same holds for history and sessions.
 """
 
 from __future__ import annotations
@@ -12,17 +10,17 @@ from raftkv.config.schema import Limits
 from raftkv.kv.store import KvStore
 
 INTERVAL_MS = 10_000
-# Between two steps towards a large reserve.
+# Pause between two steps when a large reserve is grown.
 STEP_PAUSE_MS = 100
-# What a lease with its keys counts for, and an image without any data.
+# Bytes counted for a lease with its keys, and for an empty snapshot.
 _LEASE_BYTES = 500
 _EMPTY_BYTES = 64 * 1024
-# Segments that the log may still take beside the reserve: the next ones, and as many again.
+# WAL segments that must still fit beside the reserve: twice the number that the log needs next.
 _SEGMENTS_LEFT = 4
 
 
 class ReserveSize:
-    """Says how large the reserve shall be, now and then."""
+    """Periodically computes the target size of the reserve."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -30,17 +28,17 @@ class ReserveSize:
         self.left_bytes = _SEGMENTS_LEFT * limits.wal_segment_bytes
 
     def due(self, now_ms: int) -> bool:
-        """Whether it is time to look at the reserve."""
+        """Whether it is time to check the reserve."""
         return now_ms >= self._next_ms
 
     def wanted_bytes(self, store: KvStore, now_ms: int) -> int:
-        """Return what the next snapshot may take; it is looked at again later."""
+        """Return an upper bound on the size of the next snapshot, and schedule the next check."""
         self._next_ms = now_ms + INTERVAL_MS
         data = store.dataset_bytes + store.history.byte_count + store.session_bytes
         data += _LEASE_BYTES * store.lease_count + _EMPTY_BYTES
-        # The log can still bring a segment when no other can be had.
+        # The data can still grow by one segment after the disk has filled up.
         return min(data + self._limits.wal_segment_bytes, self._limits.disk_reserve_bytes_max)
 
     def go_on(self, now_ms: int) -> None:
-        """The reserve is not yet as large as it was to be."""
+        """Schedule the next check soon, because the reserve has not reached its target."""
         self._next_ms = now_ms + STEP_PAUSE_MS

@@ -1,11 +1,8 @@
-"""Whether the log has space, known before a step instead of found in a write.
+"""Checks before each step that the WAL has space, so that a write never finds the disk full.
 
-Space is taken a segment at a time, ahead of need, by the background worker. If
-there is none left for what this turn would write, the state is `full`: the
-engine takes no entries, but votes, heartbeats and reads go on out of a reserve,
-and the state ends by itself when space returns.
-
-Owner: replica.replica. Tests: tests/unit/replica/log/test_disk_space.py.
+The background worker allocates space ahead of need, one segment at a time. If there is no room for
+this turn's write, the state becomes `full`. The engine then accepts no entries, but votes,
+heartbeats and reads continue using a reserve. The state clears itself when space returns.
 """
 
 from __future__ import annotations
@@ -24,16 +21,16 @@ if TYPE_CHECKING:
 
 RETRY_MS = 500
 
-# Room for what a step writes besides the entries that it was given: the frame itself,
-# hard state, truncation, a no-op, configurations.
+# Room for what a step writes besides the given entries: the frame itself, hard state, a truncation,
+# a no-op and configurations.
 _FRAME_SLACK_BYTES = 64 * 1024
 
 
 def needed_bytes(inbox: Iterable[Inbound], proposals: Iterable[Proposal]) -> int:
-    """Return what a step may have to write in one frame, given what goes into it.
+    """Return an upper bound on the WAL frame that a step with this input writes.
 
-    Every entry costs a record's head besides its command. A message is counted
-    whole, though a part of it may turn out to be held already.
+    Each entry costs a record header plus its command. A message counts in full, even though the log
+    may already hold some of its entries.
     """
     needed = _FRAME_SLACK_BYTES
     for proposal in proposals:
@@ -46,13 +43,13 @@ def needed_bytes(inbox: Iterable[Inbound], proposals: Iterable[Proposal]) -> int
 
 
 class DiskSpaceGuard:
-    """Keeps a prepared segment at hand, and says when there is none to be had.
+    """Keeps a preallocated WAL segment ready, and reports when there is no space for one.
 
     Attributes:
-        full: No entries can be taken.
-        missing_bytes: What has to be freed before the log can have another segment; 0
-            when none was refused. Entries are taken as long as the last one has room.
-        path: The directory that has to have space.
+        full: No entries can be accepted.
+        missing_bytes: Space to free before another segment fits; 0 if no allocation has failed.
+            Entries are still accepted while the last segment has room.
+        path: The directory that needs the space.
     """
 
     def __init__(
@@ -76,9 +73,9 @@ class DiskSpaceGuard:
         self.path = wal.path
 
     def check(self, needed_bytes: int) -> bool:
-        """Make sure that this much can be written; say whether `full` changed.
+        """Ensure that `needed_bytes` can be written, and return whether `full` changed.
 
-        Blocks for a segment's creation only if the worker did not keep up.
+        Blocks to create a segment only if the worker has not kept up.
         """
         was = self.full
         self.full = not self._has_room(needed_bytes)
@@ -87,14 +84,14 @@ class DiskSpaceGuard:
         return self.full != was
 
     def _has_room(self, needed_bytes: int) -> bool:
-        # Once full, it stays full until a segment could be taken: what is left in the
-        # last one would let the state come and go with the size of each write.
+        # Stay full until a new segment is allocated. Otherwise the room left in the last one would
+        # make the state flap with the size of each write.
         wanting = self.full and self._wal.needs_segment()
         if self._wal.room_bytes() >= needed_bytes and not wanting:
             return True
         if self._preparing:
-            # The worker holds the file, or has other work before it; rotation can still
-            # make one of its own, but a step must not find out that there is no space.
+            # The worker holds the file, or has other jobs first. Rotation can still create its own
+            # segment, but a step must never discover that there is no space.
             spacious = self._wal.can_take_segment(needed_bytes)
             if not spacious:
                 self.missing_bytes = self._wal.missing_bytes(needed_bytes)
@@ -110,7 +107,7 @@ class DiskSpaceGuard:
         return True
 
     def prepare(self) -> None:
-        """Let the worker take the next segment's space, unless it was just refused."""
+        """Have the worker allocate the next segment, unless that has just failed."""
         if self._preparing or not self._wal.needs_segment():
             return
         if self._retry_ms is not None and self._clock.now_ms() < self._retry_ms:
@@ -119,7 +116,7 @@ class DiskSpaceGuard:
         self._background.submit(self._wal.prepare_segment, self._prepared)
 
     def retry_ms(self) -> int | None:
-        """Return when to look again for space."""
+        """Return when to check for space again."""
         return self._retry_ms
 
     def _prepared(self, outcome: object) -> None:

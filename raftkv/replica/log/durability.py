@@ -1,13 +1,10 @@
-"""From records to durable bytes: one write a turn, one fsync for all that is written.
+"""Writes and syncs the WAL: one write per turn, and one fsync for everything written so far.
 
-Owns the handing of WAL writes to the sync worker, one job at a time: what is
-written while a job is under way is covered by the next one, so batches grow
-with the disk's latency. With `sync = "interval"` or `"never"` a write counts as
-durable once it is written, which survives the loss of processes, not of power.
+One sync job runs at a time. The next job covers everything written in the meantime, so batches grow
+with the disk's latency. With `sync = "interval"` or `"never"`, a write counts as durable once it is
+written, which survives a process crash but not a power failure.
 
 A failed write or fsync is never retried: `fail` stops the node.
-
-Owner: replica.replica. Tests: tests/sim/test_syncs.py.
 """
 
 from __future__ import annotations
@@ -23,7 +20,7 @@ from raftkv.storage.wal import Wal
 from raftkv.storage.wal_segments import SyncJob
 from raftkv.types import WriteSequence
 
-# Pause in writing after which a sync mark is written.
+# Time without writes after which a sync mark is written.
 QUIET_MS = 200
 
 
@@ -31,7 +28,7 @@ class Durability:
     """Writes the WAL and reports what is durable.
 
     Attributes:
-        draining: The node stops: sync at once, whatever the mode.
+        draining: The node is stopping, so sync immediately in every mode.
     """
 
     def __init__(
@@ -74,7 +71,7 @@ class Durability:
             self._report(ready.sequence)
 
     def start_sync(self) -> None:
-        """Hand what is not durable to the sync worker, unless a job is under way."""
+        """Submit a sync of all unsynced writes, unless one is already running."""
         if not self._always and not self.draining and not self._interval_over():
             return
         job = self._wal.sync_job()
@@ -83,7 +80,7 @@ class Durability:
 
     def _interval_over(self) -> bool:
         if self._never:
-            # Finished segments, and compaction with them, wait for a job.
+            # Finished segments must be synced, and compaction waits for that.
             return self._wal.has_unsynced_segment
         now_ms = self._clock.now_ms()
         if now_ms < self._sync_due_ms:
@@ -92,7 +89,7 @@ class Durability:
         return True
 
     def _synced(self, job: SyncJob, outcome: object) -> None:
-        """Take the report of the sync worker."""
+        """Handle the result of a sync job."""
         if self._failed:
             return
         if isinstance(outcome, BaseException):
@@ -105,10 +102,10 @@ class Durability:
         self.start_sync()
 
     def mark_if_quiet(self, now_ms: int) -> None:
-        """After a pause in writing, mark what is durable: rot can be told from a torn end.
+        """Write a sync mark after a pause, so that recovery can tell damage from a torn write.
 
-        The sync at the end of the turn covers the mark. To sync here could fail in the
-        middle of the turn, whose rest would still leave the node.
+        The sync at the end of the turn covers the mark. A sync here could fail in the middle of the
+        turn, and the rest of the turn would still send its messages.
         """
         if self._mark_due and now_ms - self._written_ms >= QUIET_MS and self.is_idle:
             self._write_mark()

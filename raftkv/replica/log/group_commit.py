@@ -1,39 +1,35 @@
-"""When newcomers wait for what is on its way, so that batches grow with the load.
+"""Group commit: delays new requests while a batch is in flight, so that batches grow with load.
 
-Each batch and each round of reads costs every node about the same, whatever it
-carries, so few large ones cost less processor time a command than many small ones.
-While many clients wait for one that is on its way, those who come meanwhile would
-make the next one small: they are gathered until its fate is known. With few clients
-there is little to gain, and nobody waits. A slow disk or link costs a newcomer no
-more than `GATHER_MS`.
+A batch or a read round costs every node about the same regardless of its size, so a few large ones
+use less CPU per command than many small ones. While a batch for many clients is in flight, new
+requests wait until its outcome is known, but at most `GATHER_MS`, even on a slow disk or link. With
+few clients there is little to gain, and nothing waits.
 
-Those who were just answered often ask again at once. So while every pass of the loop
-brings somebody, the next batch waits for those as well, for `RETURN_MS` at most.
+Clients that just got a reply often send again immediately. So the next batch also waits while every
+pass of the event loop brings more requests, for at most `RETURN_MS`.
 
-Changes only when a command enters a step, never what becomes of it. Pure. Owner:
-replica.replica. Tests: tests/unit/replica/log/test_group_commit.py.
+This only changes when a command enters a step, never its outcome.
 """
 
 from __future__ import annotations
 
-# Below this many clients on their way newcomers do not wait for them. A single
-# client that pipelines is one, however many commands it has in flight.
+# New requests wait only if at least this many clients are in flight. A pipelining client counts as
+# one, however many commands it has sent.
 GATHER_CLIENTS_MIN = 8
-# Longest wait of a newcomer: about a commit on fast disks. Where a commit takes far
-# longer, the delay is small beside it.
+# Longest wait of a new request: about one commit on fast disks, and negligible on slow ones.
 GATHER_MS = 2
-# Longest wait for those who were answered.
+# Longest wait for clients that just got a reply.
 RETURN_MS = 1
-# The same before scripts run. Whoever misses their stop waits for a whole commit, and the time
-# counts from the start of the turn that writes the answers.
+# The same before scripts run. A request that misses the script barrier waits for a whole commit,
+# and this time counts from the start of the turn that writes the replies.
 STOP_RETURN_MS = 5
 
 
 class Gathering:
-    """Whether newcomers wait.
+    """Decides whether new requests wait for the batch or read round in flight.
 
     Attributes:
-        active: As of the last call: they wait, and nobody has to be woken for them.
+        active: New requests are waiting as of the last call, so they need not trigger a turn.
     """
 
     def __init__(self, clients_min: int = GATHER_CLIENTS_MIN) -> None:
@@ -45,44 +41,44 @@ class Gathering:
 
     @property
     def until_ms(self) -> int | None:
-        """When newcomers have waited enough, or None while they do not wait."""
+        """When the wait ends, or None if requests are not waiting."""
         return self._until_ms if self.active else None
 
     def begin(self, now_ms: int, clients: int) -> None:
-        """Something left on behalf of so many clients."""
+        """Start waiting, if the batch just sent serves enough `clients`."""
         self.active = clients >= self._clients_min
         self._until_ms = now_ms + GATHER_MS
 
     def goes_on(self, now_ms: int, *, under_way: bool) -> bool:
-        """Look anew, and return whether newcomers wait.
+        """Update the state, and return whether new requests still wait.
 
         Args:
             now_ms: Monotonic time.
-            under_way: The fate of something that left is not known yet.
+            under_way: A batch or round is still in flight.
         """
         if self.active and (not under_way or now_ms >= self._until_ms):
             self.active = False
         return self.active
 
     def ends(self, now_ms: int, *, under_way: bool) -> bool:
-        """Look anew, and return whether newcomers waited and do so no longer."""
+        """Update the state, and return whether the wait has just ended."""
         if not self.active or self.goes_on(now_ms, under_way=under_way):
             return False
         self.expect_return(now_ms)
         return True
 
     def expect_return(self, now_ms: int, wait_ms: int = RETURN_MS) -> None:
-        """Wait a moment for those who were just answered."""
+        """Wait briefly for the clients that just got a reply."""
         self.active = False
         self._return_until_ms = now_ms + wait_ms
         self._seen = 0
 
     def grows(self, now_ms: int, count: int) -> bool:
-        """Say behind an end whether more have come since the last call.
+        """After a wait has ended, return whether more requests have arrived since the last call.
 
         Args:
             now_ms: Monotonic time.
-            count: How many newcomers there are.
+            count: Number of queued requests.
         """
         if count > self._seen and now_ms < self._return_until_ms:
             self._seen = count

@@ -1,16 +1,13 @@
-"""Messages that wait until what they speak for is durable.
+"""Holds each Raft message until the state that it depends on is durable.
 
-One rule, enforced in one place: a message leaves when the write sequence that
-it depends on is synced. A vote or an acknowledgement that left must survive a
-crash of this node; the engine says what each message depends on
-(`engine.ready.OutgoingMessage.depends`), and nothing else in the replica sends
-Raft messages.
+A vote or an acknowledgement that was sent must survive a crash of this node. The rule is enforced
+here: a message is sent once the write that it depends on (`engine.ready.OutgoingMessage.depends`)
+is synced. The only Raft messages that bypass the outbox are `RaftCore.commit_notices`, which depend
+on no write.
 
-A disk may take its time while the leader goes on asking. So a message that says the
-same as one that is held takes its place, if both wait for the same write: what is
-held is bounded by the writes that are not durable, not by time.
-
-Owner: replica.replica. Tests: tests/unit/replica/log/test_outbox.py.
+A leader keeps sending while a follower's disk is slow. So a message replaces an equivalent held
+message that waits for the same write. The outbox is then bounded by the number of unsynced writes,
+not by time.
 """
 
 from __future__ import annotations
@@ -29,8 +26,8 @@ class Outbox:
     def __init__(self, network: Network, synced: WriteSequence) -> None:
         self._network = network
         self._synced = synced
-        # In the order in which they were posted. Where several wait for one write, all but
-        # one have what they say in their keys.
+        # In posting order. If several messages to a peer wait for the same write, all but one have
+        # their subject in their key.
         self._held: dict[_Key, OutgoingMessage] = {}
 
     @property
@@ -40,11 +37,11 @@ class Outbox:
 
     @property
     def held_count(self) -> int:
-        """Messages that wait for a sync."""
+        """Number of messages that wait for a sync."""
         return len(self._held)
 
     def post(self, messages: list[OutgoingMessage]) -> None:
-        """Send what may leave and hold the rest."""
+        """Send the messages whose writes are synced, and hold the rest."""
         for message in messages:
             if message.depends <= self._synced:
                 self._network.send(message.node, PEER_RAFT, message.body)
@@ -52,19 +49,19 @@ class Outbox:
                 self._hold(message)
 
     def _hold(self, message: OutgoingMessage) -> None:
-        """Keep a message; one that it does for as well goes."""
+        """Hold a message, and drop any held message that it supersedes."""
         key: _Key = (message.node, message.depends, None)
         other = self._held.get(key)
         if other is not None:
             said = subject(message.body)
             if said != subject(other.body):
                 key = (message.node, message.depends, said)
-        # Not in the old one's place: what was posted between stays ahead.
+        # Move to the end, so that messages posted in between stay ahead of it.
         self._held.pop(key, None)
         self._held[key] = message
 
     def release(self, synced: WriteSequence) -> None:
-        """Send what depended on writes that are durable by this report."""
+        """Send the messages that depend on writes up to `synced`."""
         if synced <= self._synced:
             return
         self._synced = synced
@@ -74,5 +71,5 @@ class Outbox:
                 self._network.send(message.node, PEER_RAFT, message.body)
 
     def forget(self, node: NodeId) -> None:
-        """Drop what is held for a peer whose link is gone."""
+        """Drop the held messages for a peer whose link was lost."""
         self._held = {key: message for key, message in self._held.items() if message.node != node}

@@ -1,15 +1,12 @@
-"""Reading old log entries back from the WAL, for followers that are far behind.
+"""Reads old log entries back from the WAL, for followers that are far behind.
 
-The engine keeps only the newest entries in memory and says what it wants read
-(`Ready.wanted`). The plan of a read is made on the owning thread, the reading is
-done by the background worker, and what was read goes into the next step, where
-the engine judges whether it is still of use.
+The engine keeps only the newest entries in memory, and requests others with `Ready.wanted`. The
+main thread plans a read and the background worker performs it. The result goes into the next step,
+where the engine checks whether it is still needed.
 
-Segments are deleted by the same worker, one job after the other, so none goes
-away under a read that was planned before. Damage that a read finds stops the
-node: what was durable is not, and nobody may be sent anything else instead.
-
-Owner: replica.replica. Tests: tests/unit/replica/log/test_reader.py.
+The same worker deletes segments, and runs its jobs in order, so a segment is never deleted under a
+read that was planned earlier. Damage found by a read stops the node: durable data was lost, and
+nothing else may be sent in its place.
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class LogReader:
-    """Carries out what the engine wants read."""
+    """Performs the WAL reads that the engine requests."""
 
     def __init__(
         self,
@@ -47,7 +44,7 @@ class LogReader:
         self._fail = fail
 
     def start(self, wanted: Iterable[Wanted]) -> None:
-        """Begin to read; the engine bounds how many reads are under way."""
+        """Start the reads. The engine limits how many are in progress."""
         for first, last, bytes_max in wanted:
             job = self._wal.read_job(first, last, bytes_max)
             self._background.submit(job.run, partial(self._read, first, job))
@@ -56,7 +53,7 @@ class LogReader:
         if isinstance(outcome, BaseException):
             self._fail(outcome)
         elif not outcome and first >= self._wal.retained_from():
-            # Nobody removed it but from outside.
+            # Compaction did not remove it, so something outside the node did.
             self._fail(damaged(self._disk, job.missing, 0, f"entry {first} is not in the WAL"))
         else:
             self._deliver(EntriesRead(first, outcome))

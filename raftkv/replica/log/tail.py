@@ -1,7 +1,4 @@
-"""The newest entries of a node's log, for people: positions, never contents.
-
-Pure. Who calls: replica.views. Tests: tests/unit/replica/log/test_tail.py.
-"""
+"""Summarizes the newest log entries for display, without their contents."""
 
 from __future__ import annotations
 
@@ -11,10 +8,10 @@ from raftkv.engine.log import RaftLog
 
 
 class TailEntry(NamedTuple):
-    """One entry, without what is in it.
+    """One entry, without its payload.
 
     Attributes:
-        term: In which it was proposed.
+        term: Term in which it was proposed.
         kind: One of `engine.ready.KINDS`.
         size: Bytes of its payload.
     """
@@ -25,11 +22,11 @@ class TailEntry(NamedTuple):
 
 
 class LogTail(NamedTuple):
-    """The newest entries that are in memory, in order.
+    """The newest entries in memory, in order.
 
     Attributes:
-        first_index: Of the first of them; behind the log where there are none.
-        durable_index: Last index up to which the own disk holds everything.
+        first_index: Index of the first one; the last log index plus one if there are none.
+        durable_index: Last index that is durable on this node.
     """
 
     first_index: int
@@ -38,7 +35,7 @@ class LogTail(NamedTuple):
 
 
 def log_tail(log: RaftLog, count_max: int) -> LogTail:
-    """Return at most so many of the newest entries of a log."""
+    """Return at most `count_max` of the newest entries of a log."""
     last = log.last_index
     first = max(log.evicted_index, last - count_max) + 1
     entries = []

@@ -1,10 +1,10 @@
-"""What a data directory holds, read without the cluster and without changing it.
+"""Reads a stopped node's data directory, without the cluster and without modifying it.
 
-For the day on which one node has what no other has. All entries of its log count, whether
-or not this node knew that they were committed: one that was acknowledged in the last
-moment may be among them, and so may one that was not.
+This is for disaster recovery, when one node has data that no other has. Every entry in its log is
+applied, whether or not the node knew that it was committed. The result may therefore include a
+write that was acknowledged at the last moment, and also one that never was.
 
-Works on a copy of the log, and only reads snapshots. Who calls: cli.stored. Blocks.
+The reader works on a copy of the log, and only reads snapshots. All functions block.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from raftkv.storage.wal import SEGMENT_BYTES_MIN, Wal
 
 
 class Salvaged(NamedTuple):
-    """What was found.
+    """The contents of a data directory.
 
     Attributes:
-        node_id: Whose directory it is.
-        store: After the last entry that could be read.
+        node_id: The node that owns the directory.
+        store: State after the last readable entry.
         damage: Why the log could not be read to its end; empty if it could.
     """
 
@@ -46,31 +46,31 @@ class Salvaged(NamedTuple):
 
 
 class _Deaf:
-    """What recovery would report to the log of a node."""
+    """An observer that discards recovery's log events."""
 
     def event(self, name: str, /, **fields: object) -> None:
-        """Pass over it."""
+        """Discard the event."""
 
 
 def salvage(directory: str, keys: DataKeys = NO_KEYS) -> Salvaged:
-    """Read the directory of a node that does not run.
+    """Read the data directory of a stopped node.
 
     Args:
-        directory: Its `node.data_dir`.
-        keys: What its files are encrypted with.
+        directory: The node's `node.data_dir`.
+        keys: Encryption keys of its files.
 
     Raises:
-        ConfigError: A key is missing.
-        DirectoryInUseError: The node runs.
+        ConfigError: An encryption key is missing.
+        DirectoryInUseError: The node is running.
         DamagedDataError: The identity or the newest snapshot is damaged.
-        RaftKvError: This is not the directory of a node.
+        RaftKvError: This is not a node's data directory.
     """
     with _copy_of(directory, keys) as (disk, identity):
         return _read(disk, identity)
 
 
 def read_log(directory: str, keys: DataKeys) -> tuple[int, RecoveredLog]:
-    """Return the index of a stopped node's newest snapshot, or 0, and its log; raises as above."""
+    """Return a stopped node's newest snapshot index (or 0) and its log. Raises like `salvage`."""
     with _copy_of(directory, keys) as (disk, identity):
         newest = SnapshotStore(disk).newest()
         wal, log = _recover(disk, identity)
@@ -80,7 +80,7 @@ def read_log(directory: str, keys: DataKeys) -> tuple[int, RecoveredLog]:
 
 @contextlib.contextmanager
 def _copy_of(directory: str, keys: DataKeys) -> Iterator[tuple[RealDisk, Identity]]:
-    """Lock a data directory, and give a temporary copy of it."""
+    """Lock a data directory, and yield a temporary copy of it."""
     if not os.path.isfile(os.path.join(directory, IDENTITY_NAME)):
         raise RaftKvError(f"{directory} is no data directory of a node")
     lock = RealDisk(directory)
@@ -101,7 +101,7 @@ def _copy_of(directory: str, keys: DataKeys) -> Iterator[tuple[RealDisk, Identit
 
 
 def _copied(directory: str, target: str) -> str:
-    """Copy a data directory, with links in place of the snapshots, which may be large."""
+    """Copy a data directory, using symlinks for the snapshots, which may be large."""
     ignored = shutil.ignore_patterns(LOCK_NAME, SNAPSHOTS, "next", "urgent")
     shutil.copytree(directory, target, ignore=ignored)
     os.mkdir(os.path.join(target, SNAPSHOTS))
@@ -147,7 +147,7 @@ def _recover(disk: RealDisk, identity: Identity) -> tuple[Wal, RecoveredLog]:
 
 
 def _cut(error: DamagedDataError) -> bool:
-    """Let the copied log end before its damage; return whether there is anything before it."""
+    """Truncate the copied log at its damage; return False if nothing precedes the damage."""
     if not error.position or not os.path.isfile(error.file):
         return False
     directory, name = os.path.split(error.file)

@@ -1,8 +1,7 @@
-"""Finds out what skipping a log entry would lose, and records the skip in a data directory.
+"""Finds what skipping a log entry would lose, and records the skip in a data directory.
 
-The skip is a part of the directory's identity, and nodes link only if they skip the same entries
-(`transport.handshake`). The WAL is not changed. Blocks. Who calls: cli.wal.
-Tests: tests/integration/faults/test_defects.py. Design:
+The skip is part of the directory's identity, and nodes link only if they skip the same entries
+(`transport.handshake`). The WAL is not modified. All functions block. See
 docs/adr/0055-a-defect-costs-one-command.md.
 """
 
@@ -30,13 +29,13 @@ _NEVER_SKIPPED = {
 
 
 def lost_commands(directory: str, keys: DataKeys, entry: EntryId) -> list[Command] | None:
-    """Return the commands of an entry, with those of transactions in their places.
+    """Return the commands of an entry, with transactions expanded in place.
 
     Returns:
         None if this node has not received the entry.
 
     Raises:
-        RaftKvError: It must not be skipped, or the directory cannot be read.
+        RaftKvError: The entry must not be skipped, or the directory cannot be read.
     """
     index, term = entry
     snapshot_index, log = read_log(directory, keys)
@@ -50,7 +49,7 @@ def lost_commands(directory: str, keys: DataKeys, entry: EntryId) -> list[Comman
 
 
 def commands_of(index: int, record: bytes) -> list[Command]:
-    """Return the commands of an entry as the WAL holds it; raises as `lost_commands` does."""
+    """Return the commands of an entry in its WAL form. Raises like `lost_commands`."""
     if record[0] != KIND_COMMANDS:
         raise RaftKvError(f"entry {index} cannot be skipped: it is a configuration or a no-op")
     try:
@@ -81,7 +80,7 @@ def record_skip(directory: str, entry: EntryId) -> None:
     """Make a stopped node skip an entry from now on; durable on return.
 
     Raises:
-        RaftKvError: The node runs, or its directory cannot be changed.
+        RaftKvError: The node is running, or its directory cannot be modified.
     """
     disk = RealDisk(directory)
     disk.lock()

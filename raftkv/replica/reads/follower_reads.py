@@ -1,11 +1,9 @@
-"""Reads of this node's store that wait for an index: the leader's, or a token's.
+"""Reads that wait until this node has applied an index: the leader's read index, or a token's.
 
-A follower reads linearizably by asking the leader what has to be applied: all reads
-of a turn share one question, which the leader answers once a round that began after
-it is confirmed. A token names an index outright. Nothing has been executed before
-the index is applied, so every failure here is definite.
-
-Owner: replica.replica. Tests: tests/unit/replica/reads/test_follower_reads.py.
+A follower serves linearizable reads by asking the leader which index it must apply. All reads of a
+turn share one request, and the leader replies once a round that began after the request is
+confirmed. A token names its index directly. Nothing is executed before the index is applied, so
+every failure here is definite.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from raftkv.replica.reads.linearizable import Read, Reads
 from raftkv.seams import NOT_LEADER, Failure, Slot
 from raftkv.types import Index
 
-# What a read gets whose token is not applied in time.
+# Failure of a read whose token is not applied in time.
 BEHIND = Failure("behind the token", definite=True)
 
 
@@ -30,30 +28,30 @@ class _Awaited(NamedTuple):
 
 
 class FollowerReads:
-    """Reads that asked the leader, and slots that wait for an index to be applied."""
+    """Reads that wait for the leader's read index, and requests that wait for a token."""
 
     def __init__(self, request_timeout_ms: int) -> None:
         self._timeout_ms = request_timeout_ms
         self._reads = Reads(request_timeout_ms)
-        # In the order of their deadlines: all have the same timeout.
+        # Ordered by deadline, because all have the same timeout.
         self._awaited: deque[_Awaited] = deque()
 
     @property
     def has_new(self) -> bool:
-        """Whether reads arrived for which the leader was not asked yet."""
+        """Whether reads have arrived that still need a read index request."""
         return self._reads.has_new
 
     @property
     def active(self) -> bool:
-        """Whether anything waits."""
+        """Whether any request is waiting."""
         return self._reads.pending or bool(self._awaited)
 
     def add(self, read: Read) -> None:
-        """Take reads for which the leader has to be asked."""
+        """Queue reads that need the leader's read index."""
         self._reads.add(read)
 
     def await_applied(self, index: Index, now_ms: int, slot: Slot) -> None:
-        """Resolve the slot, without results, once `index` is applied."""
+        """Complete with "OK" once `index` is applied."""
         self._awaited.append(_Awaited(index, now_ms + self._timeout_ms, slot))
 
     def turn(
@@ -63,7 +61,7 @@ class FollowerReads:
         now_ms: int,
         execute: Callable[[list[Read]], None],
     ) -> None:
-        """Go on with everything that waits, after what is committed was applied."""
+        """Advance all waiting requests, after this turn's committed entries are applied."""
         if self._reads.has_new:
             if ready.asked:
                 self._reads.begin(ready.asked, now_ms)
@@ -89,18 +87,18 @@ class FollowerReads:
                 self._awaited.append(awaited)
 
     def fail_all(self, failure: Failure) -> None:
-        """Answer every read that was not served."""
+        """Fail every read that has not been served."""
         self._reads.fail_all(failure)
 
     def close(self, failure: Failure) -> None:
-        """Answer everything that waits; the node stops."""
+        """Fail all waiting requests, because the node is stopping."""
         self._reads.fail_all(failure)
         waiting, self._awaited = self._awaited, deque()
         for awaited in waiting:
             awaited.slot.fail(failure)
 
     def postpone(self, stalled_ms: int) -> None:
-        """Extend all deadlines by a time in which this node could not have answered."""
+        """Extend all deadlines by the length of a stall."""
         self._reads.postpone(stalled_ms)
         self._awaited = deque(
             awaited._replace(deadline_ms=awaited.deadline_ms + stalled_ms)
@@ -108,7 +106,7 @@ class FollowerReads:
         )
 
     def next_deadline_ms(self) -> int | None:
-        """Return when `turn` has something to give up."""
+        """Return the next time at which a request times out."""
         deadline_ms = self._reads.next_deadline_ms()
         if self._awaited:
             awaited_ms = self._awaited[0].deadline_ms

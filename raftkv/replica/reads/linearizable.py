@@ -1,11 +1,8 @@
-"""Linearizable reads on their way from arrival to the store.
+"""Queues linearizable reads until they may be served.
 
-All reads of a turn share the round that the engine begins at the end of that
-turn's step. They are served once a quorum has confirmed the round and the
-store has applied what was committed when they arrived. Until then nothing has
-been executed, so every failure here is definite.
-
-Owner: replica.replica. Tests: tests/unit/replica/reads/test_linearizable.py.
+All reads of a turn share the round that the engine begins at the end of that turn's step. They are
+served once a quorum has confirmed the round and the store has applied everything that was committed
+when they arrived. Nothing is executed before then, so every failure here is definite.
 """
 
 from __future__ import annotations
@@ -24,7 +21,7 @@ Command = tuple[Any, ...]
 
 
 class Read(NamedTuple):
-    """One run of reads of one connection; `sliced` ones walk the whole store."""
+    """Consecutive reads from one connection. A `sliced` read visits the whole store."""
 
     commands: Sequence[Command]
     slot: Slot
@@ -51,46 +48,44 @@ class Reads:
 
     @property
     def has_new(self) -> bool:
-        """Whether reads arrived since the last step."""
+        """Whether reads have arrived since the last step."""
         return bool(self._new)
 
     @property
     def new(self) -> Sequence[Read]:
-        """The reads that arrived since the last step."""
         return self._new
 
     @property
     def new_count(self) -> int:
-        """How many reads arrived since the last step."""
         return len(self._new)
 
     @property
     def waits_for_round(self) -> bool:
-        """Whether a round is on its way for reads."""
+        """Whether reads are waiting for a round in flight."""
         return bool(self._rounds)
 
     @property
     def pending(self) -> bool:
-        """Whether any read is not answered yet."""
+        """Whether any read is still waiting."""
         return bool(self._new or self._rounds or self._confirmed)
 
     def add(self, read: Read) -> None:
-        """Take reads into the next step."""
+        """Queue reads for the next step."""
         self._new.append(read)
 
     def begin(self, ticket: int, now_ms: int) -> None:
-        """Let everything new wait for the round of this step."""
+        """Assign all new reads to this step's round."""
         new, self._new = self._new, []
         begun_s = 0.0 if self._stopwatch is None else self._stopwatch.begin()
         self._rounds.append(_Round(ticket, now_ms + self._timeout_ms, new, begun_s))
 
     def confirm(self, ready: ReadsReady) -> None:
-        """Let the rounds up to that ticket wait for the store only."""
+        """Mark the rounds up to the ticket as confirmed; they now wait only for the store."""
         while self._rounds and self._rounds[0].ticket <= ready.ticket:
             self._confirmed.append((ready.index, self._rounds.popleft()))
 
     def serve(self, applied_index: Index, execute: Callable[[list[Read]], None]) -> None:
-        """Hand out every read whose index is applied, those of a round together."""
+        """Execute the reads of every confirmed round whose index is applied."""
         while self._confirmed and self._confirmed[0][0] <= applied_index:
             _, round_ = self._confirmed.popleft()
             execute(round_.reads)
@@ -98,7 +93,7 @@ class Reads:
                 self._stopwatch.end(round_.begun_s, len(round_.reads))
 
     def fail_all(self, failure: Failure = NOT_LEADER) -> None:
-        """Answer every read that was not served."""
+        """Fail every read that has not been served."""
         rounds = [*(round_ for _, round_ in self._confirmed), *self._rounds]
         self._confirmed.clear()
         self._rounds.clear()
@@ -107,20 +102,20 @@ class Reads:
             read.slot.fail(failure)
 
     def expire(self, now_ms: int) -> None:
-        """Answer reads whose time is over."""
+        """Time out overdue reads."""
         while self._confirmed and self._confirmed[0][1].deadline_ms <= now_ms:
             self._fail(self._confirmed.popleft()[1])
         while self._rounds and self._rounds[0].deadline_ms <= now_ms:
             self._fail(self._rounds.popleft())
 
     def postpone(self, stalled_ms: int) -> None:
-        """Extend all deadlines by a time in which this node could not have answered."""
+        """Extend all deadlines by the length of a stall."""
         for round_ in (*(round_ for _, round_ in self._confirmed), *self._rounds):
             round_.deadline_ms += stalled_ms
 
     def next_deadline_ms(self) -> int | None:
-        """Return when `expire` has something to do."""
-        # What is confirmed began before what is not, and all have the same time.
+        """Return the next deadline for `expire`."""
+        # Confirmed rounds are older than unconfirmed ones, and all have the same timeout.
         if self._confirmed:
             return self._confirmed[0][1].deadline_ms
         return self._rounds[0].deadline_ms if self._rounds else None

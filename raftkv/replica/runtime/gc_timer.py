@@ -1,16 +1,14 @@
-"""Python's garbage collector, in passes of bounded work.
+"""Runs Python's garbage collector from a timer, in passes of bounded length.
 
-The store makes a tuple for every write, and lets go of one by reference counting. The
-collector counts the difference only, so that it may not come for millions of writes; then
-it looks at every tuple that was made since, a quarter of a second at a million keys, in
-which a leader loses its office. So it is switched off, and called by a timer: a pass sees
-what was made since the last one, and takes the tuples out of its books for good.
+Every write allocates one tuple and frees another by reference counting. The collector counts only
+the difference, so it may not run for millions of writes. It then scans every tuple allocated since,
+which takes 250 ms for a million keys and can cost a leader its leadership. So automatic collection
+is disabled and a timer calls it instead: each pass scans only the objects allocated since the last
+one, and untracks the tuples permanently.
 
-What survives two passes is not looked at again: that would mean to walk over all keys. Nor
-is what is there when a large batch has been applied: it is mostly the tuples of the batch.
-Why, and what it costs: docs/adr/0022.
-
-Who calls: node. Tests: tests/unit/replica/runtime/test_gc_timer.py.
+Objects that survive two passes are never scanned again, because that would mean visiting every key.
+Neither are the objects that exist after a large batch, which are mostly its tuples. ADR 22 has the
+reasons and the cost.
 """
 
 from __future__ import annotations
@@ -18,16 +16,16 @@ from __future__ import annotations
 import asyncio
 import gc
 
-# Between two passes. A node that takes 200,000 writes a second, or loads as many keys,
-# makes 5,000 tuples in this time, which take a pass about a millisecond.
+# Time between passes. At 200,000 writes or loaded keys per second, a pass sees 5,000 tuples and
+# takes about 1 ms.
 PASS_S = 0.025
-# Every so many passes, what survived one is looked at a second time.
+# Every this many passes, the survivors are scanned a second time.
 SECOND_LOOK_PASSES = 4
 _YOUNG, _SURVIVORS = 0, 1
 
 
 class CollectorTimer:
-    """Calls the collector of this process, once started.
+    """Calls the garbage collector periodically, once started.
 
     Args:
         loop: The event loop whose thread owns the store.
@@ -39,24 +37,24 @@ class CollectorTimer:
         self._passes = 0
 
     def start(self) -> None:
-        """Switch the automatic passes off, and begin; what is there already stays for good."""
+        """Disable automatic collection, freeze all existing objects, and start the timer."""
         gc.disable()
         gc.freeze()
         self._wait()
 
     def stop(self) -> None:
-        """End, and leave the collector to itself; harmless when repeated."""
+        """Stop the timer and enable automatic collection. Safe to call twice."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
             gc.enable()
 
     def before_bulk(self) -> None:
-        """Look at what was made so far, and is new, since `after_bulk` passes over it."""
+        """Collect the young objects now, because `after_bulk` will freeze them unscanned."""
         gc.collect(_YOUNG)
 
     def after_bulk(self) -> None:
-        """Take everything out of the books without a look, which takes no time."""
+        """Freeze all objects without scanning them, which takes constant time."""
         gc.freeze()
 
     def _wait(self) -> None:

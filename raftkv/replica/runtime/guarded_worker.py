@@ -1,12 +1,8 @@
-"""A worker whose reports stop the node when they fail.
+"""A worker wrapper that stops the node if a job's callback raises.
 
-A report ends in the middle of some part's work: a snapshot half taken, a piece half
-loaded. If an error cuts it off - no memory, or a bug - that part would wait for ever
-for a report that has already come, while the node goes on without it and nobody
-knows. So it ends as a turn does that failed.
-
-Owner: replica.replica. Tests: tests/unit/replica/runtime/test_guarded_worker.py,
-tests/sim/test_worker_reports.py.
+A callback continues work in progress, such as a half-written snapshot. If it fails because of a bug
+or a lack of memory, that work would wait forever for a result that has already arrived, and the
+node would silently continue without it. So the node stops, as it does after a failed turn.
 """
 
 from __future__ import annotations
@@ -21,15 +17,15 @@ T = TypeVar("T")
 
 
 class GuardedWorker:
-    """Implements `seams.Worker` by another one."""
+    """Implements `seams.Worker` by wrapping another worker."""
 
     def __init__(self, worker: Worker, fail: Callable[[BaseException], None]) -> None:
-        """Hand every job to `worker`, and what its report raises to `fail`."""
+        """Pass every job to `worker`, and any exception from its callback to `fail`."""
         self._worker = worker
         self._fail = fail
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        """Run `job` elsewhere, then `done` on the owning thread."""
+        """Run `job` on the worker, then `done` on the main thread."""
         self._worker.submit(job, partial(self._report, done))
 
     def _report(self, done: Callable[[Any], None], outcome: Any) -> None:

@@ -1,18 +1,16 @@
-"""Memory that is free, given back to the system.
+"""Returns free heap memory to the operating system.
 
-What a snapshot or a burst of writes took for a moment is freed, but in pieces between what
-stays, and the C library keeps those for later: 3 of 60 MB in a node of 100,000 keys, 5 of
-400 at a million. Its own call gives them back in about a millisecond.
-
-Who calls: node, for its worker. Tests: tests/unit/replica/runtime/test_malloc_trim.py.
+Memory that a snapshot or a burst of writes used is freed in fragments between live objects, and the
+C library keeps them: 3 of 60 MB on a node with 100,000 keys, and 5 of 400 MB with a million.
+`malloc_trim` releases them in about 1 ms.
 """
 
 from __future__ import annotations
 
 
 def give_back() -> None:
-    """Give back what is free; nothing where the C library has no such call (glibc has)."""
-    # Late: most commands of this package never come here.
+    """Call `malloc_trim` if the C library has it, as glibc does."""
+    # Imported lazily: most CLI commands never get here.
     import ctypes
 
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)

@@ -1,15 +1,14 @@
-"""Tells the peers that this node is busy but alive, while it executes a long command.
+"""Tells the peers that this node is busy but alive while it executes a long command.
 
-A timer calls `tick` in the middle of the command. A stall lasts from the first tick to the next
-step of the engine or the end of the event loop's pass, so idle time never counts. During a stall
-the node sends busy frames, which make peers wait longer for it and confirm nothing. Past a bound
-it falls silent, and is replaced like a dead node.
+A timer calls `tick` in the middle of the command. A *stall* lasts from the first tick to the next
+engine step or the end of the event loop's pass, so idle time never counts. During a stall the node
+sends busy frames, which make peers wait longer for it but confirm nothing. Past a time limit it
+stops sending them, and is replaced like a dead node.
 
-Invariant: `tick` changes only this object, sends only what is true between any two steps, and
-raises nothing, because an exception would come out of the interrupted command on one node alone.
+Invariant: `tick` changes only this object, sends only what is true between any two steps, and never
+raises, because an exception would surface in the interrupted command on this node alone.
 
-Design: docs/adr/0051-a-busy-node-says-so.md. Frame: docs/reference/peer-protocol.md.
-Owner: replica.replica. Tests: tests/unit/replica/runtime/test_stalls.py, tests/sim.
+Design: docs/adr/0051-a-busy-node-says-so.md. Frame format: docs/reference/peer-protocol.md.
 """
 
 from __future__ import annotations
@@ -26,18 +25,18 @@ from raftkv.types import NodeId
 
 FIRST_FRAME_MS: Final = 20
 FRAME_INTERVAL_MS: Final = 50
-# A frame asks peers to wait this many times the stall so far: no tick comes during a call into
-# C, and longer commands make longer calls.
+# A frame asks peers to wait this multiple of the stall so far: no tick fires during a call into C,
+# and longer commands make longer calls.
 HOLD_FACTOR: Final = 8
-# Below the silence after which a link counts as lost.
+# Shorter than the silence after which a link counts as lost.
 HOLD_MS_MAX: Final = 1500
 # Limit: how long one stall is announced. Applying gets more, since a new leader would have to
 # apply the same entry.
 APPLY_MS_MAX: Final = 60_000
 OTHER_MS_MAX: Final = 10_000
-# What that bound leaves for other work beside the scripts of a transaction.
+# Time allowed for other work in addition to the scripts of a transaction.
 _BESIDE_SCRIPTS_MS: Final = 1000
-# A stall of this length is logged.
+# Stalls of at least this length are logged.
 LOGGED_MS: Final = 1000
 
 # Term, hold in milliseconds, flags.
@@ -51,10 +50,10 @@ def encode_busy(term: int, hold_ms: int, *, leads: bool) -> bytes:
 
 
 def decode_busy(node: NodeId, body: bytes) -> PeerBusy:
-    """Return what a busy frame says; a later version may add fields at its end.
+    """Decode a busy frame. Later releases may append fields, so extra bytes are ignored.
 
     Raises:
-        ProtocolError: It is too short.
+        ProtocolError: The frame is too short.
     """
     if len(body) < _FRAME.size:
         raise ProtocolError(f"busy frame of {len(body)} bytes")
@@ -64,16 +63,16 @@ def decode_busy(node: NodeId, body: bytes) -> PeerBusy:
 
 @dataclass(slots=True)
 class _Stall:
-    """The stall that is under way.
+    """The stall in progress.
 
     Attributes:
         ticked_ms: Time of the latest tick.
-        announced_ms: Time of the latest frame; that of the first tick before there is one.
-        patience_ms: How long after that the peers wait at least.
-        other_ms_max: The bound for work other than applying.
-        applying_ms: How much of the stall went into applying entries.
-        has_notified: The followers were told what is being applied.
-        failure: Why a frame could not be sent.
+        announced_ms: Time of the latest frame, or of the first tick if none was sent.
+        patience_ms: Minimum time that the peers wait after `announced_ms`.
+        other_ms_max: Time limit for work other than applying.
+        applying_ms: Time spent applying entries.
+        has_notified: The followers were sent the commit index.
+        failure: The error from a frame that could not be sent.
     """
 
     begun_ms: int
@@ -88,7 +87,7 @@ class _Stall:
 
     @property
     def is_past_bound(self) -> bool:
-        """Whether it has lasted too long to be announced."""
+        """Whether the stall has lasted too long to be announced any more."""
         other_ms = self.ticked_ms - self.begun_ms - self.applying_ms
         return self.applying_ms > APPLY_MS_MAX or other_ms > self.other_ms_max
 
@@ -112,12 +111,12 @@ class Stalls:
         """Start without a stall.
 
         Args:
-            core: Of this node; only read.
-            clock: Of this node.
+            core: This node's Raft core; never modified.
+            clock: This node's clock.
             network: Carries the frames.
-            observer: Hears of long stalls when they end.
+            observer: Notified of long stalls when they end.
             timeout_ms: The shortest election timeout.
-            scripts_ms: How long scripts may run at once, if that needs more than the usual bound.
+            scripts_ms: Longest continuous run of scripts; raises the time limit if necessary.
         """
         self.is_applying = False
         self._core = core
@@ -134,24 +133,23 @@ class Stalls:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether a stall is under way."""
         return self._stall is not None
 
     @property
     def length_ms(self) -> int:
-        """How long the stall that is under way has lasted; 0 without one."""
+        """Length of the current stall so far; 0 if there is none."""
         return 0 if self._stall is None else self._clock.now_ms() - self._stall.begun_ms
 
     @property
     def waited_ms(self) -> int:
-        """Total time so far in which this node or its leader was executing a long command."""
+        """Total time that this node or its leader has spent executing long commands."""
         stall = self._stall
         if stall is not None and self.length_ms > self._timeout_ms:
             self._count_wait(stall.begun_ms, self._clock.now_ms())
         return self._waited_ms
 
     def _count_wait(self, begun_ms: int, now_ms: int) -> None:
-        """Add a span to `waited_ms`; leader and followers apply a command at the same time."""
+        """Add a span to `waited_ms` without overlap, since leader and followers stall together."""
         self._waited_ms += max(0, now_ms - max(begun_ms, self._waited_until_ms))
         self._waited_until_ms = now_ms
 
@@ -165,7 +163,7 @@ class Stalls:
         self._leader_said_ms = now_ms if busy.hold_ms == HOLD_MS_MAX else None
 
     def tick(self) -> None:
-        """Note that the node is executing something, and send a frame if one is due.
+        """Record that the node is busy, and send a frame if one is due.
 
         May interrupt anything except the engine, the network and this object.
         """
@@ -195,7 +193,7 @@ class Stalls:
         stall.announced_ms, stall.patience_ms = now_ms, hold_ms + self._timeout_ms
         stall.is_announced = True
         if self.is_applying and not stall.has_notified:
-            # Otherwise the followers would begin to apply when this node has finished.
+            # Otherwise the followers would start to apply only after this node has finished.
             stall.has_notified = True
             for node, body in self._core.commit_notices():
                 self._network.send(node, PEER_RAFT, body)
@@ -206,11 +204,11 @@ class Stalls:
         self._network.announce(PEER_BUSY, body)
 
     def _cover(self, stall: _Stall, now_ms: int) -> None:
-        """Count the time since the latest frame, as far as the peers have waited."""
+        """Count the time since the latest frame, up to how long the peers have waited."""
         self._covered_ms += min(now_ms - stall.announced_ms, stall.patience_ms)
 
     def end(self) -> None:
-        """End the stall that is under way, if any, and release the peers from waiting."""
+        """End the current stall, if any, and tell the peers to stop waiting."""
         stall, self._stall = self._stall, None
         if stall is None:
             return
@@ -235,6 +233,6 @@ class Stalls:
         return covered_ms
 
     def close(self) -> None:
-        """Send nothing any more: the node has stopped."""
+        """Stop sending frames, because the node has stopped."""
         self._is_closed = True
         self._stall = None

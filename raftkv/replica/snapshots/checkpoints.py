@@ -1,16 +1,14 @@
-"""Checkpoints: entries of the log at which all nodes compare their whole memory.
+"""Checkpoints: log entries at which all nodes hash and compare their entire store.
 
-The rolling state hash covers what commands did, not what lies in memory since. So
-the leader proposes a checkpoint from time to time, and before a snapshot counts;
-behind that entry every node freezes its image, hashes it in slices, and reports the
-hash (replica.agreement). Equal stores have equal images, so one key that flipped in
-memory makes the odd one out, which stops.
+The rolling state hash covers what commands did, not what has happened to the memory since. So the
+leader proposes a checkpoint periodically, and before a snapshot is accepted. After that entry every
+node freezes a snapshot of its store, hashes it in slices, and reports the hash
+(`replica.snapshots.corruption_check`). Equal stores have equal snapshots, so a node with one
+corrupted key is outvoted and stops.
 
-A node that is due for a snapshot takes it at the checkpoint, and the hash is that
-of the snapshot; the others, and nodes that are not due, only hash. Nothing here is
-needed for consensus: a node that is still hashing passes over the next checkpoint.
-
-Owner: replica.replica. Tests: tests/unit/replica/snapshots/test_checkpoints.py, tests/sim.
+A node that is due for a snapshot file writes it at the checkpoint and reports its hash; other nodes
+only hash. Consensus does not depend on any of this, so a node that is still hashing skips the next
+checkpoint.
 """
 
 from __future__ import annotations
@@ -25,22 +23,22 @@ from raftkv.replica.snapshots.snapshotter import Compactor
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, Index
 
-# Between two slices of a walk: a check may take long, and others shall not notice.
+# Pause between two slices. The check may take long, but must not slow down clients.
 SLICE_PAUSE_MS = 5
 
 
 class Checkpoints(LeaderProposal):
-    """Proposes checkpoints, and has this node's walk at the last one."""
+    """Proposes checkpoints, and hashes this node's store at the latest one."""
 
     def __init__(
         self, agreement: Agreement, compactor: Compactor, *, interval_ms: int, now_ms: int
     ) -> None:
-        """Count the interval from now on.
+        """Start the first interval now.
 
         Args:
-            agreement: Gets the hashes, and knows who asks for a checkpoint.
-            compactor: Asks for one before each snapshot, which it takes there.
-            interval_ms: Between two checkpoints when nobody asks for one; 0 for none.
+            agreement: Receives the hashes, and tracks which peers request a checkpoint.
+            compactor: Requests a checkpoint before each snapshot, and takes the snapshot there.
+            interval_ms: Time between unrequested checkpoints; 0 disables them.
             now_ms: Boot time.
         """
         super().__init__()
@@ -55,16 +53,16 @@ class Checkpoints(LeaderProposal):
 
     @property
     def is_walking(self) -> bool:
-        """Whether a part of an image is still to be hashed."""
+        """Whether hashing is in progress."""
         return self._image is not None
 
     def reached(self, store: KvStore, now_ms: int, commit_index: Index) -> None:
-        """A checkpoint was applied: hash the image behind it.
+        """Start hashing the store, after a checkpoint was applied.
 
         Args:
-            store: As of that index.
+            store: The store at the checkpoint's index.
             now_ms: Boot time.
-            commit_index: Far beyond it, the others have forgotten their hashes.
+            commit_index: If this is far ahead, the other nodes have already dropped their hashes.
         """
         self._reached_ms = now_ms
         self._agreement.checkpoint_reached()
@@ -75,20 +73,20 @@ class Checkpoints(LeaderProposal):
             self._slice_ms = now_ms
 
     def forget(self) -> None:
-        """The store is replaced by a snapshot."""
+        """Stop hashing, because a snapshot is replacing the store."""
         if self._image is not None:
             self._image.close()
             self._image = None
 
     def turn(self, now_ms: int, *, leads: bool) -> None:
-        """Take the next slice if it is time, and ask the leader for a checkpoint if one is wanted.
+        """Hash the next slice if it is due, and ask the leader for a checkpoint if one is needed.
 
         Args:
             now_ms: Boot time.
-            leads: This node may propose a checkpoint itself.
+            leads: This node can propose a checkpoint itself.
         """
         if self._image is not None and (now_ms >= self._slice_ms or self._image.is_pressed):
-            # Not in one turn with pieces of a snapshot, but in the next one at the latest.
+            # Avoid a turn that also encoded snapshot pieces, but never skip two turns in a row.
             self._has_yielded = self._compactor.took_pieces and not self._has_yielded
             if not self._has_yielded:
                 self._take_slice(self._image, now_ms)

@@ -1,17 +1,13 @@
-"""Proof that all nodes hold the same: hashes, exchanged and compared.
+"""Detects corruption by exchanging hashes between the nodes and comparing them.
 
-Two hashes are compared. The state hash rolls over everything that was applied and
-answered; every node tells the others about once a second which one it had after
-which index. The image hash is taken over all that is in memory, at the indexes of
-checkpoints (see replica.checkpoints): it sees also what no command has touched.
+There are two hashes. The state hash rolls over every applied entry and its results; about once per
+second, every node sends its latest one with the index. The snapshot hash covers the entire store at
+a checkpoint (`replica.snapshots.checkpoints`), including data that no command has touched.
 
-A node that finds a quorum of voters agreeing on another hash than its own, at the
-same index, has diverged: it leaves a report in its directory and stops for good,
-also against a restart; its data must be replaced. A node on the quorum's side
-reports who differs. Without a quorum on either side the matter is reported and
-nobody stops.
-
-Owner: replica.checkpoints. Tests: tests/unit/replica/snapshots/test_corruption_check.py, tests/sim.
+A node has diverged if a quorum of voters agrees on a different hash at the same index. It writes a
+report to its directory and stops, and refuses to restart until its data is replaced. A node on the
+quorum's side logs which peer differs. If neither side has a quorum, the difference is logged and no
+node stops.
 """
 
 from __future__ import annotations
@@ -28,8 +24,8 @@ from raftkv.storage.damage import damaged
 from raftkv.types import Configuration, NodeId
 
 REPORT_MS = 1000
-# Limit: own hashes kept for comparison, indexes of which reports of others are kept, and
-# alarms that are not repeated.
+# Limits: own state and snapshot hashes kept, indexes for which peers' reports are kept, and
+# differences remembered so that they are logged once.
 STATES_MAX = 4096
 IMAGES_MAX = 8
 REPORTS_MAX = 64
@@ -41,17 +37,17 @@ _HASH_BYTES = 16
 class StateReport(
     msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True
 ):
-    """What a node tells of its state; an index is 0 where there is nothing to tell.
+    """The hashes that a node reports to its peers. An index is 0 if there is no hash.
 
     Attributes:
-        commit_index: Last index that the node knows to be committed.
-        index: Last index applied.
-        state_hash: State hash after it.
-        image_index: The newest checkpoint whose image the node has hashed.
-        image_hash: Hash of that image.
-        image_format: Version of its format: only images of one format can be equal.
+        commit_index: The node's commit index.
+        index: Last applied index.
+        state_hash: State hash after that index.
+        image_index: Latest checkpoint that the node has hashed.
+        image_hash: Snapshot hash at that checkpoint.
+        image_format: Snapshot format version; only hashes of the same format are comparable.
         wants_checkpoint: The node asks the leader for a checkpoint.
-        is_answer: To a report on an older image, and never answered itself.
+        is_answer: This replies to a report on an older checkpoint, and gets no reply itself.
     """
 
     commit_index: int
@@ -69,28 +65,28 @@ _DECODER: msgspec.msgpack.Decoder[StateReport] = msgspec.msgpack.Decoder(StateRe
 
 
 class Verdict(enum.Enum):
-    """What is known of the image at an index."""
+    """The result of comparing snapshot hashes at an index."""
 
-    AGREED = "agreed"  # a quorum of voters has this node's image at that index or later
-    DIFFERS = "differs"  # somebody has another one, and no quorum has spoken
+    AGREED = "agreed"  # a quorum of voters has this node's hash, at that index or later
+    DIFFERS = "differs"  # some node has a different hash, and no quorum has agreed
     OPEN = "open"
 
 
 def check_not_diverged(disk: Disk) -> None:
-    """Refuse a directory whose node has found itself diverged.
+    """Refuse to use the directory of a node that has diverged.
 
     Raises:
-        DamagedDataError: The report is there.
+        DamagedDataError: The directory contains a divergence report.
     """
     if disk.exists(REPORT_NAME):
         raise damaged(disk, REPORT_NAME, 0, "this node's state differs from the cluster's")
 
 
 def decode(body: bytes) -> StateReport:
-    """Return the report in `body`.
+    """Decode and validate a state report.
 
     Raises:
-        ProtocolError: It is not one.
+        ProtocolError: `body` is not a valid report.
     """
     try:
         report = _DECODER.decode(body)
@@ -108,11 +104,11 @@ def decode(body: bytes) -> StateReport:
 
 
 class _Hashes:
-    """Hashes of one kind by index: this node's, and what the others reported.
+    """Hashes of one kind, by index.
 
     Attributes:
-        own: Of this node, oldest first.
-        reports: Of the others.
+        own: This node's hashes, oldest first.
+        reports: The hashes that peers have reported.
     """
 
     def __init__(self, own_max: int) -> None:
@@ -135,20 +131,20 @@ class _Hashes:
                 del self.reports[min(self.reports)]
 
     def newest(self) -> tuple[int, bytes]:
-        """Return the newest hash of this node, or 0 and nothing."""
+        """Return this node's newest index and hash, or 0 and an empty hash."""
         return next(reversed(self.own.items()), (0, b""))
 
     def differ(self, index: int) -> bool:
-        """Whether somebody reported another hash than this node's."""
+        """Whether any peer reported a hash that differs from this node's."""
         mine = self.own.get(index)
         return mine is not None and any(
             theirs != mine for theirs in self.reports.get(index, {}).values()
         )
 
     def drop_settled(self, applied: int) -> None:
-        """Forget reports that agree, and those that cannot be compared any more.
+        """Drop the reports that agree, and those that can no longer be compared.
 
-        A disagreement stays until enough voters have spoken.
+        A disagreement is kept until enough voters have reported.
         """
         self.reports = {
             index: reports
@@ -158,7 +154,7 @@ class _Hashes:
 
 
 class Agreement:
-    """Own hashes, what the others reported, and the judgement."""
+    """Keeps this node's hashes and its peers' reports, and compares them."""
 
     def __init__(
         self, *, node_id: NodeId, disk: Disk, network: Network, observer: Observer, now_ms: int
@@ -187,44 +183,44 @@ class Agreement:
             del own[next(iter(own))]
 
     def note_image(self, index: int, image_hash: bytes, image_format: int = FORMAT_VERSION) -> None:
-        """Remember the hash of the image at a checkpoint, and tell the others at once."""
+        """Record the snapshot hash at a checkpoint, and report it to the peers immediately."""
         if image_format != self._image_format:
-            # Begun before all went on to another format.
+            # Hashing began before the cluster switched to another format.
             return
         self._images.note(index, image_hash)
         self._images_changed = self._urgent = True
 
     def forget(self) -> None:
-        """The store was replaced by a snapshot: what came before is not comparable."""
+        """Drop this node's hashes, because a snapshot has replaced the store."""
         self._states.own.clear()
         self._images.own.clear()
 
     def commit_index_of(self, node: NodeId | None) -> int:
-        """Return what another node said last of its commit index; 0 if it said nothing."""
+        """Return the commit index that a peer last reported, or 0."""
         return 0 if node is None else self._commits.get(node, 0)
 
     # -------------------------------------------------------------- checkpoints
 
     def ask_for_checkpoint(self, wanted: bool) -> None:
-        """Say whether this node wants the leader to propose a checkpoint."""
+        """Set whether this node asks the leader for a checkpoint."""
         self._urgent = self._urgent or (wanted and not self._wants_checkpoint)
         self._wants_checkpoint = wanted
 
     @property
     def is_asked_for_checkpoint(self) -> bool:
-        """Whether another node wants one."""
+        """Whether a peer has requested a checkpoint."""
         return bool(self._asking)
 
     def checkpoint_reached(self) -> None:
-        """A checkpoint was applied: nobody waits for one any more."""
+        """Clear all requests, because a checkpoint was applied."""
         self._asking.clear()
         self._wants_checkpoint = False
 
     def verdict(self, index: int, configuration: Configuration) -> Verdict:
-        """Say what is known of this node's memory as of an index.
+        """Return whether a quorum has confirmed this node's data as of `index`.
 
-        A later checkpoint answers as well: what was wrong before it and is right
-        there was written anew by an entry behind the index.
+        A later checkpoint also confirms it: anything that was wrong at `index` and is right there
+        was overwritten by an entry after `index`.
         """
         verdict = Verdict.OPEN
         for at, mine in self._images.own.items():
@@ -248,13 +244,13 @@ class Agreement:
         commit_index: int = 0,
         image_format: int = FORMAT_VERSION,
     ) -> None:
-        """Report the own hashes if it is time, and judge what is comparable by now.
+        """Send this node's hashes if they are due, and compare those that can be compared.
 
         Raises:
-            DamagedDataError: This node has diverged; the report is written.
+            DamagedDataError: This node has diverged, and has written its report.
         """
         if image_format != self._image_format:
-            # Images of two formats differ: those of the old one can be compared no more.
+            # Hashes in the old format can no longer be compared.
             self._image_format = image_format
             self._images = _Hashes(IMAGES_MAX)
         if self._urgent or now_ms - self._reported_ms >= REPORT_MS:
@@ -273,10 +269,10 @@ class Agreement:
             self._judge("image", self._images, index, configuration)
 
     def received(self, node: NodeId, body: bytes) -> None:
-        """Keep what a peer reported.
+        """Record a peer's report.
 
         Raises:
-            ProtocolError: It is not a report.
+            ProtocolError: `body` is not a valid report.
         """
         report = decode(body)
         if not report.is_answer:
@@ -293,7 +289,7 @@ class Agreement:
             self._asking.discard(node)
         mine = self._images.own.get(report.image_index)
         if mine is not None and report.image_index < self._images.newest()[0]:
-            # That node is late, and has missed what this one reported then.
+            # The peer is behind, and missed this node's report for that checkpoint.
             answer = self._report(0, (report.image_index, mine), is_answer=True)
             self._network.send(node, PEER_STATE, answer)
 
@@ -311,7 +307,7 @@ class Agreement:
             )
         )
 
-    # ---------------------------------------------------------------- judgement
+    # --------------------------------------------------------------- comparison
 
     def _judge(
         self, what: str, hashes: _Hashes, applied: int, configuration: Configuration
@@ -338,16 +334,16 @@ class Agreement:
     def _opinions(
         self, index: int, mine: bytes, hashes: _Hashes, configuration: Configuration
     ) -> dict[NodeId, bytes]:
-        """Return the hashes of voters, this node's included if it votes."""
+        """Return the voters' hashes, including this node's if it is a voter."""
         voters = {member.id for member in configuration.voters}
         known = {**hashes.reports.get(index, {}), self._node_id: mine}
         return {node: theirs for node, theirs in known.items() if node in voters}
 
     def _diverged(self, what: str, index: int, hashes: _Hashes) -> DamagedDataError:
-        """Leave a report that outlives this process.
+        """Write the divergence report, and return the error that stops the node.
 
-        Hashes in it can be compared with each other. Where the data is encrypted, nobody can
-        guess the data by them.
+        The hashes in it can be compared with each other. If the data is encrypted they are masked,
+        so that they cannot be used to guess it.
         """
         shown = self._disk.keys.hide
         recent = list(self._states.own.items())[-50:]

@@ -1,23 +1,18 @@
-"""Taking snapshots of the store and dropping the log that they cover.
+"""Takes snapshots of the store, and compacts the log that they cover.
 
-Owns when a snapshot is taken (log bytes since the last one, or on request), the
-walk from image to durable file, and what may be deleted afterwards. The image
-is encoded piece by piece on the owning thread, compressed and written by the
-background worker, one piece at a time, and read back in pieces as well, with a
-pause behind each (ADR 32).
+A snapshot is taken on request, or once enough log bytes have been applied since the last one. The
+main thread encodes the store piece by piece. The background worker compresses and writes one piece
+at a time, then reads the file back in pieces, with a pause after each (ADR 32).
 
-A snapshot gets its name only when a quorum has been found to hold the same in
-memory, by a checkpoint at its index or later (replica.checkpoints): what flipped
-in this node's memory shall not become its history, nor that of others.
+The file gets its final name only once a checkpoint at or after its index shows that a quorum has
+the same data in memory (`replica.snapshots.checkpoints`). A bit flip in this node's memory must not
+become permanent or spread to other nodes.
 
-Where the log gets no further segment, a snapshot is due at once, if it lets go of one;
-nothing is kept then beside the newest snapshot and the log behind it.
+If there is no space for another WAL segment, a snapshot is due immediately, provided that it frees
+one. Only the newest snapshot and the log after it are kept then.
 
-Invariants: the log is never cut before the snapshot that covers it is durable
-and verified; the previous snapshot stays until then; a full disk ends the
-attempt, not the node.
-
-Owner: replica.replica. Tests: tests/unit/replica/snapshots/test_snapshotter.py.
+Invariants: the log is never cut before the snapshot that covers it is durable and verified; the
+previous snapshot is kept until then; a full disk ends the attempt, not the node.
 """
 
 from __future__ import annotations
@@ -46,43 +41,43 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# From the beginning of one piece to that of the next, at least. A piece takes about two
-# milliseconds on two threads, so that a snapshot leaves three quarters of the time to
-# clients, and takes about a second and a half for each hundred thousand small keys.
+# Minimum time between the starts of two pieces. A piece takes about 2 ms across two threads, so a
+# snapshot leaves three quarters of the time to clients, and takes about 1.5 s per 100,000 small
+# keys.
 PIECE_INTERVAL_MS = 8
-# No pause, and so many pieces at once, while writes make the image hold too much memory,
-# or when the next snapshot is overdue.
+# Pieces taken at once, without a pause, while writes make the snapshot retain too much memory or
+# the next snapshot is overdue.
 PRESSED_PIECES = 3
-# Overdue is so many snapshots' worth of log. One would be reached by a single large value.
+# A snapshot is overdue at this multiple of `snapshot_log_bytes`. A single large value would reach a
+# multiple of 1.
 OVERDUE_SHARE = 2
-# After a failed attempt, log bytes to wait for before the next one.
+# Log bytes to wait for after a failed attempt.
 RETRY_BYTES = 1 << 20
-# Limit: log kept for a follower that is being sent a snapshot, in snapshots' worth.
+# Limit: log kept for a follower that is catching up, as a multiple of `snapshot_log_bytes`.
 PINNED_SHARE = 2
-# How long a snapshot that is due waits for a checkpoint to be taken at; without one
-# it is taken anywhere.
+# How long a due snapshot waits for a checkpoint before it is taken without one.
 CHECKPOINT_WAIT_MS = 1000
-# A snapshot that waits to be confirmed asks for another checkpoint after this time:
-# some may have missed the last one.
+# An unconfirmed snapshot requests another checkpoint after this time, because some nodes may have
+# missed the last one.
 RECHECK_MS = 2000
-# Limit: how long a snapshot waits to be confirmed, besides twice the time it took.
+# Limit: how long a snapshot waits for confirmation, plus twice the time it took to write.
 PATIENCE_MS = 30_000
-# The same while the disk takes no entries: then there can be no checkpoint either.
+# The same limit while the disk is full, when no checkpoint can be appended.
 PATIENCE_FULL_MS = 5000
-# After an attempt for want of space that found too little, until the next one.
+# Time between attempts to free disk space with a snapshot, after one has failed.
 SHORT_RETRY_MS = 10_000
-# While the nodes are known to differ and nobody knows who is right, no snapshot is
-# kept, up to so many snapshots' worth of log.
+# While the nodes differ and no quorum agrees, snapshots are discarded until the log reaches this
+# multiple of `snapshot_log_bytes`.
 DIFFERENCE_SHARE = 8
 
 
 class _Attempt:
-    """One snapshot on its way to the disk.
+    """One snapshot that is being written.
 
     Attributes:
-        next_ms: When the next piece or step is due; None while one is with the worker, and
-            while all of them wait for a quorum.
-        steps: Of the end, once a quorum has confirmed what is written.
+        next_ms: When the next piece or step is due. None while the worker has one, and while the
+            written file waits for a quorum.
+        steps: The steps that finish the file, once a quorum has confirmed its data.
     """
 
     def __init__(
@@ -107,7 +102,7 @@ class _Attempt:
         self._meta = meta
 
     def meta(self) -> SnapshotMeta:
-        """Say what the file stands for, once every piece was taken."""
+        """Return the snapshot's metadata, once every piece has been taken."""
         if self.image.image_hash is None:
             raise AssertionError("the image was not walked to its end")
         return replace(self._meta, image_hash=self.image.image_hash)
@@ -119,7 +114,7 @@ def _write_all(writer: SnapshotWriter, pieces: Sequence[bytes]) -> None:
 
 
 def _meta(image: Image, term: Term, configuration: Configuration) -> SnapshotMeta:
-    """Return what an image stands for; its hash is known at its end only."""
+    """Return a snapshot's metadata without its hash, which is known only at the end."""
     meta = image.meta
     return SnapshotMeta(
         index=Index(meta.applied_index),
@@ -138,9 +133,9 @@ class Compactor:
     """Decides when to take a snapshot, takes it, and cuts the log.
 
     Attributes:
-        took_pieces: Whether the last turn took pieces of an image.
-        wants_checkpoint: Whether a snapshot waits for one, to be taken at or confirmed by.
-        snapshot_index: Index of the newest snapshot; 0 for none.
+        took_pieces: Whether the last turn encoded pieces of a snapshot.
+        wants_checkpoint: Whether a snapshot needs a checkpoint, to start at or to be confirmed by.
+        snapshot_index: Index of the newest snapshot; 0 if there is none.
     """
 
     def __init__(
@@ -197,7 +192,7 @@ class Compactor:
         self._uncovered_bytes += size
 
     def saving(self, revision: int) -> Saving:
-        """Say how it stands with snapshots when the store has reached a revision."""
+        """Return the snapshot status, given the store's current revision."""
         changes = revision - self._saved_revision
         return replace(self._saved, in_progress=self._attempt is not None, changes=changes)
 
@@ -206,23 +201,23 @@ class Compactor:
         self._saved_revision = meta.revision
 
     def note_installed(self, meta: SnapshotMeta) -> None:
-        """Start counting again behind a snapshot that came from the leader."""
+        """Restart the counters after a snapshot from the leader was installed."""
         self._note_saved(meta, self._saved.duration_ms)
         self.snapshot_index = meta.index
         self._log_bytes = self._uncovered_bytes = 0
         self._background.submit(self._snapshots.prune, self._pruned)
 
     def request(self, slot: Slot) -> None:
-        """Take a snapshot soon and resolve the slot with its index."""
+        """Take a snapshot soon, and complete with its index."""
         self._requests.append(slot)
 
     @property
     def is_busy(self) -> bool:
-        """Whether a snapshot is under way, or somebody waits for one."""
+        """Whether a snapshot is in progress or has been requested."""
         return self._attempt is not None or bool(self._requests)
 
     def turn(self, store: KvStore, now_ms: int) -> None:
-        """Start an attempt that is due, or go on with the one that is under way."""
+        """Start an attempt that is due, or continue the one in progress."""
         self.took_pieces = self.wants_checkpoint = False
         self._now_ms = now_ms
         if self._owes_reserve:
@@ -233,7 +228,7 @@ class Compactor:
         if self._is_clearing:
             return
         is_short = self._space.missing_bytes > 0 and self._seeks_relief(store, now_ms)
-        # Amid the parts of a large command it would add to their load, and save half a value.
+        # In the middle of a chunked command, a snapshot would add load and save half a value.
         due_bytes = self._limits.snapshot_log_bytes * (OVERDUE_SHARE if store.has_parts else 1)
         is_due = self._requests or is_short or self._log_bytes >= due_bytes
         if not is_due:
@@ -252,7 +247,7 @@ class Compactor:
             self._start(store, now_ms, at_checkpoint=False)
 
     def _seeks_relief(self, store: KvStore, now_ms: int) -> bool:
-        """Whether a snapshot is due because it would let go of a part of the log."""
+        """Whether a snapshot is due because it would free WAL segments."""
         if self._wal.has_old_segments and store.applied_index > self.snapshot_index:
             return now_ms >= self._relief_ms and not self._owes_reserve
         if not self._has_one_snapshot:
@@ -260,7 +255,7 @@ class Compactor:
         return False
 
     def _keep_reserve(self, store: KvStore, now_ms: int) -> None:
-        """Let the worker see to the space for a snapshot that finds no other."""
+        """Have the worker resize the disk reserve, which a snapshot uses when the disk is full."""
         if not self._limits.disk_reserve_bytes_max or self._space.missing_bytes:
             return
         if self._reserve_size.due(now_ms):
@@ -279,7 +274,7 @@ class Compactor:
         """Take the snapshot at this checkpoint if it is due, or soon would be.
 
         Returns:
-            Whether the image of this index is under way and its hash will be noted.
+            Whether a snapshot of this index has started, so that its hash will be reported.
         """
         is_due = self._requests or 2 * self._log_bytes >= self._limits.snapshot_log_bytes
         is_due = is_due or self._due_ms is not None
@@ -308,15 +303,15 @@ class Compactor:
         self._go_on(self._attempt, now_ms)
 
     def next_ms(self) -> int | None:
-        """Return the boot time at which `turn` has something to do by itself."""
+        """Return the boot time at which `turn` next has work to do."""
         return None if self._attempt is None else self._attempt.next_ms
 
     def _go_on(self, attempt: _Attempt, now_ms: int) -> None:
-        """Hand the next piece to the worker if it is time, or see whether all may be kept."""
+        """Submit the next piece if it is due, or check whether the snapshot is confirmed."""
         if attempt.next_ms is None and not attempt.is_written:
             return
         if attempt.index <= self.snapshot_index:
-            # One that came from the leader meanwhile covers more.
+            # A snapshot received from the leader in the meantime covers more.
             self._attempt = None
             attempt.image.close()
             self._clear(attempt)
@@ -334,7 +329,7 @@ class Compactor:
         return is_overdue or attempt.image.is_pressed
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
-        """Hand pieces to the worker, or note that there are no more."""
+        """Submit pieces to the worker, or record that all have been written."""
         count = PRESSED_PIECES if self._is_pressed(attempt) else 1
         pieces = list(islice(attempt.pieces, count))
         if pieces:
@@ -376,7 +371,7 @@ class Compactor:
             self._finished(outcome)
 
     def _confirm(self, attempt: _Attempt, now_ms: int) -> None:
-        """Give the snapshot its name once it is known to be what the others have."""
+        """Finish the snapshot once a quorum is known to have the same data."""
         if attempt.written_ms is None:
             attempt.written_ms = now_ms
         waited_ms = now_ms - attempt.written_ms
@@ -412,9 +407,9 @@ class Compactor:
         self._give_up(failure)
 
     def _clear(self, attempt: _Attempt) -> None:
-        """Let the worker remove the file of an attempt that is over.
+        """Have the worker remove the file of an abandoned attempt.
 
-        Until then none begins: all have one name, and the next would lose its file.
+        No attempt may start until then: all use the same file name, so it would lose its file.
         """
         self._is_clearing = True
         self._background.submit(attempt.writer.abort, self._cleared)
@@ -430,7 +425,7 @@ class Compactor:
 
     def _finished(self, taken: SnapshotMeta) -> None:
         self._attempt = None
-        # Delivering takes a turn, which may begin the next attempt for others.
+        # Delivering runs a turn, which may start the next attempt for other requests.
         waiting, self._waiting = self._waiting, []
         if taken.index > self.snapshot_index:
             self.snapshot_index = taken.index
@@ -443,7 +438,7 @@ class Compactor:
             slot.resolve([int(taken.index)])
 
     def _settle(self) -> None:
-        """Keep space for the next snapshot again, behind what the last one lets go of."""
+        """Restore the disk reserve once the segments that the last snapshot covers are deleted."""
         self.cut_wal()
         if self._wal.is_cut(self._core.log.base_index):
             self._owes_reserve = False
@@ -460,16 +455,15 @@ class Compactor:
     def _keep_from(self, index: Index) -> Index:
         """Return the first entry to keep below a snapshot.
 
-        A tail stays for followers that lag a little. Within bounds, so does all
-        that a follower will need who is being sent an older snapshot, and what one
-        still needs who is being sent the log: cut off, each would have to begin
-        again with a snapshot, and one that is slow might never end. Where the log
-        cannot go on, nothing stays.
+        A tail is kept for followers that lag slightly. Up to a limit, so are the entries needed by
+        a follower that is receiving an older snapshot or catching up from the log. Otherwise it
+        would have to start over with a snapshot, and a slow follower might never finish. If the
+        disk has no space for the log, nothing is kept.
         """
         if self._space.missing_bytes:
             return Index(index + 1)
         log = self._core.log
-        # Old keys can only be taken away when the files are gone that need them.
+        # Old encryption keys can be removed only once the segments that need them are gone.
         is_wanted = not self._wal.has_outdated_segments
         first = log.first_within(index, self._limits.snapshot_keep_log_bytes if is_wanted else 0)
         needed = [at for at in (self._pinned(), self._core.fed_from()) if at is not None]
@@ -491,7 +485,7 @@ class Compactor:
             slot.resolve([int(index)])
 
     def close(self, failure: Failure) -> None:
-        """Answer whoever still waits; the node stops."""
+        """Fail all waiting requests, because the node is stopping."""
         waiting, self._waiting, self._requests = self._waiting + self._requests, [], []
         for slot in waiting:
             slot.fail(failure)
@@ -501,7 +495,7 @@ class Compactor:
             self._fail(outcome)
 
     def _cleared(self, outcome: object) -> None:
-        """Let the next attempt begin, which removes what a full disk left of the file."""
+        """Allow the next attempt, which removes any file that a full disk left behind."""
         self._is_clearing = False
         if isinstance(outcome, BaseException) and not isinstance(outcome, DiskFullError):
             self._fail(outcome)

@@ -1,14 +1,12 @@
-"""Sending a snapshot file to a follower that is behind the log, and receiving one.
+"""Sends a snapshot file to a follower that is behind the log, and receives one.
 
-The file travels as it is on the disk (compressed, every chunk checksummed), in
-a window of chunks, and is named by a digest of its content: a transfer that was
-interrupted goes on where it stopped, also after a new leader was elected, and a
-newer snapshot on the leader does not disturb one under way. The receiver
-verifies the whole file, makes it durable and loads it into a new store before
-the engine hears of it.
+The file is sent as stored (compressed, with a checksum per chunk), with a window of chunks in
+flight. It is identified by a digest of its content, so an interrupted transfer resumes where it
+stopped, even under a new leader, and a newer snapshot on the leader does not disturb it. The
+receiver verifies the whole file, makes it durable and loads it into a new store before it notifies
+the engine.
 
-Owner: replica.replica, which checks the term of every message against its own.
-Tests: tests/unit/replica/snapshots/test_transfer.py, tests/sim.
+`replica.snapshot_manager` checks the term of every message before it gets here.
 """
 
 from __future__ import annotations
@@ -31,17 +29,17 @@ from raftkv.storage.snapshots import (
 )
 from raftkv.types import Index, NodeId, SnapshotMeta
 
-# Chunks sent and not yet answered: enough to keep a link busy for a round trip.
+# Unacknowledged chunks in flight: enough to keep a link busy for a round trip.
 WINDOW_CHUNKS = 4
-# Silence after which the sender asks again where the receiver is.
+# Silence after which the sender asks the receiver for its offset again.
 RETRY_MS = 1000
-# The same for a question without an answer: a follower that does not know yet who
-# leads leaves it aside, and the first question often comes before the first heartbeat.
+# The same for an unanswered offset request. A follower ignores the request until it knows the
+# leader, and the first one often arrives before the first heartbeat.
 ASK_AGAIN_MS = 100
 
 
 class SnapshotChunk(msgspec.Struct, tag=1, array_like=True, frozen=True, gc=False):
-    """A piece of the file; an empty one asks how far the receiver is."""
+    """A chunk of the file. An empty one asks for the receiver's offset."""
 
     term: int
     content_id: str
@@ -51,7 +49,7 @@ class SnapshotChunk(msgspec.Struct, tag=1, array_like=True, frozen=True, gc=Fals
 
 
 class SnapshotAnswer(msgspec.Struct, tag=2, array_like=True, frozen=True, gc=False):
-    """How many bytes of that file the receiver has written."""
+    """Reports how many bytes of the file the receiver has written."""
 
     term: int
     content_id: str
@@ -64,10 +62,10 @@ _DECODER: msgspec.msgpack.Decoder[_Message] = msgspec.msgpack.Decoder(_Message)
 
 
 def decode(body: bytes) -> SnapshotChunk | SnapshotAnswer:
-    """Return the message in `body`.
+    """Decode and validate a snapshot transfer message.
 
     Raises:
-        ProtocolError: It is not one of the two, or a number is negative.
+        ProtocolError: `body` is not such a message, or contains a negative number.
     """
     try:
         message = _DECODER.decode(body)
@@ -79,7 +77,7 @@ def decode(body: bytes) -> SnapshotChunk | SnapshotAnswer:
 
 
 class _Sending:
-    """One file on its way to one follower."""
+    """The transfer of one file to one follower."""
 
     __slots__ = ("acknowledged", "heard_ms", "next_offset", "raw", "reading")
 
@@ -120,14 +118,14 @@ class SnapshotSender:
         self._term = 0
 
     def turn(self, peers: tuple[NodeId, ...], term: int, now_ms: int) -> None:
-        """Start, ask again, and end transfers as the engine wants them."""
+        """Start, retry and end transfers, so that exactly `peers` are being sent a snapshot."""
         self._term = term
         for node in [node for node in self._sending if node not in peers]:
             self._sending.pop(node).raw.close()
         for node in peers:
             sending = self._sending.get(node)
-            # Why replace it: the follower holds this one, and the log behind it
-            # is gone by now. Sending it again would never end.
+            # The follower already has this snapshot, and the log after it is gone by now. Resending
+            # it would loop forever, so switch to the newest one.
             if sending is not None and self._match_index(node) >= sending.raw.meta.index:
                 self._sending.pop(node).raw.close()
                 sending = None
@@ -145,18 +143,18 @@ class SnapshotSender:
                 self._ask(node, sending)
 
     def pinned_index(self) -> Index | None:
-        """Return the oldest snapshot under way: the log after it is still needed."""
+        """Return the index of the oldest snapshot being sent; the log after it is still needed."""
         indexes = [sending.raw.meta.index for sending in self._sending.values()]
         return min(indexes, default=None)
 
     def stop(self) -> None:
-        """End every transfer: this node does not lead."""
+        """End every transfer."""
         for sending in self._sending.values():
             sending.raw.close()
         self._sending.clear()
 
     def answered(self, node: NodeId, message: SnapshotAnswer, now_ms: int) -> None:
-        """Note how far a follower is, and send more."""
+        """Record a follower's offset, and send more."""
         sending = self._sending.get(node)
         if sending is None or message.content_id != sending.raw.content_id:
             return
@@ -206,7 +204,7 @@ class SnapshotSender:
 
 
 class SnapshotInbox:
-    """The follower's side: one file at a time, from whoever leads."""
+    """The follower's side: receives one file at a time from the current leader."""
 
     def __init__(
         self,
@@ -231,16 +229,16 @@ class SnapshotInbox:
         self._loaded_id = ""
 
     def received(self, node: NodeId, chunk: SnapshotChunk) -> None:
-        """Take one chunk from the leader of this term.
+        """Handle one chunk from the leader of this term.
 
         Raises:
-            ProtocolError: It cannot be a part of what it names.
+            ProtocolError: The chunk does not fit the file that it names.
         """
         if chunk.content_id == self._loaded_id:
             self._answer(node, chunk, chunk.size)
             return
         if self._busy:
-            # Another one is being verified or loaded: the sender asks again.
+            # Another file is being verified or loaded; the sender will ask again.
             return
         check_announced(chunk.content_id, chunk.size)
         if chunk.offset + len(chunk.data) > chunk.size:
@@ -254,9 +252,9 @@ class SnapshotInbox:
             self._take(node, chunk, receiver)
 
     def _open(self, node: NodeId, chunk: SnapshotChunk) -> None:
-        """Begin or go on with a file; by the worker, which reads what is there already."""
+        """Create or resume a file on the worker, because resuming reads the existing bytes."""
         if self._opening:
-            # It will be answered; the sender asks again for any other.
+            # The pending open will reply. The sender will ask again for any other file.
             return
         self._opening = True
         self._give_up_receiver()
@@ -281,7 +279,7 @@ class SnapshotInbox:
     def _take(self, node: NodeId, chunk: SnapshotChunk, receiver: SnapshotReceiver) -> None:
         if chunk.offset != self._queued or not chunk.data:
             self._answer(node, chunk, receiver.offset)
-            # A crash may have come between the last byte and the verification.
+            # The node may have crashed between the last byte and the verification.
             self._finish_if_whole(node, receiver)
             return
         self._queued += len(chunk.data)
@@ -291,7 +289,7 @@ class SnapshotInbox:
         )
 
     def forget_loaded(self) -> None:
-        """A snapshot was installed or refused; the next one starts afresh."""
+        """Reset for the next transfer, after a snapshot was installed or rejected."""
         self._loaded_id = ""
         self._busy = False
 
@@ -299,8 +297,8 @@ class SnapshotInbox:
         self, node: NodeId, chunk: SnapshotChunk, receiver: SnapshotReceiver, outcome: object
     ) -> None:
         if receiver is not self._receiver:
-            # Given up, so that what was on its way no longer fits; but a failed disk stops the
-            # node, whether or not the file is still wanted.
+            # The transfer was abandoned, so errors from its queued writes are expected. A failed
+            # disk still stops the node, whether or not the file is needed.
             if isinstance(outcome, DiskFailedError):
                 self._fail(outcome)
             return
@@ -313,10 +311,7 @@ class SnapshotInbox:
         self._finish_if_whole(node, receiver)
 
     def _give_up_receiver(self) -> None:
-        """Release the file of a transfer that goes on later, or never.
-
-        Why by the worker: writes to that file may be on their way to it.
-        """
+        """Close the file of an interrupted transfer on the worker, after its queued writes."""
         receiver, self._receiver = self._receiver, None
         if receiver is not None:
             self._background.submit(receiver.close, self._closed)
@@ -338,7 +333,7 @@ class SnapshotInbox:
             self._busy = False
             if isinstance(outcome, DiskFullError):
                 self._observer.event("snapshot_postponed", reason="disk full")
-            # Damaged on the way: what is on the disk was not touched.
+            # Damaged in transit; the existing files were not touched.
             elif isinstance(outcome, ProtocolError):
                 self._observer.event("snapshot_refused", peer=node, reason=str(outcome))
             else:
@@ -348,7 +343,7 @@ class SnapshotInbox:
         try:
             reader = self._snapshots.reader(outcome)
         except FileNotFoundError:
-            # Pruned already: the log has moved on, and a newer one will come.
+            # Already pruned: the log has moved on, and a newer snapshot will follow.
             self.forget_loaded()
             return
         except StorageError as error:

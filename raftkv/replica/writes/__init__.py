@@ -1,1 +1,1 @@
-"""Proposing, applying and answering writes."""
+"""Proposing and applying writes, and delivering their results."""

@@ -1,10 +1,8 @@
-"""Applies one log entry to a store, and says which one it was if that stops the node.
+"""Replays a log entry from the WAL, and reports an entry whose failure stops the node.
 
 An entry that fails on every node stops the whole cluster, at every start. The operator can then
-have it skipped (`raftkv wal skip`): it stays in the log, and counts like a no-op.
-
-Who calls: replica.replica, replica.recovery, replica.salvage.
-Tests: tests/integration/faults/test_defects.py. Docs: docs/howto/operate.md.
+skip it with `raftkv wal skip`: it stays in the log and is treated as a no-op. See
+docs/howto/operate.md.
 """
 
 from __future__ import annotations
@@ -23,19 +21,18 @@ class EntryFailedError(Exception):
     """Applying a committed entry failed in a way that the store cannot undo.
 
     Attributes:
-        entry: Which one.
-        cause: What was raised.
+        entry: Index and term of the entry.
+        cause: The original exception.
     """
 
     def __init__(self, entry: EntryId, cause: Exception) -> None:
-        """Remember the entry and the cause."""
         super().__init__(f"entry {entry[0]} cannot be applied")
         self.entry = entry
         self.cause = cause
 
 
 def report_failed_entry(error: EntryFailedError, disk: Disk, observer: Observer) -> str:
-    """Log where an entry failed, and return the node's last line: the cause and the last resort."""
+    """Log the traceback, and return the node's exit message: the cause and the last resort."""
     (index, term), cause = error.entry, error.cause
     observer.event("entry_failed", log_index=index, traceback=format_traceback(cause))
     text = f"{error}: {type(cause).__name__}"
@@ -52,10 +49,10 @@ def report_failed_entry(error: EntryFailedError, disk: Disk, observer: Observer)
 def replay_entry(
     store: KvStore, entry: EntryId, record: bytes, skipped: Container[EntryId]
 ) -> None:
-    """Apply an entry as the WAL holds it, behind its kind, while no client waits for it.
+    """Apply an entry in its WAL form (kind byte and payload), with no client waiting for it.
 
     Raises:
-        EntryFailedError: The store takes nothing more.
+        EntryFailedError: The entry failed, and the store is unusable.
     """
     if record[0] != KIND_COMMANDS or entry in skipped:
         store.skip(entry[0])

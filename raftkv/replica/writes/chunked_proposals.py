@@ -1,12 +1,11 @@
-"""Runs with commands that are too large for one entry, on their way in parts.
+"""Replicates commands that are too large for one entry, in chunks.
 
-One such run is under way at a time, with a few parts of it, so that the entries of others go
-between them and nobody waits long. Then the run is proposed like any other, with `WHOLE` in the
-place of each command whose parts have left. What its asker wants after it waits behind it.
+One such run is sent at a time, with only a few chunks in flight, so that other clients' entries fit
+between them and do not wait long. The run is then proposed like any other, with `WHOLE` in place of
+each chunked command. Later requests from the same client wait until then.
 
-Until that, nothing has been executed: every failure here is definite. `kv.apply.chunked_commands`
-says what the nodes make of it. Owner: replica.batches. Tests:
-tests/unit/replica/writes/test_chunked_proposals.py.
+Nothing is executed before that point, so every failure here is definite.
+`kv.apply.chunked_commands` describes how the nodes reassemble the chunks.
 """
 
 from __future__ import annotations
@@ -20,17 +19,17 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, READ_TIMEOUT, Failure, Slot
 
 _UNDER_WAY_MAX: Final = 2
-# Others wait for the parts in front of them, so these have a quarter of the size allowed, ...
+# Other clients wait for the chunks ahead of them, so chunks use a quarter of the size limit ...
 _SMALL_PART_DIVISOR: Final = 4
-# ... as long as that gets everything through in a third of the time that a request has.
+# ... as long as that sends everything within a third of the request timeout.
 _SCHEDULE_DIVISOR: Final = 3
-# With less than half of that speed, as on slow disks, more of them share a round trip.
+# Chunks in flight when progress is below half of that rate, as on slow disks.
 _UNDER_WAY_LATE_MAX: Final = 16
 Run = tuple[Slot, list[Command]]
 
 
 def bytes_of(command: Command) -> int:
-    """Return about how many bytes of an entry a command takes."""
+    """Return the approximate size of a command in an entry."""
     size = 0
     for word in command:
         size += len(word) if type(word) is bytes else 1
@@ -38,24 +37,23 @@ def bytes_of(command: Command) -> int:
 
 
 def asker_of(slot: Slot) -> object:
-    """Return for whom a slot takes answers: what one asks for takes effect in order."""
+    """Return the client that a completion belongs to. One client's requests execute in order."""
     return getattr(slot, "asker", slot)
 
 
 class LargeRun:
-    """One run, until all of its parts have left; the slot of these.
+    """A run whose chunks are being sent. It is also the completion of each chunk.
 
     Attributes:
-        slot: For its answers.
-        commands: What is to be proposed in the end.
-        since_ms: When it came.
-        behind: What its asker wants after it.
-        size: Bytes of all that.
-        sent: About how many of them have left.
+        slot: Receives the run's results.
+        commands: The commands to propose after the last chunk.
+        since_ms: Arrival time.
+        behind: Later runs from the same client.
+        size: Bytes of this run and the later ones.
+        sent: Approximate bytes sent so far.
     """
 
     def __init__(self, owner: LargeRuns, slot: Slot, since_ms: int) -> None:
-        """Begin without commands."""
         self._owner = owner
         self._parts: deque[Iterator[Command]] = deque()
         self.slot = slot
@@ -65,12 +63,12 @@ class LargeRun:
         self.size = self.sent = 0
 
     def cut(self, command: Command, number: int, bytes_max: Callable[[], int]) -> None:
-        """Add a command that is to go in parts."""
+        """Add a command to be sent in chunks."""
         self.commands.append((int(Opcode.WHOLE), number))
         self._parts.append(cut(command, number, bytes_max))
 
     def take_part(self) -> Command | None:
-        """Return the next part; None when all have left."""
+        """Return the next chunk, or None once all have been sent."""
         while self._parts:
             part = next(self._parts[0], None)
             if part is not None:
@@ -79,21 +77,21 @@ class LargeRun:
         return None
 
     def resolve(self, results: Sequence[object]) -> None:
-        """A part is on a majority of the nodes."""
+        """Called when a chunk is committed and applied."""
         refused = type(results[0]) is ErrorReply
         self._owner.part_ended(self, Failure("refused", definite=True) if refused else None)
 
     def fail(self, failure: Failure) -> None:
-        """A part is lost, or nobody knows: the command of it was not executed."""
+        """Called when a chunk is lost or its outcome unknown. The command was not executed."""
         lost = failure.reason in (LEADERSHIP_LOST.reason, NOT_LEADER.reason)
         self._owner.part_ended(self, NOT_LEADER if lost else Failure(failure.reason, definite=True))
 
 
 class LargeRuns:
-    """All that are on their way.
+    """The queue of chunked runs.
 
     Attributes:
-        waiting: The first one is being sent.
+        waiting: The runs; the first is being sent.
     """
 
     def __init__(
@@ -103,13 +101,13 @@ class LargeRuns:
         make_number: Callable[[], int],
         wake: Callable[[], None],
     ) -> None:
-        """Start with none.
+        """Start with an empty queue.
 
         Args:
-            bytes_max: What a part may have.
-            timeout_ms: After which a run has failed.
-            make_number: Returns a number that no command had before.
-            wake: Asks for another turn, because a part may leave.
+            bytes_max: Maximum size of a chunk.
+            timeout_ms: Time after which a run fails.
+            make_number: Returns a unique id for a chunked command.
+            wake: Requests another turn when a chunk may be sent.
         """
         self._bytes_max = self._part_bytes = bytes_max
         self._timeout_ms = timeout_ms
@@ -121,22 +119,16 @@ class LargeRuns:
 
     @property
     def is_due(self) -> bool:
-        """Whether a part may leave."""
+        """Whether another chunk may be sent."""
         return bool(self.waiting) and self._under_way < _UNDER_WAY_MAX
 
     @property
     def queue_bytes(self) -> int:
-        """How much waits for the first one to be over."""
+        """Bytes queued after the first run."""
         return self._size - self.waiting[0].size if self.waiting else 0
 
     def add(self, run: Run, now_ms: int, is_large: Callable[[Command], bool]) -> None:
-        """Take a run with commands that have to be cut up.
-
-        Args:
-            run: All of it, in order.
-            now_ms: When it came.
-            is_large: Says which commands those are.
-        """
+        """Queue a run, and split the commands for which `is_large` is true."""
         slot, commands = run
         large = LargeRun(self, slot, now_ms)
         for command in commands:
@@ -153,13 +145,13 @@ class LargeRuns:
         self._size += size
 
     def _take_first(self) -> LargeRun:
-        """Remove the first one, whose memory somebody else answers for now."""
+        """Remove the first run, whose memory is accounted for elsewhere from now on."""
         large = self.waiting.popleft()
         self._size -= large.size
         return large
 
     def keep_behind(self, run: Run) -> bool:
-        """Keep a run if its asker has one here that comes first; return whether it is kept."""
+        """Queue a run after a chunked run of the same client, if any; return whether it was."""
         asker = asker_of(run[0])
         for large in self.waiting:
             if asker_of(large.slot) is asker:
@@ -169,7 +161,7 @@ class LargeRuns:
         return False
 
     def take(self, now_ms: int) -> tuple[list[tuple[LargeRun, Command]], LargeRun | None]:
-        """Return the parts that may leave now, and the run that they make whole, if any."""
+        """Return the chunks that may be sent now, and the run that they complete, if any."""
         parts: list[tuple[LargeRun, Command]] = []
         while self.is_due or self._is_late(now_ms):
             first = self.waiting[0]
@@ -184,18 +176,18 @@ class LargeRuns:
         return parts, None
 
     def _bytes_due(self, now_ms: int) -> int:
-        """Return how much of the first one should have left by now."""
+        """Return how many bytes of the first run should have been sent by now."""
         waited_ms = now_ms - self.waiting[0].since_ms
         return self._size * waited_ms * _SCHEDULE_DIVISOR // self._timeout_ms
 
     def _is_late(self, now_ms: int) -> bool:
-        """Whether a part should leave although the usual number are on their way."""
+        """Whether to send a chunk even though the usual number are in flight."""
         if not self.waiting or self._under_way >= _UNDER_WAY_LATE_MAX:
             return False
         return 2 * self.waiting[0].sent < self._bytes_due(now_ms)
 
     def part_ended(self, run: LargeRun, failure: Failure | None) -> None:
-        """Take note of the fate of a part."""
+        """Record the outcome of a chunk."""
         self._under_way -= 1
         if failure is not None and run in self.waiting:
             self.waiting.remove(run)
@@ -205,17 +197,17 @@ class LargeRuns:
             self._wake()
 
     def fail_all(self, failure: Failure) -> None:
-        """Answer all of them; nothing of them was executed."""
+        """Fail all runs; none of them was executed."""
         while self.waiting:
             _fail(self._take_first(), failure)
 
     def expire(self, now_ms: int) -> None:
-        """Fail those that have waited for too long."""
+        """Fail the runs that have timed out."""
         while self.waiting and self.waiting[0].since_ms + self._timeout_ms <= now_ms:
             _fail(self._take_first(), READ_TIMEOUT)
 
     def next_deadline_ms(self) -> int | None:
-        """Return when `expire` has something to do."""
+        """Return the next deadline for `expire`."""
         return self.waiting[0].since_ms + self._timeout_ms if self.waiting else None
 
 

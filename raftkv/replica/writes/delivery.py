@@ -1,7 +1,4 @@
-"""Delivers results to clients, so that a defect there closes one connection, not the node.
-
-Tests: tests/integration/faults/test_defects.py.
-"""
+"""Delivers results to clients, so that a bug there closes one connection, not the node."""
 
 from __future__ import annotations
 
@@ -12,10 +9,11 @@ from raftkv.seams import Slot
 
 
 def deliver(slot: Slot, results: Sequence[object]) -> None:
-    """Resolve a slot; if that fails, close the connection that it belongs to.
+    """Resolve a completion. If that raises, close the connection that it belongs to.
 
     Raises:
-        Exception: The slot is the node's own, so that its bookkeeping has failed.
+        Exception: The completion belongs to the node itself, so the node's own bookkeeping has
+            failed.
     """
     try:
         slot.resolve(results)

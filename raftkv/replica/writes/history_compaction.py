@@ -1,10 +1,8 @@
-"""When old revisions go: the leader proposes it, so that all nodes drop the same.
+"""Proposes history compaction on the leader, so that all nodes drop the same revisions.
 
-A leader compares the history of its store with its own settings. Where it has outgrown
-them by a quarter, it proposes COMPACT up to the revision that keeps them; and once at the
-beginning of its term, where the bounds that the store knows are not those of its settings.
-
-Owner: replica.replica. Tests: tests/unit/replica/writes/test_history_compaction.py, tests/sim.
+The leader compares its store's history with its own limits. If the history exceeds them by a
+quarter, it proposes COMPACT up to the revision that satisfies them. It also proposes once at the
+start of its term if the limits recorded in the store differ from its settings.
 """
 
 from __future__ import annotations
@@ -15,13 +13,13 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration
 
-# Revisions which a history may have beyond its bound and a quarter, so that a small
-# bound does not compact for every few writes.
+# Extra revisions allowed on top of that quarter, so that a small limit does not cause a compaction
+# every few writes.
 SLACK_REVISIONS = 100
 
 
 class HistoryBounds(LeaderProposal):
-    """Proposes compactions."""
+    """Proposes COMPACT when the history exceeds its limits."""
 
     gap_ms = 20
 

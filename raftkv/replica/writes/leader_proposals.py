@@ -1,13 +1,12 @@
-"""What a leader proposes by itself, so that all nodes do it at the same entry.
+"""Base class for entries that the leader proposes itself, so that all nodes act at one index.
 
-A limit that each node took from its own config, or old revisions that each dropped when
-it found them too many, would make the nodes differ. So the leader compares the state with
-its settings, and proposes an entry where they disagree: after an election, or after a
-restart with another config. What it compares is up to each kind of proposal; how often it
-proposes is decided here, for all of them.
+If each node took a limit from its own config, or dropped old revisions on its own, the nodes would
+diverge. So the leader compares the replicated state with its settings, and proposes an entry if
+they disagree, for example after an election or a restart with a new config. Subclasses decide what
+to propose, and this class limits how often.
 
-Kinds: replica.dataset_limit, history_bounds, level_switch and checkpoints.
-Owner: replica.replica. Tests: tests/unit/replica/writes/test_leader_proposals.py.
+The subclasses are in `maxmemory`, `history_compaction`, `replica.cluster.version_upgrade` and
+`replica.snapshots.checkpoints`.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from raftkv.types import Configuration
 
 
 class LeaderProposal(ABC):
-    """One kind of proposals, of which one at a time is under way; is the slot of each.
+    """One kind of proposal, with at most one in flight. The object is also its completion.
 
     Attributes:
-        gap_ms: The leader proposes at most this often.
-        is_under_way: Nobody knows yet what became of the last one.
+        gap_ms: Minimum time between two proposals.
+        is_under_way: The outcome of the last proposal is not known yet.
     """
 
     gap_ms: ClassVar[int] = 200
@@ -37,19 +36,19 @@ class LeaderProposal(ABC):
         self._next_ms = 0
 
     def resolve(self, results: Sequence[object]) -> None:
-        """The proposal was applied."""
+        """Called when the proposal was applied."""
         self.is_under_way = False
 
     def fail(self, failure: Failure) -> None:
-        """The proposal was refused, or nobody knows what became of it."""
+        """Called when the proposal was rejected or its outcome is unknown."""
         self.is_under_way = False
 
     def take(self, store: KvStore, configuration: Configuration, now_ms: int) -> Command | None:
-        """Return what is to be proposed now, with this object as slot; None for nothing.
+        """Return the command to propose now, with this object as its completion, or None.
 
         Args:
-            store: Of this node, which leads and has committed an entry of its own.
-            configuration: The members in force.
+            store: This node's store. The node is the leader and has committed an entry of its term.
+            configuration: The current members.
             now_ms: Boot time.
         """
         if self.is_under_way or now_ms < self._next_ms:
@@ -62,4 +61,4 @@ class LeaderProposal(ABC):
 
     @abstractmethod
     def _wanted(self, store: KvStore, configuration: Configuration, now_ms: int) -> Command | None:
-        """Return what the state lacks; see `take`."""
+        """Return the command that the state needs, or None; see `take`."""

@@ -1,10 +1,8 @@
-"""How `limits.maxmemory` of the leader becomes the limit of all nodes.
+"""Replicates the leader's `limits.maxmemory` to all nodes.
 
-A limit that each node took from its own config would refuse an entry on one node and
-apply it on another. So it is a part of the state, and the leader proposes its own where
-another one is in force.
-
-Owner: replica.replica. Tests: tests/unit/replica/writes/test_maxmemory.py, tests/sim.
+If each node took the limit from its own config, one node could reject an entry that another
+applies. So the limit is part of the replicated state, and the leader proposes its own value
+whenever the state has a different one.
 """
 
 from __future__ import annotations
@@ -16,10 +14,9 @@ from raftkv.types import Configuration
 
 
 class DatasetLimit(LeaderProposal):
-    """Proposes the limit."""
+    """Proposes the leader's `maxmemory`; 0 means no limit."""
 
     def __init__(self, bytes_max: int) -> None:
-        """Take the setting; 0 for no limit."""
         super().__init__()
         self._bytes_max = bytes_max
 

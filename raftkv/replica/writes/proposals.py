@@ -1,15 +1,12 @@
-"""What clients asked to have replicated: runs, batches, and their answers.
+"""Groups client writes into log entries, and delivers their results.
 
-A run is a list of consecutive commands of one connection with one slot for all
-its answers. All runs of a turn become one batch, which is one log entry, unless
-it would exceed the limits of an entry. Bookkeeping is per run and per batch,
-never per command.
+A *run* is a list of consecutive commands from one connection, with one completion for all their
+results. All runs of a turn become one *batch*, which is one log entry, unless that would exceed the
+entry limits. Bookkeeping is per run and per batch, never per command.
 
-Every slot is answered exactly once: with results, or with a failure that says
-whether the commands may have been executed. An answer is final; a batch that
-timed out and is committed later is applied, and answered to nobody.
-
-Owner: replica.replica. Tests: tests/unit/replica/writes/test_proposals.py.
+Every completion is called exactly once: with results, or with a failure that says whether the
+commands may have been executed. That is final. A batch that times out and is committed later is
+applied, and its results are dropped.
 """
 
 from __future__ import annotations
@@ -34,8 +31,7 @@ from raftkv.seams import TIMEOUT, Failure, Slot
 Command = tuple[Any, ...]
 Encode = Callable[[Sequence[Command]], bytes]
 
-# Longest time for which scripts of several clients run one after the other before the
-# followers hear from the leader again.
+# Longest time that scripts run back to back before the leader contacts its followers again.
 SCRIPTS_MS: Final = 20
 
 _HEADER_BYTES_MAX: Final = 9
@@ -45,10 +41,10 @@ Run = tuple[Slot, list[Command]]
 
 
 class _PartedRun:
-    """Answers of a run that was spread over several entries.
+    """Collects the results of a run that was split across several entries.
 
     Attributes:
-        reply_bytes: What the replies of its scripts count for so far.
+        reply_bytes: Size counted so far for the replies of its scripts.
     """
 
     __slots__ = ("_failure", "_results", "_slot", "_waiting", "asker", "reply_bytes")
@@ -62,19 +58,19 @@ class _PartedRun:
         self.reply_bytes = 0
 
     def split_last(self) -> None:
-        """Expect one more part: the last one, which is not proposed yet, becomes two."""
+        """Expect one more part, because the last one, not yet proposed, is being split in two."""
         self._waiting += 1
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Take the results of the next part; entries are applied in order."""
+        """Add the results of the next part; entries are applied in order."""
         self._results.extend(results)
         self._part_ended()
 
     def fail(self, failure: Failure) -> None:
-        """Fail the whole run, definitely only if no part of it was applied."""
+        """Fail the whole run. The failure is definite only if no part was applied."""
         self._failure = self._failure or failure
         if failure.definite:
-            # Another part may be committed and not handed out yet.
+            # Another part may be committed but not yet applied.
             self._part_ended()
         elif self._slot is not None:
             slot, self._slot = self._slot, None
@@ -93,18 +89,19 @@ class _PartedRun:
 
 
 class Batch:
-    """The runs of one proposed entry; travels through the engine as its token.
+    """The runs of one proposed entry. It is the proposal's token in the engine.
 
     Attributes:
-        runs: Slots, and the number of commands of each.
-        commands: Of all runs, if they are what decoding the entry gives; else None.
+        runs: The completion and the number of commands of each run.
+        commands: The commands of all runs, or None if decoding the entry would not give the same
+            values.
         size: Bytes of the payload.
-        deadline_ms: Boot time at which the runs are answered whatever happens.
-        answered: The runs have their answers.
-        ended: The fate of the entry is known.
-        begun_s: When it was proposed, on the stopwatch.
-        answers: Results of scripts, by their places among the commands.
-        messages: What scripts have published, for when the entry is applied.
+        deadline_ms: Boot time at which the runs time out.
+        answered: The completions have been called.
+        ended: The outcome of the entry is known.
+        begun_s: Stopwatch time at which it was proposed.
+        answers: Results of scripts, by their position among the commands.
+        messages: Messages that scripts published, delivered once the entry is applied.
     """
 
     __slots__ = (
@@ -138,12 +135,12 @@ class Batch:
 
 
 class Batches:
-    """Runs waiting for the next turn, and batches waiting for their fate.
+    """Runs queued for the next turn, and proposed batches that await their outcome.
 
     Attributes:
-        cuts_up: Commands that are too large for an entry go in parts.
-        has_scripts: A script is in one of the runs that wait.
-        uncommitted_bytes: What was proposed and is not known to be committed or lost.
+        cuts_up: Commands too large for one entry are split into chunks.
+        has_scripts: A queued run contains a script.
+        uncommitted_bytes: Bytes proposed and not yet known to be committed or lost.
     """
 
     def __init__(
@@ -155,14 +152,14 @@ class Batches:
         make_number: Callable[[], int] | None = None,
         wake: Callable[[], None] = lambda: None,
     ) -> None:
-        """Start with nothing.
+        """Start with empty queues.
 
         Args:
-            limits: Of entries.
-            request_timeout_ms: After which a run is answered whatever happens.
-            stopwatch: Told how long runs take.
-            make_number: Names commands that are cut up, never two alike; counts where none.
-            wake: Asks for another turn.
+            limits: Size limits of entries.
+            request_timeout_ms: Time after which a run times out.
+            stopwatch: Measures the latency of runs.
+            make_number: Returns a unique id for each chunked command; a counter by default.
+            wake: Requests another turn.
         """
         self._limits = limits
         make_number = make_number or itertools.count(1).__next__
@@ -181,31 +178,31 @@ class Batches:
 
     @property
     def has_new(self) -> bool:
-        """Whether a run waits for the next turn, or has parts on their way.
+        """Whether a run is queued for the next turn, or is being sent in chunks.
 
-        Also those have to be failed as soon as this node leads no longer: what a later term
-        made of them, nobody would expect.
+        Chunked runs must also fail as soon as this node loses leadership: no client would expect
+        them to complete in a later term.
         """
         return bool(self._runs or self._large.waiting)
 
     @property
     def is_full(self) -> bool:
-        """Whether so much is under way that more input would only pile up."""
+        """Whether so much is in flight that more input would only pile up."""
         limit = self._limits.uncommitted_bytes_max
         return self.uncommitted_bytes >= limit // 2 or self._large.queue_bytes >= limit
 
     @property
     def new_count(self) -> int:
-        """How many runs wait for the next turn."""
+        """Number of runs queued for the next turn."""
         return len(self._runs)
 
     @property
     def pending(self) -> bool:
-        """Whether a batch waits for its fate."""
+        """Whether a proposed batch awaits its outcome."""
         return bool(self._pending)
 
     def add(self, commands: list[Command], slot: Slot) -> None:
-        """Take one run into the next turn's batch."""
+        """Queue one run for the next turn's batch."""
         if self._large.waiting and self._large.keep_behind((slot, commands)):
             return
         self._runs.append((slot, commands))
@@ -214,16 +211,16 @@ class Batches:
                 self.has_scripts = has_script(command)
 
     def expect_large(self, now_ms: int) -> None:
-        """Look for commands that have to be cut up before they are encoded, for some time."""
+        """For a while, check for commands that need chunking before encoding a batch."""
         self._looks_until_ms = now_ms + self._timeout_ms
 
     def hold_up(self, now_ms: int) -> None:
-        """Let the time of what waits begin, because it cannot be proposed in this turn."""
+        """Start the timeout of the queued runs, which cannot be proposed in this turn."""
         if self._runs and self._held_up_ms is None:
             self._held_up_ms = now_ms
 
     def take(self, now_ms: int, encode: Encode) -> list[Proposal]:
-        """Turn everything that waits into proposals."""
+        """Turn all queued runs into proposals."""
         proposals: list[Proposal] = []
         runs, self._runs = self._runs, []
         large = self._large
@@ -246,7 +243,7 @@ class Batches:
     def _encode_groups(
         self, runs: list[Run], now_ms: int, encode: Encode, proposals: list[Proposal]
     ) -> None:
-        """Propose runs that may fill several batches, or have to wait for a large one."""
+        """Propose runs that may fill several batches, or must wait for a chunked run."""
         large = self._large
         group: list[Run] = []
         count = 0
@@ -285,7 +282,7 @@ class Batches:
             len(payload) > limits.batch_bytes_max or len(commands) > limits.batch_commands_max
         ):
             count = -(-len(payload) // limits.batch_bytes_max)
-            # It may be much, and is made again in parts.
+            # The payload may be large, and is encoded again in parts.
             del payload
             for part in _parts(group, count):
                 self._encode_group(part, now_ms, encode, proposals)
@@ -293,7 +290,7 @@ class Batches:
         proposals.append(Proposal(payload, self._begin(group, commands, len(payload), now_ms)))
 
     def _set_aside(self, group: list[Run], now_ms: int) -> list[Run]:
-        """Let the runs go in parts that are too large, and return the others."""
+        """Move the oversized runs to the chunk queue, and return the others."""
         rest: list[Run] = []
         for run in group:
             if self._large.waiting and self._large.keep_behind(run):
@@ -305,11 +302,11 @@ class Batches:
         return rest
 
     def _is_large(self, command: Command) -> bool:
-        """Whether a command has to be cut up; what scripts are given is not in the log."""
+        """Whether a command needs chunking. Script arguments never enter the log."""
         return not has_script(command) and bytes_of(command) > self._limits.batch_bytes_max
 
     def _take_large(self, now_ms: int, encode: Encode, proposals: list[Proposal]) -> None:
-        """Propose the parts that may leave, and what they make whole."""
+        """Propose the chunks that may be sent, and then the run that they complete."""
         parts, whole = self._large.take(now_ms)
         for run, part in parts:
             payload = encode([part])
@@ -317,13 +314,13 @@ class Batches:
             proposals.append(Proposal(payload, batch))
         if whole is not None:
             if any(map(has_script, whole.commands)):
-                # Scripts never go into the log; they wait for a rehearsal.
+                # Scripts never enter the log; they wait for a dry run.
                 self.add(whole.commands, whole.slot)
             else:
                 group = [(whole.slot, whole.commands)]
                 self._encode_group(group, whole.since_ms, encode, proposals)
             for slot, commands in whole.behind:
-                # In the next turn: a script may be among them.
+                # Queue them for the next turn, because they may contain a script.
                 self.add(commands, slot)
             self._wake()
 
@@ -334,7 +331,7 @@ class Batches:
         size: int,
         now_ms: int,
     ) -> Batch:
-        """Note a batch that is about to be proposed."""
+        """Register a batch that is about to be proposed."""
         runs = [(slot, len(run)) for slot, run in group]
         kept = commands if decodes_alike(commands) else None
         batch = Batch(runs, kept, size, now_ms + self._timeout_ms)
@@ -345,7 +342,7 @@ class Batches:
         return batch
 
     def _waiting_since(self, now_ms: int) -> int:
-        """Return when the time of what waits began."""
+        """Return when the timeout of the queued runs started."""
         if self._held_up_ms is not None:
             now_ms, self._held_up_ms = self._held_up_ms, None
         return now_ms
@@ -353,16 +350,16 @@ class Batches:
     def take_rehearsed(
         self, now_ms: int, rehearsal: Rehearsal, encode: Encode, clock_ms: Callable[[], int]
     ) -> tuple[bytes, Batch]:
-        """Make one entry of what waits, as far as it has room.
+        """Dry-run the queued scripts, and build one entry from as many runs as fit.
 
         Args:
             now_ms: Monotonic time.
-            rehearsal: Runs the scripts, and all that is in front of them.
-            encode: Makes the payload, with the times and the seed of the rehearsal.
-            clock_ms: A clock, for how long that may take.
+            rehearsal: Executes the scripts and all commands before them.
+            encode: Encodes the payload with the dry run's times and seed.
+            clock_ms: Clock that limits how long the dry run takes.
 
         Returns:
-            The payload, and its batch. What is left waits on.
+            The payload and its batch. The remaining runs stay queued.
         """
         now_ms = self._waiting_since(now_ms)
         ends_ms = clock_ms() + SCRIPTS_MS
@@ -379,7 +376,8 @@ class Batches:
             slot, commands = waiting.popleft()
             left -= 1
             first = len(entry)
-            # The node of the client looks for the answers in the log if this one dies.
+            # If this leader fails, the node that forwarded the run looks for the results in the
+            # log.
             is_marked = commands[0][0] == _MARK
             rehearsal.answer_to(asker_of(slot), slot.reply_bytes if type(slot) is _PartedRun else 0)
             for position, command in enumerate(commands):
@@ -401,7 +399,7 @@ class Batches:
             if len(entry) > first:
                 group.append((slot, entry[first:]))
         self.has_scripts = _count_to_last_script(waiting) > 0
-        # No script sees what is behind the last one, so that needs no rehearsal.
+        # No script sees the commands after the last script, so they need no dry run.
         while waiting and not self.has_scripts:
             commands = waiting[0][1]
             size += sum(map(_encoded_bytes_max, commands))
@@ -417,7 +415,7 @@ class Batches:
         return payload, batch
 
     def resolve(self, batch: Batch, results: Sequence[object]) -> None:
-        """Answer the runs of an applied batch."""
+        """Deliver the results of an applied batch."""
         self._end(batch)
         if not self._close(batch):
             return
@@ -427,8 +425,8 @@ class Batches:
                 results[place] = answer
         position = 0
         for slot, count in batch.runs:
-            # Why contain: an answer that cannot be delivered says nothing about
-            # the entry, which is applied on every node alike.
+            # A failed delivery must not affect the entry, which is applied identically on every
+            # node.
             try:
                 deliver(slot, results[position : position + count])
             except Exception as error:
@@ -438,19 +436,19 @@ class Batches:
             self._stopwatch.end(batch.begun_s, len(batch.runs))
 
     def take_errors(self) -> list[str]:
-        """Return what went wrong in delivering answers since the last call."""
+        """Return the errors raised while delivering results since the last call."""
         errors = self._errors
         if errors:
             self._errors = []
         return errors
 
     def fail(self, batch: Batch, failure: Failure) -> None:
-        """Answer the runs of a batch that will have no result here."""
+        """Fail the runs of a batch that will not be applied as this node's proposal."""
         self._end(batch)
         self._answer(batch, failure)
 
     def fail_new(self, failure: Failure) -> None:
-        """Answer the runs that were not proposed."""
+        """Fail the runs that have not been proposed."""
         self._held_up_ms = None
         self.has_scripts = False
         runs, self._runs = self._runs, []
@@ -459,13 +457,13 @@ class Batches:
         self._large.fail_all(failure)
 
     def expire(self, now_ms: int) -> None:
-        """Answer batches whose time is over; they may still be applied."""
+        """Time out overdue batches. They may still be applied."""
         while self._pending and self._pending[0].deadline_ms <= now_ms:
             self._answer(self._pending[0], TIMEOUT)
         self._large.expire(now_ms)
 
     def postpone(self, stalled_ms: int) -> None:
-        """Extend all deadlines by a time in which this node could not have answered."""
+        """Extend all deadlines by the length of a stall."""
         for batch in self._pending:
             batch.deadline_ms += stalled_ms
         for large in self._large.waiting:
@@ -474,7 +472,7 @@ class Batches:
             self._held_up_ms += stalled_ms
 
     def next_deadline_ms(self) -> int | None:
-        """Return when `expire` has something to do."""
+        """Return the next deadline for `expire`."""
         first = self._pending[0].deadline_ms if self._pending else None
         if not self._large.waiting:
             return first
@@ -487,8 +485,7 @@ class Batches:
                 slot.fail(failure)
 
     def _end(self, batch: Batch) -> None:
-        # Why not when it is answered: what timed out is in the log all the same,
-        # and the limit is on the log.
+        # Not released at a timeout: the batch is still in the log, and the limit is on the log.
         if not batch.ended:
             batch.ended = True
             self.uncommitted_bytes -= batch.size
@@ -503,7 +500,7 @@ class Batches:
 
 
 def _split(slot: Slot, reply_bytes: int) -> _PartedRun:
-    """Return the slot for both parts of a run with scripts; a pipeline may have a thousand."""
+    """Return one completion for both parts of a run with scripts, which may be split often."""
     if type(slot) is _PartedRun:
         slot.split_last()
     else:
@@ -513,12 +510,12 @@ def _split(slot: Slot, reply_bytes: int) -> _PartedRun:
 
 
 def _encoded_bytes_max(command: Command) -> int:
-    """Return the most that a command takes of an entry: each word has a header."""
+    """Return an upper bound on a command's encoded size; each argument has a header."""
     return bytes_of(command) + _HEADER_BYTES_MAX * len(command)
 
 
 def _count_to_last_script(runs: Sequence[Run]) -> int:
-    """Return how many runs there are up to the last one that holds a script."""
+    """Return the number of runs up to and including the last one with a script."""
     for behind, (_, commands) in enumerate(reversed(runs)):
         if any(map(has_script, commands)):
             return len(runs) - behind
@@ -526,7 +523,7 @@ def _count_to_last_script(runs: Sequence[Run]) -> int:
 
 
 def _parts(group: list[Run], count: int) -> list[list[Run]]:
-    """Split between runs, into about so many parts, or a single run between its commands."""
+    """Split a group into about `count` parts, or a single run into two halves."""
     if len(group) > 1:
         size = -(-len(group) // max(2, count))
         return [group[first : first + size] for first in range(0, len(group), size)]

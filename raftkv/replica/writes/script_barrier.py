@@ -1,10 +1,8 @@
-"""When the scripts of clients run: at a stop, at which the store has applied the whole log.
+"""The script barrier: scripts run on the leader only when its store has applied the whole log.
 
-A stop costs the others the wait for what is on its way. So all scripts that have come by then
-run one after the other and make one entry together with everybody else's writes.
-`kv.lua.dry_run` says why the entry can hold what the scripts did.
-
-Owner: replica.replica. Tests: tests/unit/replica/writes/test_script_barrier.py, tests/sim.
+The barrier makes other writes wait for the entries in flight. So all scripts that have arrived by
+then run back to back, and share one entry with the other clients' writes. `kv.lua.dry_run` explains
+why the entry can contain the scripts' effects.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from raftkv.seams import Clock
 
 
 class ScriptStops:
-    """Runs the scripts that wait, whenever the log allows it."""
+    """Runs the queued scripts whenever the store has caught up with the log."""
 
     def __init__(
         self,
@@ -32,15 +30,15 @@ class ScriptStops:
         clock: Clock,
         random: RandomSource,
     ) -> None:
-        """Start without Lua.
+        """Set up scripting; Lua is not loaded yet.
 
         Args:
-            config: How long a script may take. Members before level 4 do not wait for a busy
-                leader, so there it gets half of the time after which they may give it up.
-            core: Of this node.
-            batches: Where the scripts wait.
-            clock: Of this node.
-            random: For seeds.
+            config: Provides the script timeout. Below cluster version 4, members do not wait for a
+                busy leader, so a script gets half of the shortest election timeout.
+            core: This node's Raft core.
+            batches: The queue that holds the scripts.
+            clock: This node's clock.
+            random: Source of batch seeds.
         """
         timing = config.timing
         old_limit_ms = timing.election_timeout_ms[0] // 2
@@ -52,22 +50,22 @@ class ScriptStops:
         self._random = random
 
     def serve(self, store: KvStore) -> None:
-        """Let a store answer scripts that only read."""
+        """Enable read-only scripts on a store."""
         store.run_scripts_with(self._scripting)
 
     def may_run(self, store: KvStore) -> bool:
-        """Whether the store has applied all that any later entry will find applied."""
+        """Whether the store has applied every entry that will precede the next one."""
         core = self._core
         return core.has_own_noop and core.log.last_index == store.applied_index
 
     def propose(self, now_ms: int, store: KvStore, times: tuple[int, int], level: int) -> Proposal:
-        """Run scripts and return the entry that holds what they did.
+        """Run the queued scripts, and return the entry that contains their effects.
 
         Args:
             now_ms: Monotonic time.
-            store: Of this node; as before afterwards.
+            store: This node's store; unchanged on return.
             times: Log time and lease time of the entry.
-            level: At which it is written.
+            level: Cluster version in which to write the entry.
         """
         stamp = (*times, self._random.getrandbits(63))
         version = cluster_version.batch_version(level)
