@@ -1,4 +1,4 @@
-"""Every proposal is answered exactly once, and says rightly whether it may have happened."""
+"""Every proposal gets exactly one outcome, which says correctly whether it may have executed."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NOOP = bytes((KIND_NOOP,))
 
 
 def answers(cluster: Cluster, name: str) -> list[tuple[object, str]]:
-    """Every token that left this node, with what was said of it."""
+    """Return every token that this node handed out, with its outcome."""
     node = cluster[name]
     done = [(entry.token, "applied") for entry in node.committed if entry.token is not None]
     failed = [
@@ -53,7 +53,7 @@ def test_a_full_disk_refuses_definitely_and_only_while_it_is_full() -> None:
 
 
 def lose_office(cluster: Cluster) -> None:
-    """Let A, which leads, be cut off for too long."""
+    """Isolate the leader A until it steps down."""
     cluster.isolate("A")
     cluster.advance(SETTINGS.election_timeout_max_ms + 1)
     cluster.step("A")
@@ -102,7 +102,7 @@ def test_what_the_next_leader_does_not_have_is_discarded_as_soon_as_it_commits_a
     cluster.connect("A", "B")
     cluster.connect("A", "C")
     cluster.beat(n=2)
-    # Its log has one entry of the new term, and none in the place of the second and third.
+    # Its log has one entry of the new term, and none at the indexes of the second and third.
     assert cluster["B"].applied() == []
     assert answers(cluster, "A") == [(n, "definite: entry discarded") for n in range(3)]
 
@@ -124,7 +124,7 @@ def test_what_another_terms_entry_replaced_is_discarded_definitely() -> None:
     cluster.isolate("A")
     cluster.propose("A", b"x", "token")
     cluster.connect("A", "B")
-    # In one step: the newer leader's entries take the place, and are committed.
+    # In one step, the new leader's entries replace them and are committed.
     append = Append(2, 1, 4, 2, 1, False, [(2, NOOP), (2, b"\0other")])
     cluster.inject("B", "A", append)
     assert answers(cluster, "A") == [("token", "definite: entry discarded")]
@@ -147,7 +147,7 @@ def test_committed_and_not_yet_handed_out_survives_losing_office() -> None:
 
 
 def test_a_snapshot_over_pending_proposals_answers_them_as_unknown() -> None:
-    """They may be inside it: it would be wrong to call them discarded."""
+    """The snapshot may contain them, so they must not be reported as discarded."""
     settings = type(SETTINGS)(apply_bytes_max=0)
     cluster = Cluster.led_by_first(settings=settings)
     for number in range(4):
@@ -192,7 +192,7 @@ def test_one_step_hands_out_one_entry_and_more_up_to_a_number_of_bytes(
 
 
 def handed_out(*, slowly: bool, count: int = 300) -> int:
-    """Let a node of one commit so many short entries at once; return how many it hands out."""
+    """Commit short entries at once on a single node; return how many one step hands out."""
     cluster = Cluster("A")
     cluster.step("A")
     cluster.elect("A")

@@ -1,7 +1,7 @@
-"""Every finding still bites PySyncObj as it is installed.
+"""Every finding still reproduces on the unmodified PySyncObj.
 
-The other half of each, that the same does no harm here, is in the tests that `HALVES`
-names. The library is pinned exactly, so that only the long run tries it again.
+`HALVES` names the matching tests that show that the engine is not affected. The library's version
+is pinned, so these run only with the long tests.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from tests.support.repo import ROOT
 _ENGINE = "tests/unit/engine"
 _TRANSPORT = "tests/unit/transport"
 
-# Of each finding of docs/internals/engine.md: tests here that it bites the library, and
-# tests that it does no harm to the engine.
+# For each finding in docs/internals/engine.md: the tests here that reproduce it in the library, and
+# the tests that show that the engine is not affected.
 HALVES: dict[str, tuple[list[str], list[str]]] = {
     "A": (
         ["test_a_an_acknowledgement_of_another_term_counts"],
@@ -169,7 +169,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
 
 
 def play(scenario: str) -> dict[str, Any]:
-    """Play a scenario in a process where the library is what it was."""
+    """Run a scenario in a process where the library is not patched."""
     done = subprocess.run(
         [sys.executable, "-m", "tests.support.engine.bare_library", scenario],
         cwd=ROOT, capture_output=True, text=True, check=False, timeout=120,

@@ -11,7 +11,7 @@ from raftkv.types import Index, NodeId
 from tests.support.engine.harness import SETTINGS, Cluster
 
 SHORTEST_MS = SETTINGS.election_timeout_min_ms
-# The dice of the harness always choose this one.
+# The harness's random source always picks this timeout.
 LONGEST_MS = SETTINGS.election_timeout_max_ms
 
 

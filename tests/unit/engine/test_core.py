@@ -1,4 +1,4 @@
-"""From a recovered log to a running core, and what a step is made of."""
+"""Starting the core from a recovered log, and the determinism of a step."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TEN = [(NOOP, 1)] + [(b"\0%d" % number, 1) for number in range(9)]
         ((4, 1), (2, 1), False, 5, 14),
         ((0, 0), (11, 1), True, 12, 11),
         ((0, 0), (50, 9), True, 51, 50),
-        # It contradicts the log: what is behind can never be committed.
+        # The snapshot conflicts with the log, so the entries after it can never be committed.
         ((0, 0), (6, 2), True, 7, 6),
     ],
 )

@@ -1,4 +1,4 @@
-"""Who may lead, who may not, and when a leader leaves office."""
+"""Elections: pre-vote, stickiness, vote counting, and when a leader steps down."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def vote_request(**changes: object) -> VoteRequest:
 
 
 def candidate(names: str = "ABCDE") -> Cluster:
-    """B campaigns in term 2; nobody has answered."""
+    """B is a candidate in term 2, with no replies yet."""
     cluster = Cluster.led_by_first(names)
     cluster.isolate("A")
     cluster.settle()
@@ -196,7 +196,7 @@ def test_two_leaders_of_one_term_stop_the_node() -> None:
         cluster.inject("B", "A", Heartbeat(term=1, round=1))
 
 
-# ------------------------------------------------------------------- leaving office
+# -------------------------------------------------------------------- stepping down
 
 
 def test_a_leader_that_hears_no_quorum_steps_down_by_itself() -> None:

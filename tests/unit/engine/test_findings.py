@@ -1,9 +1,8 @@
-"""One scenario for each finding of docs/internals/engine.md, and what it does unmended.
+"""One scenario for each finding in docs/internals/engine.md, with and without its fix.
 
-Most scenarios are played twice: on the engine as it is, and on one whose mend was
-taken out again, where it has to go wrong. So a scenario cannot quietly stop
-exercising what it was written for. All are played a third time on the library as it
-is installed, in `test_bare_library`, which names both halves of each.
+Most scenarios run twice: on the real engine, and on one with the fix removed, where they must fail.
+So a scenario cannot silently stop exercising its fix. `test_bare_library` runs all of them a third
+time on the unmodified library.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ NOOP = bytes((KIND_NOOP,))
 
 
 def core_of(engine: type[SnapshotMends]) -> type[RaftCore]:
-    """A core class on another engine."""
+    """Return a `RaftCore` subclass that uses another engine class."""
     return type("UnmendedCore", (RaftCore,), {"engine_class": engine})
 
 
@@ -149,7 +148,7 @@ def test_b_an_entry_that_contradicts_a_committed_one_stops_the_node() -> None:
 
 
 def test_n1_a_divergent_tail_is_not_applied_while_a_snapshot_is_due() -> None:
-    """A leads a tail that nobody has; the log of the next leader begins behind it."""
+    """A has a tail that no other node has, and the next leader's log starts after it."""
     cluster = Cluster.led_by_first("ABC")
     cluster.isolate("A")
     for number in range(3):
@@ -249,7 +248,7 @@ def test_n4_a_follower_with_a_divergent_tail_and_batches_behind_catches_up() -> 
     assert cluster["A"].log == cluster["B"].log
 
 
-# ----------------------------- K: configurations count from the log on
+# ------------------------- K: configurations take effect when appended
 
 
 class ForgetsConfigurations(RaftCore):
@@ -281,7 +280,7 @@ def test_k_unmended_it_uses_an_old_quorum() -> None:
 
 
 class AppliesBeforeAdvancing(SnapshotMends):
-    """The order of the library: apply, then count; the store here fails once."""
+    """Uses the library's order: apply, then advance the index. The store fails once."""
 
     failed = False
 
@@ -434,7 +433,7 @@ def test_sn_a_snapshot_is_acknowledged_with_its_own_index() -> None:
     assert cluster["B"].core.log.last_index == 10
 
 
-# ----------------------------- the world in the library's modules
+# ----------------------------- the library's clock and randomness
 
 
 def test_the_library_sees_our_clock_and_our_dice_only() -> None:

@@ -1,4 +1,4 @@
-"""Leadership handed over on purpose: to whom, when, and what it must never cost."""
+"""Leadership transfer: the choice of target, its timing, and that no proposal is lost."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.engine.harness import SETTINGS, Cluster
 
 
 def hand_over(cluster: Cluster, target: str | None, *, settles: bool = True) -> str:
-    """Let A begin a transfer, and with `settles` carry it out."""
+    """Start a transfer on A, and with `settles` run it to its end."""
     core = cluster["A"].core
     name = None if target is None else NodeId(target)
     assert core.transfer_refusal(name) == ""
@@ -36,7 +36,7 @@ def test_the_target_leads_at_once_and_loses_nothing() -> None:
 def test_without_a_name_it_goes_to_who_holds_the_most() -> None:
     cluster = Cluster.led_by_first()
     cluster.propose("A", b"one")
-    # Nothing reaches B but heartbeats that it does not answer.
+    # Only heartbeats reach B, and it does not reply to them.
     cluster.settle({("A", "B"), ("B", "A")})
     assert hand_over(cluster, None, settles=False) == "C"
 

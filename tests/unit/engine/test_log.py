@@ -28,7 +28,7 @@ def log(entries: int = 0, *, base: int = 0, term: int = 1) -> RaftLog:
 
 
 def write(one: RaftLog, *indexes: int, term: int = 1) -> int:
-    """Append in one write of its own; return its sequence."""
+    """Append in a separate write, and return its sequence number."""
     for index in indexes:
         one.add(b"\0x", index, term)
     one.take_records()
@@ -67,7 +67,7 @@ def test_an_acknowledgement_waits_for_entry_hard_state_and_truncation() -> None:
     assert one.acknowledgement_depends(4) == 7
     one.deleteEntriesFrom(4)
     one.take_records()
-    # Also an entry before the truncation: the tail must not come back after a crash.
+    # Even an entry before the truncation waits for it: the tail must not return after a crash.
     assert one.acknowledgement_depends(2) == 8
     one.setCurrentTerm(2, "B")
     one.take_records()
@@ -220,7 +220,7 @@ def test_what_a_snapshot_leaves_is_counted_in_bytes_across_memory_and_disk() -> 
     assert one.first_within(Index(20), 60_000) == 18
     assert one.first_within(Index(20), 59_999) == 19
     assert one.first_within(Index(20), 0) == 21
-    # Each of these is larger than the distance of two sums.
+    # Each of these is larger than the interval between two size samples.
     assert one.first_within(Index(20), 140_000) == 14
     assert one.first_within(Index(10), 60_000) == 8
     assert one.first_within(Index(20), 1 << 30) == 1
@@ -255,7 +255,7 @@ def test_against_a_list_in_which_each_entry_knows_its_write(actions: list[tuple[
         elif verb == "term":
             term += number
         elif verb == "truncate" and applied - base < number <= len(model):
-            # As the engine does it: what is applied is never truncated.
+            # Like the engine, never truncate applied entries.
             one.deleteEntriesFrom(base + number - one[0][1])
             del model[number - 1 :]
         elif verb == "sync":

@@ -1,4 +1,4 @@
-"""Terms and sizes of entries that are on the disk only, against a plain list."""
+"""Terms and sizes of evicted entries, compared with a plain list."""
 
 from __future__ import annotations
 

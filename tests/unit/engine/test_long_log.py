@@ -1,7 +1,6 @@
-"""A log longer than the memory: what leaves it, and how a late follower gets it.
+"""Logs that exceed the memory budget: eviction, and catching up a follower from disk.
 
-The budget here is nothing at all, so an entry leaves the memory as soon as it
-is durable and applied.
+The budget here is zero, so an entry is evicted as soon as it is durable and applied.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ def write(cluster: Cluster, count: int, *, first: int = 0, size: int = 3) -> lis
 
 
 def behind(count: int = 10, settings: EngineSettings = FORGETFUL, size: int = 3) -> Cluster:
-    """C was away while entries were committed that A has no longer in memory."""
+    """C was down while entries were committed that A has since evicted."""
     cluster = led(settings)
     cluster.isolate("C")
     write(cluster, count, size=size)
@@ -102,7 +101,7 @@ def test_nothing_leaves_before_it_is_handed_out() -> None:
         cluster.propose("A", bytes(90))
     cluster.settle()
     cluster.sync("B")
-    # The newest acknowledgement alone, so that it commits all of them in one step.
+    # Deliver only the newest acknowledgement, so that one step commits all of them.
     while len(cluster.queues["B", "A"]) > 1:
         cluster.queues["B", "A"].popleft()
     cluster.deliver("B", "A")
@@ -277,7 +276,7 @@ def test_a_read_that_contradicts_what_is_known_stops_the_node() -> None:
 
 
 def test_a_divergent_tail_is_found_though_the_terms_are_on_the_disk() -> None:
-    """The previous index of the first append that fits is an evicted one."""
+    """The first matching append has an evicted entry as its previous index."""
     cluster = led()
     cluster.isolate("A")
     for _ in range(5):
@@ -328,7 +327,7 @@ def test_the_new_leader_of_an_evicted_log_goes_on_behind_it() -> None:
 
 @pytest.mark.parametrize("lost", [1, 4])
 def test_a_follower_that_forgot_what_it_acknowledged_is_sent_it_again(lost: int) -> None:
-    """A power cut takes what a weaker sync had not made durable; the leader stays the same."""
+    """A power failure loses writes under a weaker sync mode; the leader does not change."""
     cluster = led()
     write(cluster, 6)
     follower, leader = cluster["C"], cluster["A"]

@@ -1,4 +1,4 @@
-"""Who counts: founding, lost disks, disks let in, and configurations that roll back."""
+"""Quorum membership: bootstrap, lost disks, admission, and configuration rollback."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def disk_of(cluster: Cluster, of: str, seen_by: str) -> str:
     return member.disk_id
 
 
-# -------------------------------------------------------------------- founding
+# ------------------------------------------------------------------- bootstrap
 
 
 def test_the_first_election_waits_for_every_member() -> None:
@@ -130,7 +130,7 @@ def test_a_wiped_node_is_not_let_in_where_the_others_are_no_quorum() -> None:
     cluster.settle()
     cluster.beat(only="AB", n=4)
     assert not cluster["B"].core.admitted
-    # C comes back: then there are two without B.
+    # C returns, so there is a quorum without B.
     cluster.connect("A", "C")
     cluster.beat(n=4)
     assert cluster["B"].core.admitted
@@ -150,7 +150,7 @@ def test_waiting_for_the_others_does_not_flood_the_links() -> None:
 
 
 class CountsAtOnce(SnapshotMends):
-    """Undoes the mend: a disk counts as soon as a configuration in the log names it."""
+    """Removes the fix: a disk counts as soon as a configuration in the log names it."""
 
     def counts(self, node_id: NodeId, state: PeerState) -> bool:
         return self.is_named(node_id, state)
@@ -161,11 +161,11 @@ class CountsAtOnceCore(RaftCore):
 
 
 def acknowledged_and_overwritten(core_class: type[RaftCore]) -> tuple[bool, bool]:
-    """A lost disk's vote lives on in a candidate's hand while its successor is let in.
+    """A candidate still holds a lost disk's vote while the replacement disk is admitted.
 
-    C has B's vote in term 2. B's disk is wiped. A, still leading term 1 with D
-    and E, lets the new disk in; E and the new disk take what A writes, D does
-    not. Then C's request reaches D, and C leads with votes of B, C and D.
+    C has B's vote in term 2, and B's disk is wiped. A, still the leader of term 1 with D and E,
+    admits the new disk. E and the new disk receive A's write, and D does not. Then C's request
+    reaches D, and C wins with the votes of B, C and D.
 
     Returns:
         Whether A acknowledged a write, and whether C leads without it.
@@ -220,7 +220,7 @@ def test_a_new_leader_counts_a_disk_that_shows_by_its_vote_that_it_is_admitted()
     cluster.restart("B", wipe=True)
     cluster.connect("B", "A")
     cluster.connect("B", "C")
-    # C holds the configuration but does not hear that it is committed; B does.
+    # C has the configuration but, unlike B, does not learn that it is committed.
     hold: set[tuple[str, str]] = set()
     while not cluster["B"].core.admitted:
         for pair in sorted(cluster.queues):
@@ -261,7 +261,7 @@ def test_an_old_disk_that_is_attached_again_does_not_count() -> None:
         cluster.settle()
     assert not cluster["C"].core.is_leader
     assert not cluster["B"].core.is_leader
-    # With a leader it learns that another disk has taken its place, and is not let in.
+    # From the leader it learns that another disk has replaced it, and it is not admitted.
     cluster.connect("A", "C")
     cluster.connect("A", "B")
     cluster.settle()
@@ -272,7 +272,7 @@ def test_an_old_disk_that_is_attached_again_does_not_count() -> None:
 
 
 def test_a_node_that_missed_a_new_disk_votes_for_a_candidate_that_is_ahead() -> None:
-    """B alone has the newest entry and needs E, which knows B by the disk that was lost."""
+    """Only B has the newest entry, and it needs the vote of E, which knows only B's old disk."""
     cluster = Cluster.led_by_first("ABCDE")
     cluster.isolate("E")
     cluster.restart("B", wipe=True)
@@ -299,7 +299,7 @@ def test_a_node_that_missed_a_new_disk_votes_for_a_candidate_that_is_ahead() -> 
     assert disk_of(cluster, "B", "E") == "disk-B2"
 
 
-# -------------------------------------------------------- configuration in force
+# ----------------------------------------------------- the current configuration
 
 
 def test_a_configuration_counts_from_the_log_on_and_also_after_a_restart() -> None:

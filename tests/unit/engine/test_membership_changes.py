@@ -1,4 +1,4 @@
-"""Changes of the membership at run time: one at a time, learners first (finding N3)."""
+"""Membership changes at run time: one at a time, learners first (finding N3)."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def change(kind: str, name: str) -> MembershipChange:
 
 
 def ask(cluster: Cluster, name: str, *changes: tuple[str, str]) -> list[str]:
-    """Let one node propose changes in one step; return the refusals."""
+    """Propose changes on one node in one step; return the reasons for rejections."""
     node = cluster[name]
     requests = [ChangeRequest(change(*one), one) for one in changes]
     waiting, node.inbox = node.inbox, []
@@ -63,7 +63,7 @@ def ask(cluster: Cluster, name: str, *changes: tuple[str, str]) -> list[str]:
 
 
 def with_spare(names: str = "ABC", spare: str = "D") -> Cluster:
-    """A cluster led by A, and one more node whose config file lists everybody."""
+    """A cluster led by A, and a spare node whose config file lists all nodes."""
     cluster = Cluster.led_by_first(names)
     cluster.nodes[spare] = Node(
         spare,
@@ -77,7 +77,7 @@ def with_spare(names: str = "ABC", spare: str = "D") -> Cluster:
 
 
 def added(names: str = "ABC", spare: str = "D") -> Cluster:
-    """The same, with the spare one added, linked and caught up."""
+    """Like `with_spare`, with the spare node added, linked and caught up."""
     cluster = with_spare(names, spare)
     assert ask(cluster, "A", ("add", spare)) == []
     cluster.settle()
@@ -129,7 +129,7 @@ class TestAdding:
         assert cluster.inject("B", "D", request).messages == []
 
     def test_a_learner_votes_for_who_may_know_that_it_is_a_voter(self) -> None:
-        """Else one crash in the middle of a promotion leaves four nodes without a leader."""
+        """Otherwise one crash during a promotion leaves four nodes without a leader."""
         cluster = added()
         cluster["A"].auto_sync = False
         assert ask(cluster, "A", ("promote", "D")) == []
@@ -252,7 +252,7 @@ class TestOneAtATime:
         assert ask(cluster, "A", ("add", "D")) == ["leadership is being handed over to B"]
 
     def test_after_a_restart_with_an_uncommitted_one_in_the_log(self) -> None:
-        """The bare library takes another one then, and two majorities need not meet."""
+        """The unmodified library accepts a second change here, so majorities may not overlap."""
         command = bytes((KIND_CONFIGURATION,)) + encode_configuration(named("ABCD"))
         log = recovered([(b"\x01", 1), (command, 1)], term=1, hint=1)
         node = core("A", "ABC", log=log, configuration=named("ABC"))
@@ -309,7 +309,7 @@ class TestRollback:
         cluster = Cluster.led_by_first("ABC")
         cluster.isolate("A")
         cluster.settle()
-        # Refused for lack of a quorum, hence written by hand.
+        # The engine would reject this for lack of a quorum, so append it directly.
         engine = cluster["A"].engine
         engine._append_configuration(changed(engine.configurations.in_force, change("add", "D")))
         assert cluster["A"].core.configuration.member("D") is not None
@@ -418,7 +418,7 @@ class TestRemoving:
         cluster.isolate("A")
         assert cluster["A"].core.configuration.quorum == 3
         cluster.expire("B")
-        for _ in range(2):  # of two rounds of votes
+        for _ in range(2):  # two rounds of votes
             cluster.deliver("B", "C")
             cluster.deliver("C", "B")
         assert cluster["B"].core.is_leader
@@ -428,13 +428,13 @@ class TestRemoving:
         for one, other in ("AC", "AD", "CD"):
             cluster.connect(one, other)
         cluster.beat(n=60, only="ACD")
-        # Of B nothing is heard any more.
+        # B stays unreachable.
         assert [name for name in cluster.leaders() if name != "B"] in (["A"], ["C"])
         assert cluster["D"].core.role is Role.LEARNER
         assert cluster["A"].core.configuration.member("D").voter is False
 
     def test_a_member_that_was_not_added_yet_is_not_removed(self) -> None:
-        """It reads a history in which it does not occur."""
+        """It replays configurations that do not include it."""
         cluster = with_spare()
         ask(cluster, "A", ("add", "D"))
         cluster.settle()
@@ -487,7 +487,7 @@ class TestStrangers:
 
 
 def test_majorities_before_and_after_any_change_meet() -> None:
-    """Every change, from every configuration of up to five members: no disjoint majorities."""
+    """No change to any configuration of up to five members allows disjoint majorities."""
     names = "ABCDE"
     checked = 0
     for size in range(1, 6):

@@ -1,4 +1,4 @@
-"""Messages survive the wire, and nothing else does."""
+"""Valid messages survive encoding and decoding; anything else is rejected."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A bomb on every path by which PySyncObj, or our decoders, could reach an unpickler.
+"""No path through PySyncObj or our decoders reaches an unpickler.
 
-The bomb is a pickle that calls `os.mkdir` with the name of a mark when it is loaded. An audit
-hook also records every class that any unpickler of the process looks up.
+Each path is given a "bomb": a pickle that creates a marker directory when it is loaded. An audit
+hook also records every class that any unpickler in the process looks up.
 """
 
 from __future__ import annotations
@@ -46,15 +46,15 @@ def _hook(event: str, arguments: tuple[Any, ...]) -> None:
 
 class _Observer:
     def event(self, name: str, /, **fields: object) -> None:
-        """Nobody listens."""
+        """Discard the event."""
 
 
 @pytest.fixture
 def mark(tmp_path: Path) -> Path:
-    """Where the bomb leaves its mark; fails if an unpickler ran meanwhile."""
+    """The path of the bomb's marker. Fails the test if an unpickler ran."""
     global _HOOKED
     if not _HOOKED:
-        # An audit hook cannot be taken away again; this one only takes notes.
+        # An audit hook cannot be removed; this one only records.
         sys.addaudithook(_hook)
         _HOOKED = True
     return tmp_path / "mark"
@@ -73,7 +73,7 @@ def bomb(mark: Path) -> bytes:
 
 
 def fire(action: Callable[[], object], *allowed: type[BaseException]) -> None:
-    """Run something that has to refuse."""
+    """Run an action that must reject its input."""
     _LOOKED_UP.clear()
     with contextlib.suppress(*allowed):
         action()
@@ -211,7 +211,7 @@ def test_an_unchanged_method_of_the_library_cannot_unpickle(path: str, mark: Pat
 def test_with_the_librarys_pickle_put_back_the_same_paths_go_off(
     mark: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The second half: these are real paths, and it is the replacement that closes them."""
+    """The paths are real: only the replacement of `pickle` closes them."""
     monkeypatch.setattr(sys.modules["pysyncobj.syncobj"], "pickle", pickle)
     _LOOKED_UP.clear()
     engine = core()._engine
@@ -233,7 +233,7 @@ def test_the_engine_opens_no_socket_of_the_library() -> None:
     assert type(engine._SyncObj__transport).__name__ == "_InertTransport"
     with pytest.raises(SafetyViolationError, match="socket"):
         engine._poller.subscribe(1, None, 0)
-    # Commands of its utility come in through that transport only.
+    # The library's utility commands arrive only through that transport.
     with pytest.raises(SafetyViolationError, match="no place here"):
         engine._SyncObj__transport.send(engine.peers["B"].node, {"type": "status"})
 

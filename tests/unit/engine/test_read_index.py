@@ -1,4 +1,4 @@
-"""A read is served only when a quorum has confirmed, after it arrived, who leads."""
+"""A read is served only after a quorum confirms the leader in a round begun after the read."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_round_of_another_term_does_not_confirm_it() -> None:
 
 
 def test_what_was_refused_for_its_older_term_confirms_no_round() -> None:
-    """A leader that was restarted counts anew, and may lead the term of such an answer."""
+    """A restarted leader resets its round numbers, and may lead the term of such a reply."""
     cluster = Cluster.led_by_first("ABC")
     ticket = cluster.step("A", reads=True).read_ticket
     for round_ in (ticket, ticket + 1000):

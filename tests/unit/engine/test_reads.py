@@ -1,4 +1,4 @@
-"""What rounds prove: leases, the read index of followers, and how old a store is."""
+"""Leader leases, follower read indexes and staleness bounds."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_only_who_committed_an_entry_of_its_own_has_a_lease() -> None:
 
 
 def test_a_node_that_starts_votes_for_nobody_whatever_its_timeouts_are() -> None:
-    """What it promised before is forgotten; so it keeps what nobody promises more than."""
+    """It has forgotten its earlier promise, so it keeps the longest that any node can make."""
     brisk = EngineSettings(heartbeat_ms=10, election_timeout_min_ms=60, election_timeout_max_ms=120)
     cluster = Cluster("ABC", settings=brisk)
     engine = cluster["B"].engine
@@ -126,7 +126,7 @@ def test_a_node_that_starts_votes_for_nobody_whatever_its_timeouts_are() -> None
 
 
 def test_a_node_that_starts_does_not_stand_before_it_would_vote() -> None:
-    """Not even if it has heard a leader since, for less than it may have promised before."""
+    """Even if a leader's message since the start would allow an earlier election."""
     brisk = EngineSettings(heartbeat_ms=10, election_timeout_min_ms=60, election_timeout_max_ms=120)
     cluster = Cluster.led_by_first("ABC", settings=brisk)
     cluster.restart("B")
@@ -209,7 +209,7 @@ def test_a_follower_counts_its_age_from_a_round_before_the_confirmed_one() -> No
     core, index = cluster["B"].core, cluster["A"].core.commit_index
     staleness_ms = core.staleness_ms(cluster.now_ms, index)
     assert staleness_ms is not None
-    # Two rounds lie between: the one that proved it, and the one that told of it.
+    # Two rounds have passed: the one that proved it, and the one that reported it.
     assert staleness_ms >= SETTINGS.heartbeat_ms
     assert core.staleness_ms(cluster.now_ms + 700, index) == staleness_ms + 700
 
@@ -246,7 +246,7 @@ def test_a_proof_is_of_no_use_before_its_index_is_applied() -> None:
 
 
 def test_a_round_heard_again_later_is_no_newer() -> None:
-    """Proof: a copy of an old message would make an old store look new."""
+    """Otherwise a duplicate of an old message would make a stale store look fresh."""
     cluster = led()
     cluster.beat(n=3)
     engine = cluster["B"].engine

@@ -1,4 +1,4 @@
-"""What is counted, what an acknowledgement waits for, and how much is sent."""
+"""Replication: the commit rule, what acknowledgements wait for, and flow control."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ def test_an_entry_rewritten_at_an_index_under_sync_waits_for_its_own_write() -> 
     ready = cluster.inject("C", "B", append(60, term=2, entries=[(2, b"\0y")]))
     acknowledgement = ready.messages[-1]
     assert acknowledgement.depends == ready.sequence > under_sync
-    # The first sync ends; it says nothing about the entry that took the place.
+    # The first sync completes, which says nothing about the replacement entry.
     cluster.step("B", [Synced(under_sync)])
     assert cluster["B"].core.log.durable_index() == 2
 
@@ -303,7 +303,7 @@ def test_a_full_quorum_is_refused_definitely_and_no_write_is_left_unknown() -> N
     cluster = Cluster.led_by_first("ABC")
     for name in "BC":
         cluster.step(name, [DiskSpace(full=True)])
-    # Heartbeats go on, and say it before any entry was tried.
+    # Heartbeats continue, and their replies report the full disk before any entry is sent.
     cluster.beat(n=2)
     cluster.propose("A", b"x", "token")
     assert [(o.token, o.definite, o.reason) for o in cluster["A"].outcomes] == [
@@ -354,7 +354,7 @@ def test_junk_is_reported_and_skipped_alone() -> None:
     assert cluster["B"].core.log.last_index == 3
 
 
-# -------------------------------------------------------------- what it tells
+# --------------------------------------------------------------------- status
 
 
 def test_a_leader_tells_for_how_long_a_peer_has_been_silent() -> None:

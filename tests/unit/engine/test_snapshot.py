@@ -1,4 +1,4 @@
-"""What a durable snapshot does to the log: adopted when newer, never backwards."""
+"""A received snapshot is installed only if it is newer, and compacts the log."""
 
 from __future__ import annotations
 

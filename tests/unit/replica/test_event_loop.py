@@ -1,4 +1,4 @@
-"""One turn a pass of the loop, timers that are not late, and a thread that reports back."""
+"""One turn per pass of the loop, timers that are not late, and worker threads."""
 
 from __future__ import annotations
 
@@ -223,7 +223,7 @@ async def test_a_worker_holds_nothing_of_a_job_that_is_done() -> None:
     done = asyncio.Event()
     worker.submit(Outcome, lambda outcome: (outcomes.append(weakref.ref(outcome)), done.set()))
     await asyncio.wait_for(done.wait(), 5)
-    # One more turn of this loop lets go of the call that reported.
+    # One more pass of the loop releases the callback.
     await asyncio.sleep(0)
     deadline = time.monotonic() + 5
     while outcomes[0]() is not None and time.monotonic() < deadline:
@@ -268,7 +268,7 @@ class Syncs:
 
 def sync_worker(*, others_busy: Callable[[], bool] = lambda: False) -> SyncWorker:
     loop = asyncio.get_running_loop()
-    # Slow is what takes a second here: the machine may be busy with other work.
+    # The threshold is a whole second here, because the machine may be busy with other work.
     return SyncWorker(loop, "test-sync", others_busy=others_busy, fast_s=1.0, slow_s=1.0)
 
 

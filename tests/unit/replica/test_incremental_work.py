@@ -1,4 +1,4 @@
-"""Long work in slices: nobody waits for another one's, and everybody is answered."""
+"""Sliced reads take turns, and each gets its reply."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A start finds what was durable, refuses what is damaged, and forgets no promise."""
+"""Recovery finds all durable data, refuses damaged data, and keeps the term and vote."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_timing_that_the_check_of_a_config_allows_starts(
 ) -> None:
     first_ms = 3 * heartbeat_ms + later_ms
     last_ms = first_ms + heartbeat_ms + wider_ms
-    # Only allowed timings are drawn: Hypothesis fails a test that rejects many by chance.
+    # Draw only valid timings: Hypothesis fails a test that happens to reject many examples.
     assert is_allowed(heartbeat_ms, first_ms, last_ms)
     assert not is_allowed(heartbeat_ms, 3 * heartbeat_ms - 1, last_ms)
     assert not is_allowed(heartbeat_ms, first_ms, first_ms + heartbeat_ms - 1)
@@ -107,7 +107,7 @@ def test_what_was_applied_is_there_again_and_term_and_vote_with_it() -> None:
     recovered = start(node)
     assert recovered.core.log.hard_state == hard_state
     assert recovered.core.log.last_index == before.last_index
-    # And all behind it that does not come into memory, which is committed.
+    # Plus the committed entries after it that do not fit in memory.
     applied = max(before.snapshot_index, recovered.core.log.evicted_index)
     assert recovered.store.applied_index == applied <= recovered.core.commit_index
     assert recovered.core.configuration == before.configuration

@@ -1,4 +1,4 @@
-"""The timer ticks in commands, and nowhere else."""
+"""The stall timer ticks inside commands, and nowhere else."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_the_innermost_known_module_decides(stack: str, allowed: bool) -> None:
 
 
 class Announcer:
-    """Also the loop; every tick fails."""
+    """Also stands in for the event loop. Every tick raises."""
 
     def __init__(self) -> None:
         self.ticks = 0

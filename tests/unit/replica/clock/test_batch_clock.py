@@ -1,4 +1,4 @@
-"""Time moves in the log when a deadline needs it, and not oftener."""
+"""Time advances in the log when a deadline needs it, and no more often."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class FakeStore:
 
 
 class FakeCore:
-    """A leader, and what it has heard of log time and wall clocks."""
+    """A leader with given log time estimates and wall clocks."""
 
     term = Term(1)
     quorum_log_time_ms = 0

@@ -1,4 +1,4 @@
-"""Log time goes on without ever stepping; lease time counts time led."""
+"""Log time advances without jumps; lease time counts only time under a leader."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node knows the log time without a leader, and through a restart."""
+"""A node keeps estimating log time without a leader, and across a restart."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HOUR_MS = 3_600_000
 
 
 class AtOnce:
-    """A worker that needs no time."""
+    """A worker that runs jobs immediately."""
 
     def submit(self, job, done):
         done(job())

@@ -1,4 +1,4 @@
-"""A node whose config file and whose cluster give it different addresses."""
+"""A node whose addresses differ between its config file and the cluster's membership."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Admission is remembered only when what it was founded on is durable."""
+"""An admission is saved only once the log that it is based on is durable."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class FakeWal:
 
 class Observer:
     def event(self, name: str, /, **fields: object) -> None:
-        """Nobody listens."""
+        """Discard the event."""
 
 
 def member(disk_id: str) -> Member:
@@ -68,7 +68,7 @@ def test_another_cluster_is_refused() -> None:
 
 
 def test_a_node_that_is_let_in_remembers_it_after_the_log_that_says_so() -> None:
-    """Else a power cut leaves a disk that counts itself and has forgotten the term."""
+    """Otherwise a power failure leaves an admitted disk that has forgotten its term."""
     cluster = Cluster(3)
     cluster.start()
     cluster.run_until(cluster.converged)
@@ -78,7 +78,7 @@ def test_a_node_that_is_let_in_remembers_it_after_the_log_that_says_so() -> None
     cluster.run(2000)
     node.slow_disk = 2000.0
     node.start()
-    # On the thread: on the loop it would be over at once.
+    # Sync on the thread: on the loop it would finish immediately.
     node.syncer.share_on_loop = 0.0
     cluster.run_until(lambda: node.replica.status().admitted)
     identity = load_identity(node.disk, node_id="n2")

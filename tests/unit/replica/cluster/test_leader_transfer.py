@@ -1,4 +1,4 @@
-"""Whoever asks for a transfer of leadership is told what came of it, exactly once."""
+"""A leadership transfer request gets its outcome exactly once."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_a_target_that_does_not_take_over_is_a_definite_failure() -> None:
 def test_a_leader_that_is_gone_without_a_successor_is_an_indefinite_failure() -> None:
     cluster = Cluster.led_by_first()
     handover, slot = begun(cluster)
-    # The target campaigns, and nobody hears that it won.
+    # The target starts an election, and no node learns that it won.
     cluster.step("A")
     cluster.deliver("A", "C")
     cluster.deliver("C", "A")

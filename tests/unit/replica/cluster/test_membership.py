@@ -1,4 +1,4 @@
-"""Changes are answered once, and a node ends only when it is certainly no member."""
+"""Each change gets one reply, and a node stops only if it is certainly not a member."""
 
 from __future__ import annotations
 

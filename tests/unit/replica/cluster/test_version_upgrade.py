@@ -1,4 +1,4 @@
-"""When a cluster of several versions goes on to what the newest one knows."""
+"""When a cluster of mixed releases raises its cluster version."""
 
 from types import SimpleNamespace
 

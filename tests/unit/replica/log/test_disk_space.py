@@ -1,4 +1,4 @@
-"""A segment is kept at hand, and a disk without space is a state that ends by itself."""
+"""A WAL segment is kept preallocated, and the full-disk state clears itself."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ sizes = st.lists(
 def test_what_a_step_writes_is_never_more_than_was_asked_for(
     appended: list[list[int]], proposed: list[int], copies: int
 ) -> None:
-    """Thousands of small entries cost more for their heads than for themselves."""
+    """For thousands of small entries, the headers are larger than the payloads."""
     wal, _ = recover(CrashingDisk())
     records: list[WalRecord] = [
         HardStateRecord(Term(1 << 60), NodeId("n" * 63)),

@@ -1,4 +1,4 @@
-"""The state `full` begins with the first write that has no room, and ends with new space only."""
+"""The `full` state starts with the first write that has no room, and ends only with new space."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Worker:
 
 
 class BusyWorker:
-    """Has other work to do first."""
+    """A worker that is busy with other jobs."""
 
     def __init__(self) -> None:
         self.jobs: list[tuple[Callable[[], Any], Callable[[Any], None]]] = []
@@ -89,7 +89,7 @@ def test_the_state_does_not_come_and_go_with_the_size_of_a_write() -> None:
     for needed_bytes in (0, 50, 200, 10):
         assert not guard.check(needed_bytes)
         assert guard.full
-    # Space returned, but it is not asked for again at once.
+    # Space has returned, but the guard does not check again immediately.
     wal.disk_has_space = True
     assert not guard.check(10)
     clock.now = RETRY_MS
@@ -99,7 +99,7 @@ def test_the_state_does_not_come_and_go_with_the_size_of_a_write() -> None:
 
 
 def test_a_disk_that_fills_up_while_the_worker_is_busy_is_seen_before_a_write() -> None:
-    """A rotation that finds no space stops the node, and this is no failure of the disk."""
+    """A rotation that finds no space would stop the node, although the disk has not failed."""
     wal, clock, observer, worker = FakeWal(), Clock(), Observer(), BusyWorker()
     guard = DiskSpaceGuard(
         wal=wal, background=worker, observer=observer, clock=clock, fail=lambda error: None

@@ -1,4 +1,4 @@
-"""Newcomers wait for what is on its way, but neither for few nor for long."""
+"""New requests wait for the batch in flight, but only briefly and only under load."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A turn takes what arrived in order, and no more messages than it can bear."""
+"""A turn takes its input in order, up to a byte limit."""
 
 from __future__ import annotations
 

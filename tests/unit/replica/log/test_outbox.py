@@ -1,4 +1,4 @@
-"""A message leaves when what it speaks for is durable, and not a moment before."""
+"""A message is sent as soon as the write that it depends on is durable, and never before."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_what_is_held_for_a_lost_link_does_not_reach_the_next_one() -> None:
     assert [node for node, _, _ in network.sent] == ["C"]
 
 
-# Each row: two messages of which the second says what the first does, and more lately.
+# Each row: two messages, of which the second supersedes the first.
 SUPERSEDED = [
     (reply(9, 1), reply(9, 2)),
     (AppendReply(1, 1, False, 4, True), AppendReply(1, 2, False, 4, True)),
@@ -99,7 +99,7 @@ def test_of_two_that_say_the_same_the_newest_leaves(earlier: Message, later: Mes
 
 APPEND = Append(1, 1, 0, 0, 0, False, [(1, b"\0x")])
 
-# Each row: what differs beside the round, so that the later one does not do for both.
+# Each row: a difference other than the round, so that neither message supersedes the other.
 DIFFERENT = [
     (message(6, said=reply(9, 1)), message(7, said=reply(9, 2))),
     (message(7, said=reply(9, 1)), message(6, said=reply(9, 2))),
@@ -133,7 +133,7 @@ def test_nothing_leaves_early_and_nothing_stays(actions: list[int | tuple[int]])
         if isinstance(action, tuple):
             one.release(WriteSequence(action[0]))
         else:
-            # The position makes each another one.
+            # The position makes each message distinct.
             one.post([message(action, said=reply(position))])
             posted.append((action, position))
         left = sorted(one.index for one in sent(network) if isinstance(one, AppendReply))

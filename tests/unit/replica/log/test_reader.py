@@ -1,4 +1,4 @@
-"""Followers far behind are fed from the files, and from nothing that is damaged."""
+"""Followers that are far behind catch up from the WAL files, but never from damaged ones."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NOTHING_IN_MEMORY = Limits(
 
 
 class Reading:
-    """A reader on a real WAL, and what came of it."""
+    """A reader on a real WAL, and its results."""
 
     def __init__(self, count: int) -> None:
         self.disk = CrashingDisk()
@@ -160,7 +160,7 @@ def test_a_restart_applies_what_does_not_fit_into_memory(budget: int) -> None:
     assert core.log.base_index == 0
     assert core.log.evicted_index > 0
     assert follower.replica.store.applied_index == core.log.evicted_index
-    # What is not known to be committed has to stay, whatever it costs.
+    # Entries not known to be committed stay in memory, even above the budget.
     assert core.log.memory_bytes <= budget or core.log.evicted_index == core.commit_index
     assert core.configuration == before.configuration
     assert [core.log.term_at(index) for index in range(before.last_index + 1)] == [

@@ -1,4 +1,4 @@
-"""Reading a directory whose log cannot be mended by cutting it."""
+"""Reading a data directory whose log cannot be repaired by truncation."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Reads that ask the leader, and slots that wait for a token's index."""
+"""Reads that wait for the leader's read index, and requests that wait for a token."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def ready(**fields: object) -> Ready:
 
 
 class Store:
-    """Serves what it is handed."""
+    """Executes the reads that it is given."""
 
     def __init__(self) -> None:
         self.reads = FollowerReads(1000)

@@ -1,4 +1,4 @@
-"""A read is executed first, and its proof looked at behind it."""
+"""Lease reads, bounded-staleness reads and tokens."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class FakeCore:
 
 
 class FakeStore:
-    """Each read takes so long."""
+    """A store whose reads take a given time."""
 
     def __init__(self, clock: FakeClock) -> None:
         self.clock = clock
@@ -138,7 +138,7 @@ def test_a_token_names_term_and_index() -> None:
 
 
 def test_a_leader_asks_a_quorum_for_a_token_of_what_others_answered() -> None:
-    """One that is new has not applied all that the leader before it acknowledged."""
+    """A new leader may not yet have applied everything that its predecessor acknowledged."""
     levels, slot = Levels(), TestSlot()
     levels.take_token(slot, ask=True)
     assert slot.answers == []

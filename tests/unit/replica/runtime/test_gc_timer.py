@@ -1,4 +1,4 @@
-"""The garbage collector comes often, for little, and never for everything."""
+"""The garbage collector runs often, scans few objects, and never scans all of them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class FakeHandle:
 
 
 class FakeLoop:
-    """Calls back when told."""
+    """An event loop that runs its timers on demand."""
 
     def __init__(self) -> None:
         self.callback: Callable[[], None] | None = None
@@ -43,7 +43,7 @@ class FakeLoop:
 
 
 class Knot:
-    """Something that only the collector can free."""
+    """A reference cycle, which only the collector can free."""
 
     def __init__(self) -> None:
         self.itself = self
@@ -95,7 +95,7 @@ def test_entries_leave_its_books_with_the_first_pass(loop: FakeLoop) -> None:
 
 
 def objects_looked_at(loop: FakeLoop) -> list[int]:
-    """Return how many objects each of the next passes finds in the collector's books."""
+    """Return how many tracked objects each of the next passes scans."""
     looked_at: list[int] = []
 
     def note(phase: str, _: dict[str, int]) -> None:

@@ -1,4 +1,4 @@
-"""What a report raises goes to whoever stops the node; all else is the worker's."""
+"""An exception in a job's callback stops the node; everything else is passed through."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checkpoints come when they are wanted, one at a time, and snapshots wait for them."""
+"""Checkpoints are proposed on demand, one at a time, and snapshots wait for them."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_a_follower_asks_the_leader() -> None:
     assert cluster.world.now_ms - began_ms < CHECKPOINT_WAIT_MS
     assert answers == [list(images(follower))]
     assert leader.replica.status().snapshot_index == 0
-    # One wish, one checkpoint.
+    # One request causes one checkpoint.
     cluster.run(5000)
     assert len(images(leader)) == 1
 
@@ -110,7 +110,7 @@ def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_image() -> None:
     cluster, leader = led()
     write(cluster, leader, 5)
     for node in followers(cluster, leader):
-        # They apply, and never get to hash.
+        # They apply the checkpoint, but never hash.
         node.replica._snapshots.checkpoints._slice_ms = 1 << 60
         node.replica._snapshots.checkpoints.turn = lambda now_ms, leads: False  # type: ignore[method-assign]
     answers = request(leader)
@@ -146,7 +146,7 @@ def test_a_node_alone_needs_nobody() -> None:
 def test_the_store_takes_writes_during_a_walk_and_the_hash_is_of_the_checkpoint() -> None:
     cluster, leader = led(interval_ms=3000)
     for node in cluster.nodes.values():
-        # Nodes write at different times of their walks.
+        # Nodes write at different stages of their hashing.
         node.slow_disk = 3.0
     write(cluster, leader, 300, size=150)
     cluster.run(2000)
@@ -161,7 +161,7 @@ def test_a_node_that_waits_for_a_snapshot_knows_how_far_it_is_behind() -> None:
     away.disk.wipe()
     write(cluster, leader, 400, size=200)
     away.start()
-    # It gets no entry and no snapshot, but hears the leader.
+    # It receives the leader's heartbeats, but no entry and no snapshot.
     away.replica._snapshots._inbox.received = lambda *_: None  # type: ignore[method-assign]
     cluster.run(5000)
     status = away.replica.status()
@@ -171,7 +171,7 @@ def test_a_node_that_waits_for_a_snapshot_knows_how_far_it_is_behind() -> None:
 
 
 class FakeCompactor:
-    """Takes pieces of its own image in the turns that a test says."""
+    """Encodes snapshot pieces in the turns that the test chooses."""
 
     def __init__(self) -> None:
         self.took_pieces = self.wants_checkpoint = False
@@ -197,10 +197,10 @@ class FakeAgreement:
 
 
 def turns_of_a_walk(*, took_pieces: list[bool]) -> int:
-    """Walk over an image; returns after how many turns it ends.
+    """Hash a store, and return how many turns that takes.
 
     Args:
-        took_pieces: Whether a snapshot takes pieces in the turns, over and over.
+        took_pieces: For each turn, whether a snapshot encodes pieces; the pattern repeats.
     """
     store = KvStore()
     value = bytes(PIECE_BYTES_MAX - 100)

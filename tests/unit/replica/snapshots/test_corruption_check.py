@@ -1,4 +1,4 @@
-"""Who is told what, who is believed, and what a node does about it."""
+"""Nodes exchange hashes, and a node that a quorum outvotes stops."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ THREE = members("a", "b", "c")
 
 
 class Node:
-    """Node `a`, and what it says."""
+    """The corruption check of node `a`, and the reports that it sends."""
 
     def __init__(self) -> None:
         self.disk = CrashingDisk()
@@ -131,7 +131,7 @@ def test_beside_encrypted_data_the_report_has_no_digest_of_it(node: Node) -> Non
     text = file.read(0, file.size()).decode()
     assert MINE.hex() not in text
     assert OTHER.hex() not in text
-    # Who differs from whom can still be seen.
+    # The report still shows which nodes differ.
     report = json.loads(text)
     assert report["others"]["b"] == report["others"]["c"] != report["hash"]
     assert report["recent"] == {"5": report["hash"]}
@@ -175,7 +175,7 @@ def test_a_verdict_holds_for_what_came_before(node: Node) -> None:
     node.hears(B, image_index=5, image_hash=MINE)
     assert node.agreement.verdict(3, THREE) is Verdict.AGREED
     assert node.agreement.verdict(6, THREE) is Verdict.OPEN
-    # One that agrees later mends a difference without a winner, also the other way round.
+    # A later agreement resolves a difference that had no quorum, and vice versa.
     node.hears(C, image_index=7, image_hash=OTHER)
     node.agreement.note_image(7, MINE)
     assert node.agreement.verdict(3, THREE) is Verdict.AGREED

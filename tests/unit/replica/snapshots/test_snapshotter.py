@@ -1,4 +1,4 @@
-"""Snapshots are taken when due, answered to whoever asked, and never cut the log too early."""
+"""Snapshots are taken when due, reported to their requesters, and never cut the log too early."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ def test_a_full_disk_ends_the_attempt_and_not_the_node() -> None:
 
 
 def test_an_attempt_that_is_given_up_does_not_take_the_file_of_the_next_one() -> None:
-    """Its file is removed by the worker, which may be slow, and all have the same name."""
+    """The worker that removes the old file may be slow, and all attempts use the same name."""
     cluster, leader = led()
     write(cluster, leader, 5)
     first: list[Any] = []
@@ -149,7 +149,7 @@ def test_an_attempt_that_is_given_up_does_not_take_the_file_of_the_next_one() ->
     cluster.run_until(lambda: compactor._attempt is not None and compactor._attempt.is_written)
     leader.slow_disk = 500.0
     assert compactor._attempt is not None
-    # As if one had come from a leader meanwhile.
+    # As if a snapshot had arrived from a leader in the meantime.
     compactor.snapshot_index = compactor._attempt.index
     leader.wake()
     cluster.run_until(lambda: bool(first))
@@ -184,7 +184,7 @@ def test_a_tail_is_kept_for_followers_that_lag_a_little(keep: int) -> None:
 
 
 def fill_pieces(cluster: Cluster, node: SimNode, count: int) -> None:
-    """Write values of which each takes a piece of the image for itself."""
+    """Write values that each fill one piece of the snapshot."""
     for number in range(count):
         done: list[Any] = []
         slot = SimSlot(lambda results, failure, done=done: done.append(results or failure))
@@ -194,7 +194,7 @@ def fill_pieces(cluster: Cluster, node: SimNode, count: int) -> None:
 
 
 def begun(cluster: Cluster, node: SimNode) -> tuple[snapshotter._Attempt, list[Any]]:
-    """Begin a snapshot of this node; returns it, and where the answer will be."""
+    """Start a snapshot on this node; return the attempt and the list that receives the reply."""
     answers: list[Any] = []
     request(node, answers)
     compactor = node.replica._snapshots.compactor
@@ -204,10 +204,10 @@ def begun(cluster: Cluster, node: SimNode) -> tuple[snapshotter._Attempt, list[A
 
 
 def snapshot_ms(cluster: Cluster, node: SimNode, *, log_bytes: int = 0) -> tuple[float, float]:
-    """Take a snapshot of this node, which so much log follows at once.
+    """Take a snapshot on this node, immediately followed by the given amount of log.
 
     Returns:
-        How long it took to be written, and from being confirmed to its end.
+        The time taken to write it, and the time from its confirmation to its end.
     """
     attempt, answers = begun(cluster, node)
     node.replica._snapshots.compactor.note_applied(log_bytes)
@@ -246,7 +246,7 @@ def test_a_snapshot_pauses_between_its_pieces_unless_writes_press_it(
     writing_ms, reading_ms = snapshot_ms(cluster, leader)
     assert writing_ms < 0.5 * pauses_ms
     assert jobs[0] == PRESSED_PIECES
-    # Then it holds nothing more, and has time again.
+    # By then the snapshot retains no memory, so it pauses again.
     assert reading_ms >= pauses_ms
 
 
@@ -257,7 +257,7 @@ def test_a_snapshot_does_not_pause_when_the_next_one_is_overdue() -> None:
     writing_ms, reading_ms = snapshot_ms(cluster, leader, log_bytes=2 << 30)
     pauses_ms = 19 * PIECE_INTERVAL_MS
     assert writing_ms < 0.5 * pauses_ms
-    # Step by step, but each as soon as the one before is done.
+    # Still step by step, but without pauses.
     assert reading_ms < 0.9 * pauses_ms
 
 
@@ -305,7 +305,7 @@ def test_a_disk_that_fails_when_an_overtaken_file_is_removed_stops_the_node(
 
 
 def fill_disk(node: SimNode) -> None:
-    """Something else has taken what the log could have."""
+    """Simulate another program using up the free space."""
     node.disk.space = node.disk.used_bytes
 
 
@@ -321,7 +321,7 @@ def test_a_full_disk_is_relieved_by_a_snapshot_into_the_reserve() -> None:
     assert leader.disk.exists("snapshots/reserve")
     fill_disk(leader)
     before = leader.replica.status().snapshot_index
-    # More than the last segments had room for; nobody makes room on the disk.
+    # More than the last segments have room for, and no space is freed from outside.
     for _ in range(300):
         cluster.run_until(lambda: not leader.replica.status().disk_full, limit_ms=20_000)
         write(cluster, leader, 1, size=1000)

@@ -1,4 +1,4 @@
-"""A snapshot reaches a follower whole, whatever is lost on the way, or not at all."""
+"""A snapshot reaches a follower completely or not at all, whichever messages are lost."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def write_snapshot(disk: SimDisk, store: KvStore) -> SnapshotMeta:
 
 
 class Transfer:
-    """A sender on A, a receiver on B, and what is on its way."""
+    """A sender on A, a receiver on B, and the messages in flight."""
 
     def __init__(self) -> None:
         self.store = filled()
@@ -99,7 +99,7 @@ class Transfer:
         )
 
     def deliver(self, *, jobs: bool = True) -> bool:
-        """Move everything on its way; say whether there was anything."""
+        """Deliver all messages in flight; return whether there were any."""
         chunks, self.network.sent = self.network.sent, []
         for _, _, body in chunks:
             message = decode(body)
@@ -123,7 +123,7 @@ class Transfer:
 
 
 class FullFile(SimFile):
-    """A file on a disk without space that knows whether it was closed."""
+    """A file on a full disk that records whether it was closed."""
 
     is_open = True
 
@@ -138,7 +138,7 @@ class FullFile(SimFile):
 def test_a_transfer_that_a_full_disk_stops_leaves_no_file_open(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each attempt would cost a descriptor, and a removed file that is open holds its space."""
+    """Each attempt would leak a descriptor, and a deleted file holds its space while open."""
     transfer = Transfer()
     opened: list[FullFile] = []
     open_file = transfer.disk.open
@@ -192,7 +192,7 @@ def test_a_transfer_goes_on_where_the_receiver_stopped() -> None:
 
 
 def test_a_newer_snapshot_does_not_disturb_a_transfer_under_way() -> None:
-    """With one after every exchange, and those before it gone, no byte is sent twice."""
+    """No byte is sent twice, even if a new snapshot replaces the old after every exchange."""
     transfer = Transfer()
     newer = filled()
     offsets: list[int] = []
@@ -314,7 +314,7 @@ def test_a_disk_that_fails_while_the_file_is_opened_stops_the_node(
 
 
 def test_a_write_that_fails_for_a_file_that_is_not_wanted_any_more_stops_the_node() -> None:
-    """The worker had it when another snapshot came."""
+    """The write was with the worker when another snapshot arrived."""
     transfer = Transfer()
     transfer.sender.turn((B,), 1, 0)
     transfer.deliver()

@@ -1,4 +1,4 @@
-"""A question of the sender that nobody answers is asked again soon, a silent transfer later."""
+"""The sender retries an unanswered offset request soon, and a silent transfer later."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_a_transfer_under_way_is_left_alone_for_longer(
 
 
 def test_a_follower_that_holds_it_and_still_needs_one_gets_the_newest(network: Network) -> None:
-    """The log behind the snapshot was cut while it travelled."""
+    """The log after the snapshot was compacted during the transfer."""
     snapshots = OneSnapshot()
     held = {FOLLOWER: 0}
     newest = [7]

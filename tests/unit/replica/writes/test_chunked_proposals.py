@@ -1,4 +1,4 @@
-"""Commands that are too large for one entry: they arrive whole, in order, and disturb nobody."""
+"""Commands too large for one entry arrive whole and in order, without blocking other clients."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def set_to(value: bytes, key: bytes = b"k") -> tuple[Any, ...]:
 
 
 class Asker:
-    """Someone whose commands take effect in the order in which he sends them."""
+    """A client, whose commands must execute in the order in which it sends them."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -88,7 +88,7 @@ def test_no_more_is_read_while_much_waits_for_its_turn() -> None:
         asker.ask(set_to(LARGE))
     cluster.run_until(lambda: leader._batches._large.waiting)
     assert leader.accepting, "the first one is under way, so that only two wait"
-    # What somebody asks for behind his large command waits as well.
+    # A client's requests after its large command wait too.
     askers[2].ask(set_to(LARGE))
     assert not leader.accepting
     askers[3].ask(set_to(b"small"))
@@ -156,7 +156,7 @@ def test_a_leader_that_loses_its_office_keeps_no_large_run_for_the_next_term() -
 
 
 def sent_in_parts(round_trip_ms: int) -> tuple[int, int]:
-    """Return how long the largest value takes to leave, and its largest part."""
+    """Return how long the largest value takes to send, and the size of its largest chunk."""
     limits = Limits()
     runs = LargeRuns(limits.append_bytes_max, 3000, lambda: 7, lambda: None)
     slot = SimSlot(lambda _results, _failure: None)

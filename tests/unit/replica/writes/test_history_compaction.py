@@ -1,4 +1,4 @@
-"""The leader has old revisions dropped, on all nodes at the same index."""
+"""The leader proposes history compaction, which all nodes apply at the same index."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ STORE, NOBODY = KvStore(), Configuration("", ())
 
 
 class Greeting(LeaderProposal):
-    """Wants the same all the time, or nothing."""
+    """Always proposes the same command, or nothing."""
 
     def __init__(self, command: Command | None = (1, b"hello")) -> None:
         super().__init__()

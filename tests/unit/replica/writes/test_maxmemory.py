@@ -1,4 +1,4 @@
-"""When a leader proposes its memory limit, and that all nodes then have it."""
+"""The leader proposes its `maxmemory`, and all nodes then use it."""
 
 from __future__ import annotations
 

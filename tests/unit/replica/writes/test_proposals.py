@@ -1,4 +1,4 @@
-"""Runs become entries within their limits, and every slot is answered once."""
+"""Runs become entries within the size limits, and every completion is called once."""
 
 from __future__ import annotations
 
@@ -201,7 +201,7 @@ def test_whatever_the_sizes_all_commands_go_once_in_order(runs: list[list[int]])
 
 
 class FakeStopwatch:
-    """Tells the number of the batch as its time."""
+    """Returns the number of the batch as its time."""
 
     def __init__(self) -> None:
         self.begun = 0

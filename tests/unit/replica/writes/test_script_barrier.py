@@ -1,4 +1,4 @@
-"""Scripts of clients: when they run, what one entry takes of them, and who waits."""
+"""The script barrier: when scripts run, how many share an entry, and which writes wait."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Stop:
         return slot
 
     def take(self) -> int:
-        """Make one entry of what waits, apply it, and return how many commands it has."""
+        """Build one entry from the queued runs, apply it, and return its number of commands."""
         stamp = (1, 1, self.store.applied_index + 1)
         rehearsal = self.store.rehearse(self.scripts, stamp, 3)
         payload, batch = self.batches.take_rehearsed(
@@ -169,7 +169,7 @@ def test_scripts_of_many_clients_do_not_keep_the_leader_from_the_others() -> Non
 
 
 def ask(cluster: Cluster, *commands: tuple[Any, ...], node: Any = None) -> list[Any]:
-    """Propose one run, and return where its answer will be."""
+    """Propose one run, and return the list that receives its reply."""
     answers: list[Any] = []
     slot = SimSlot(lambda results, failure: answers.append(results or failure))
     (node or leader_of(cluster)).replica.propose(list(commands), slot)
