@@ -1,1 +1,1 @@
-"""The client library: a core without I/O, the asyncio client, and the blocking one made from it."""
+"""The client library: an I/O-free core, the asyncio client and the generated blocking client."""

@@ -1,14 +1,10 @@
-"""What a call is: a request, what its reply means, and what may be done with it.
+"""`Call`, a request with its reply converter, and the classification of requests.
 
-Owns what a client may do with a command, which follows from the catalogue: repeat
-it, send it as a numbered write, or keep its connection. Owns no names of methods, no
-conversions (`replies`) and no I/O.
+The command catalog determines whether a request may be retried, whether it can be sent as a
+numbered (exactly-once) write, and whether its connection can be reused.
 
-Invariants: a command counts as a read only if it is in `READS`, and as a write that
-the cluster can execute once only if it is in `WRITES`; anything else is treated as a
-write that is never sent twice.
-
-Users: client.commands, client.pipeline and both clients.
+Invariant: a command counts as a read only if it is in `READS`, and as an exactly-once write only if
+it is in `WRITES`. Any other command is treated as a write and never sent twice.
 """
 
 from __future__ import annotations
@@ -24,44 +20,43 @@ from raftkv.kv.catalog.table import ROWS
 T = TypeVar("T")
 
 _TOP = [row for row in ROWS if "|" not in row.name]
-# Certainly without effect on data, so that they may be sent again.
+# Commands that never modify data, and so can be retried.
 READS = frozenset(
     row.name.encode() for row in _TOP if "readonly" in row.flags or "harmless" in row.traits
 )
-# Writes about keys, which a session takes.
+# Key writes that can be numbered in a session.
 WRITES = frozenset(row.name.encode() for row in _TOP if row.logged and "blocking" not in row.flags)
-# The second execution of which the cluster prevents by itself.
+# The cluster deduplicates these itself.
 _KV_REPEATS = frozenset({b"ONCE", b"OUTCOME"})
 _KV_WRITES = frozenset({b"EXEC", b"TXN", b"SET"})
 _LEASE_WRITES = frozenset({b"GRANT", b"REVOKE", b"ATTACH", b"DETACH"})
-# Nothing comes of a second execution.
+# Idempotent.
 _LEASE_REPEATS = frozenset({b"KEEPALIVE"})
 _LEASE_READS = frozenset({b"TTL", b"LIST"})
-# With more words a command would not fit the default limit of a request once it has a number.
+# With more arguments, the KV ONCE prefix could push a request over the default limit.
 _ONCE_WORDS_MAX = 65_000
 _KV_READS = frozenset({b"GET", b"RANGE", b"HISTORY", b"REVISIONS", b"HELP"})
 _RAFT_READS = frozenset({b"STATUS", b"MEMBERS", b"STALENESS"})
-# They change the connection, which must not serve another caller afterwards.
+# These change connection state, so the connection must not be reused.
 _STATEFUL = frozenset(row.name.encode() for row in _TOP if "stateful" in row.traits) | {b"MONITOR"}
 _RAFT_STATEFUL = frozenset({b"ROUTING", b"READS"})
-# They wait for an element; the timeout is the last word, the first one, or follows BLOCK.
+# Blocking commands. The timeout is the last argument, the first one, or follows BLOCK.
 _BLOCKING = [row for row in _TOP if "blocking" in row.flags]
 _WAIT_LAST = frozenset(row.name.encode() for row in _BLOCKING if row.syntax.endswith("seconds"))
 _WAIT_BLOCK = frozenset({b"XREAD", b"XREADGROUP"})
 _WAIT_FIRST = frozenset(row.name.encode() for row in _BLOCKING) - _WAIT_LAST - _WAIT_BLOCK
 
-# Words of the options of SORT that have more than one.
+# Length, including the keyword, of each SORT option that takes values.
 _SORT_OPTION_WORDS = {b"BY": 2, b"GET": 2, b"LIMIT": 3}
 
 
 class Call(NamedTuple, Generic[T]):
-    """A request and what its reply means.
+    """A request and the converter for its reply.
 
     Attributes:
-        request: What is sent.
-        convert: Makes the result from a reply that is no error.
-        holds_text: True when the result carries keys or values, which a client
-            with `decode=True` turns into text.
+        request: The request to send.
+        convert: Converts a successful reply to the result.
+        holds_text: The result contains keys or values, which `decode=True` turns into `str`.
     """
 
     request: Request
@@ -69,11 +64,11 @@ class Call(NamedTuple, Generic[T]):
     holds_text: bool = False
 
     def result(self, reply: object, *, decode: bool = False) -> T:
-        """Return what the caller gets.
+        """Convert a reply to the caller's result.
 
         Raises:
-            RequestError: The reply is one.
-            ProtocolError: The reply is of a kind that this command never has.
+            RequestError: The reply is an error.
+            ProtocolError: The reply has the wrong type for this command.
         """
         if isinstance(reply, RequestError):
             raise reply
@@ -82,7 +77,7 @@ class Call(NamedTuple, Generic[T]):
 
 
 def request_of(arguments: tuple[bytes, ...]) -> Request:
-    """Return the request with what the policy has to know about it."""
+    """Classify a command for the retry policy."""
     name = arguments[0].upper()
     second = arguments[1].upper() if len(arguments) > 1 else b""
     if name == b"RAFT":
@@ -94,7 +89,7 @@ def request_of(arguments: tuple[bytes, ...]) -> Request:
         reads = second in _KV_READS or third in _LEASE_READS
         repeats = second in _KV_REPEATS or third in _LEASE_REPEATS
         return Request(arguments, reads, stateful=False, once=once, repeats=repeats)
-    # Without options GETEX only reads, and without STORE so does SORT.
+    # GETEX without options and SORT without STORE are reads.
     reads = name in READS or (name == b"GETEX" and len(arguments) == 2)
     reads = reads or (name == b"SORT" and not _stores(arguments))
     once = name in WRITES and not reads and len(arguments) <= _ONCE_WORDS_MAX
@@ -102,7 +97,7 @@ def request_of(arguments: tuple[bytes, ...]) -> Request:
 
 
 def _stores(arguments: tuple[bytes, ...]) -> bool:
-    """Whether a SORT has the option STORE; the name of a pattern may be the same word."""
+    """Whether a SORT has the STORE option, as opposed to a pattern named "STORE"."""
     position = 2
     while position < len(arguments):
         option = arguments[position].upper()
@@ -113,7 +108,7 @@ def _stores(arguments: tuple[bytes, ...]) -> bool:
 
 
 def _waits_s(name: bytes, arguments: tuple[bytes, ...]) -> float:
-    """Return for how long a command may wait; 0 for one that never ends, or is malformed."""
+    """Return a blocking command's timeout in seconds; 0 if it is unlimited or malformed."""
     if len(arguments) < 2 or name not in _WAIT_LAST | _WAIT_FIRST | _WAIT_BLOCK:
         return 0.0
     try:

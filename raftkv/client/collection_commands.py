@@ -1,8 +1,7 @@
-"""One typed builder for each command on hashes, lists, sets, sorted sets and bits.
+"""Typed builders for hash, list, set, sorted set and bitmap commands.
 
-The other half of `client.commands`, with the same rules: a builder `build_x`
-becomes the method `x` of each client and of pipelines; no I/O and no retry. What
-is not here can be sent with `execute`.
+As in `client.commands`, a builder `build_x` becomes the method `x` of both clients and of
+pipelines. Commands without a builder can be sent with `execute`.
 
 Source: names, arguments and replies are documented at redis.io/commands.
 """
@@ -38,7 +37,7 @@ from raftkv.client.replies import (
 )
 
 
-def _some(name: str, elements: tuple[Argument, ...]) -> tuple[Argument, ...]:
+def _non_empty(name: str, elements: tuple[Argument, ...]) -> tuple[Argument, ...]:
     if not elements:
         raise ValueError(f"{name} needs at least one element")
     return elements
@@ -47,7 +46,7 @@ def _some(name: str, elements: tuple[Argument, ...]) -> tuple[Argument, ...]:
 def _flat(name: str, mapping: Mapping[Any, Argument]) -> list[Argument]:
     if not mapping:
         raise ValueError(f"{name} needs at least one element")
-    return [word for pair in mapping.items() for word in pair]
+    return [arg for pair in mapping.items() for arg in pair]
 
 
 def _page_options(match: Text | None, count: int | None) -> list[Argument]:
@@ -68,7 +67,7 @@ def build_hset(key: Text, mapping: Mapping[Any, Argument]) -> Call[int]:
 
 
 def build_hsetnx(key: Text, field: Argument, value: Argument) -> Call[bool]:
-    """Set a field of a hash only if it does not exist; False if it did."""
+    """Set a hash field only if it does not exist; return whether it was set."""
     return make_call(to_truth, "HSETNX", key, field, value)
 
 
@@ -79,7 +78,7 @@ def build_hget(key: Text, field: Argument) -> Call[bytes | None]:
 
 def build_hmget(key: Text, *fields: Argument) -> Call[list[bytes | None]]:
     """Return the values of several fields, None for each missing one."""
-    return make_call(to_optional_list, "HMGET", key, *_some("HMGET", fields), holds_text=True)
+    return make_call(to_optional_list, "HMGET", key, *_non_empty("HMGET", fields), holds_text=True)
 
 
 def build_hgetall(key: Text) -> Call[dict[bytes, bytes]]:
@@ -89,7 +88,7 @@ def build_hgetall(key: Text) -> Call[dict[bytes, bytes]]:
 
 def build_hdel(key: Text, *fields: Argument) -> Call[int]:
     """Delete fields of a hash and return how many existed."""
-    return make_call(to_integer, "HDEL", key, *_some("HDEL", fields))
+    return make_call(to_integer, "HDEL", key, *_non_empty("HDEL", fields))
 
 
 def build_hexists(key: Text, field: Argument) -> Call[bool]:
@@ -113,19 +112,19 @@ def build_hvals(key: Text) -> Call[list[bytes]]:
 
 
 def build_hincrby(key: Text, field: Argument, amount: int = 1) -> Call[int]:
-    """Add to the number in a field and return it; a missing field counts as 0."""
+    """Add to an integer field and return the new value; a missing field counts as 0."""
     return make_call(to_integer, "HINCRBY", key, field, amount)
 
 
 def build_hincrbyfloat(key: Text, field: Argument, amount: float | str) -> Call[float]:
-    """Add to the decimal number in a field and return it."""
+    """Add to a floating-point field and return the new value."""
     return make_call(to_decimal, "HINCRBYFLOAT", key, field, amount)
 
 
 def build_hscan(
     key: Text, cursor: int = 0, *, match: Text | None = None, count: int | None = None
 ) -> Call[tuple[int, dict[bytes, bytes]]]:
-    """Return one page of a hash: the cursor of the next, 0 at the end, and fields with values."""
+    """Return the next cursor (0 at the end) and one page of a hash's fields and values."""
     options = _page_options(match, count)
     return make_call(to_fields_page, "HSCAN", key, cursor, *options, holds_text=True)
 
@@ -134,13 +133,13 @@ def build_hscan(
 
 
 def build_lpush(key: Text, *elements: Argument) -> Call[int]:
-    """Add elements in front of a list, one after the other, and return its length."""
-    return make_call(to_integer, "LPUSH", key, *_some("LPUSH", elements))
+    """Insert elements one by one at the head of a list and return its new length."""
+    return make_call(to_integer, "LPUSH", key, *_non_empty("LPUSH", elements))
 
 
 def build_rpush(key: Text, *elements: Argument) -> Call[int]:
-    """Add elements behind a list and return its length."""
-    return make_call(to_integer, "RPUSH", key, *_some("RPUSH", elements))
+    """Append elements to a list and return its new length."""
+    return make_call(to_integer, "RPUSH", key, *_non_empty("RPUSH", elements))
 
 
 def build_lpop(key: Text) -> Call[bytes | None]:
@@ -159,22 +158,22 @@ def build_llen(key: Text) -> Call[int]:
 
 
 def build_lrange(key: Text, first: int = 0, last: int = -1) -> Call[list[bytes]]:
-    """Return the elements from `first` to `last`, both inclusive; negative from the end."""
+    """Return the elements from `first` to `last` inclusive; negative indexes count from the end."""
     return make_call(to_list, "LRANGE", key, first, last, holds_text=True)
 
 
 def build_lindex(key: Text, position: int) -> Call[bytes | None]:
-    """Return one element, or None; negative positions count from the end."""
+    """Return the element at an index, or None; negative indexes count from the end."""
     return make_call(to_optional, "LINDEX", key, position, holds_text=True)
 
 
 def build_lset(key: Text, position: int, element: Argument) -> Call[None]:
-    """Replace one element."""
+    """Replace the element at an index."""
     return make_call(to_nothing, "LSET", key, position, element)
 
 
 def build_lrem(key: Text, count: int, element: Argument) -> Call[int]:
-    """Remove equal elements: the first `count`, the last `-count`, or all with 0."""
+    """Remove matches of `element`: the first `count`, the last `-count`, or all if `count` is 0."""
     return make_call(to_integer, "LREM", key, count, element)
 
 
@@ -186,47 +185,46 @@ def build_ltrim(key: Text, first: int, last: int) -> Call[None]:
 def build_lmove(
     source: Text, target: Text, take_from: str = "LEFT", add_to: str = "RIGHT"
 ) -> Call[bytes | None]:
-    """Move an element from one end of a list to one end of another and return it, or None."""
+    """Pop an element from `source`, push it to `target` and return it; None if there is none."""
     return make_call(to_optional, "LMOVE", source, target, take_from, add_to, holds_text=True)
 
 
-def _waiting(timeout_s: float) -> str:
+def _timeout_arg(timeout_s: float) -> str:
     if not timeout_s > 0:
-        raise ValueError("timeout_s has to be more than 0")
+        raise ValueError(f"timeout_s must be greater than 0, got {timeout_s}")
     return f"{timeout_s:.3f}" if timeout_s >= 0.001 else "0.001"
 
 
 def build_blpop(*keys: Text, timeout_s: float) -> Call[tuple[bytes, bytes] | None]:
-    """Remove the first element of the first list that has any, or wait for one.
+    """Pop from the head of the first non-empty list, blocking while all are empty.
 
     Args:
-        keys: Lists, in the order of preference.
-        timeout_s: Seconds to wait, rounded to milliseconds; the deadline of the client
-            is added to them.
+        keys: Lists to check, in order.
+        timeout_s: Seconds to block, rounded to milliseconds. The client's deadline is added.
 
     Returns:
-        The list and the element, or None when there was none in time.
+        The key and the element, or None on timeout.
     """
-    words = (*_some("BLPOP", keys), _waiting(timeout_s))
-    return make_call(to_popped, "BLPOP", *words, holds_text=True)
+    args = (*_non_empty("BLPOP", keys), _timeout_arg(timeout_s))
+    return make_call(to_popped, "BLPOP", *args, holds_text=True)
 
 
 def build_brpop(*keys: Text, timeout_s: float) -> Call[tuple[bytes, bytes] | None]:
-    """Remove the last element of the first list that has any, or wait, as `blpop`."""
-    words = (*_some("BRPOP", keys), _waiting(timeout_s))
-    return make_call(to_popped, "BRPOP", *words, holds_text=True)
+    """Pop from the tail of the first non-empty list, blocking like `blpop`."""
+    args = (*_non_empty("BRPOP", keys), _timeout_arg(timeout_s))
+    return make_call(to_popped, "BRPOP", *args, holds_text=True)
 
 
 def build_blmove(
     source: Text, target: Text, take_from: str = "LEFT", add_to: str = "RIGHT", *, timeout_s: float
 ) -> Call[bytes | None]:
-    """Move an element as `lmove` does, or wait for one as `blpop` does."""
-    words = (source, target, take_from, add_to, _waiting(timeout_s))
-    return make_call(to_optional, "BLMOVE", *words, holds_text=True)
+    """Move an element like `lmove`, blocking like `blpop` while `source` is empty."""
+    args = (source, target, take_from, add_to, _timeout_arg(timeout_s))
+    return make_call(to_optional, "BLMOVE", *args, holds_text=True)
 
 
 def build_lpos(key: Text, element: Argument) -> Call[int | None]:
-    """Return the first position of an element, or None."""
+    """Return the index of the first occurrence of an element, or None."""
     return make_call(to_optional_integer, "LPOS", key, element)
 
 
@@ -235,22 +233,22 @@ def build_lpos(key: Text, element: Argument) -> Call[int | None]:
 
 def build_sadd(key: Text, *members: Argument) -> Call[int]:
     """Add members to a set and return how many are new."""
-    return make_call(to_integer, "SADD", key, *_some("SADD", members))
+    return make_call(to_integer, "SADD", key, *_non_empty("SADD", members))
 
 
 def build_srem(key: Text, *members: Argument) -> Call[int]:
-    """Remove members from a set and return how many it had."""
-    return make_call(to_integer, "SREM", key, *_some("SREM", members))
+    """Remove members from a set and return how many were removed."""
+    return make_call(to_integer, "SREM", key, *_non_empty("SREM", members))
 
 
 def build_sismember(key: Text, member: Argument) -> Call[bool]:
-    """Return whether a set has a member."""
+    """Return whether `member` is in a set."""
     return make_call(to_truth, "SISMEMBER", key, member)
 
 
 def build_smismember(key: Text, *members: Argument) -> Call[list[bool]]:
-    """Return for each of several members whether a set has it."""
-    return make_call(to_truths, "SMISMEMBER", key, *_some("SMISMEMBER", members))
+    """Return, for each of `members`, whether it is in a set."""
+    return make_call(to_truths, "SMISMEMBER", key, *_non_empty("SMISMEMBER", members))
 
 
 def build_smembers(key: Text) -> Call[set[bytes]]:
@@ -264,39 +262,39 @@ def build_scard(key: Text) -> Call[int]:
 
 
 def build_spop(key: Text) -> Call[bytes | None]:
-    """Remove and return some member, or None."""
+    """Remove and return a random member, or None."""
     return make_call(to_optional, "SPOP", key, holds_text=True)
 
 
 def build_srandmember(key: Text) -> Call[bytes | None]:
-    """Return some member, or None."""
+    """Return a random member, or None."""
     return make_call(to_optional, "SRANDMEMBER", key, holds_text=True)
 
 
 def build_smove(source: Text, target: Text, member: Argument) -> Call[bool]:
-    """Move a member to another set; False if `source` does not have it."""
+    """Move a member to another set; return False if it is not in `source`."""
     return make_call(to_truth, "SMOVE", source, target, member)
 
 
 def build_sinter(*keys: Text) -> Call[set[bytes]]:
-    """Return the members that all sets have."""
-    return make_call(to_members, "SINTER", *_some("SINTER", keys), holds_text=True)
+    """Return the intersection of the sets."""
+    return make_call(to_members, "SINTER", *_non_empty("SINTER", keys), holds_text=True)
 
 
 def build_sunion(*keys: Text) -> Call[set[bytes]]:
-    """Return the members that any of the sets has."""
-    return make_call(to_members, "SUNION", *_some("SUNION", keys), holds_text=True)
+    """Return the union of the sets."""
+    return make_call(to_members, "SUNION", *_non_empty("SUNION", keys), holds_text=True)
 
 
 def build_sdiff(*keys: Text) -> Call[set[bytes]]:
-    """Return the members that only the first set has."""
-    return make_call(to_members, "SDIFF", *_some("SDIFF", keys), holds_text=True)
+    """Return the members of the first set that are in none of the others."""
+    return make_call(to_members, "SDIFF", *_non_empty("SDIFF", keys), holds_text=True)
 
 
 def build_sscan(
     key: Text, cursor: int = 0, *, match: Text | None = None, count: int | None = None
 ) -> Call[tuple[int, list[bytes]]]:
-    """Return one page of a set: the cursor of the next, 0 at the end, and members."""
+    """Return the next cursor (0 at the end) and one page of a set's members."""
     options = _page_options(match, count)
     return make_call(to_page, "SSCAN", key, cursor, *options, holds_text=True)
 
@@ -308,35 +306,35 @@ def build_zadd(
     key: Text, scores: Mapping[Any, float], *,
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False, ch: bool = False,
 ) -> Call[int]:  # fmt: skip
-    """Add members with scores, or change their scores.
+    """Add members to a sorted set, or update their scores.
 
     Args:
         key: Name of the key.
-        scores: Member -> score.
-        nx: Only members that are new.
-        xx: Only members that are there.
-        gt: Change only to a higher score.
-        lt: Change only to a lower score.
-        ch: Count changed members too.
+        scores: Mapping from member to score.
+        nx: Only add new members.
+        xx: Only update existing members.
+        gt: Only update a score if the new one is higher.
+        lt: Only update a score if the new one is lower.
+        ch: Include updated members in the count.
 
     Returns:
-        How many members are new.
+        The number of members added.
     """
     flags = (("NX", nx), ("XX", xx), ("GT", gt), ("LT", lt), ("CH", ch))
-    words: list[Argument] = [name for name, wanted in flags if wanted]
+    args: list[Argument] = [name for name, wanted in flags if wanted]
     for member, score in scores.items():
-        words += [score, member]
-    return make_call(to_integer, "ZADD", key, *_some("ZADD", tuple(words)))
+        args += [score, member]
+    return make_call(to_integer, "ZADD", key, *_non_empty("ZADD", tuple(args)))
 
 
 def build_zincrby(key: Text, amount: float, member: Argument) -> Call[float]:
-    """Add to the score of a member and return it."""
+    """Add `amount` to a member's score and return the new score."""
     return make_call(to_decimal, "ZINCRBY", key, amount, member)
 
 
 def build_zrem(key: Text, *members: Argument) -> Call[int]:
-    """Remove members from a sorted set and return how many it had."""
-    return make_call(to_integer, "ZREM", key, *_some("ZREM", members))
+    """Remove members from a sorted set and return how many were removed."""
+    return make_call(to_integer, "ZREM", key, *_non_empty("ZREM", members))
 
 
 def build_zscore(key: Text, member: Argument) -> Call[float | None]:
@@ -346,7 +344,7 @@ def build_zscore(key: Text, member: Argument) -> Call[float | None]:
 
 def build_zmscore(key: Text, *members: Argument) -> Call[list[float | None]]:
     """Return the scores of several members, None for each missing one."""
-    return make_call(to_optional_decimals, "ZMSCORE", key, *_some("ZMSCORE", members))
+    return make_call(to_optional_decimals, "ZMSCORE", key, *_non_empty("ZMSCORE", members))
 
 
 def build_zcard(key: Text) -> Call[int]:
@@ -355,47 +353,47 @@ def build_zcard(key: Text) -> Call[int]:
 
 
 def build_zcount(key: Text, low: Argument, high: Argument) -> Call[int]:
-    """Count the members with scores from `low` to `high`; `(1` leaves 1 out."""
+    """Count the members with scores from `low` to `high`; a `(` prefix makes a bound exclusive."""
     return make_call(to_integer, "ZCOUNT", key, low, high)
 
 
 def build_zrank(key: Text, member: Argument) -> Call[int | None]:
-    """Return the position of a member, the lowest score first, or None."""
+    """Return a member's rank by ascending score, or None."""
     return make_call(to_optional_integer, "ZRANK", key, member)
 
 
 def build_zrange(
     key: Text, first: Argument, last: Argument, *, by: str | None = None, rev: bool = False
 ) -> Call[list[tuple[bytes, float]]]:
-    """Return the members in a range, and their scores.
+    """Return the members in a range, with their scores.
 
     Args:
         key: Name of the key.
-        first: First position, or score.
-        last: Last position, or score, inclusive.
-        by: `BYSCORE` for a range of scores; positions otherwise.
-        rev: The highest score first; `first` is the higher bound then.
+        first: First rank or score.
+        last: Last rank or score, inclusive.
+        by: `BYSCORE` to select by score instead of rank.
+        rev: Return the highest score first. With `BYSCORE`, `first` is then the upper bound.
     """
     options: list[Argument] = [] if by is None else [by]
     options += ["REV"] if rev else []
-    words = (key, first, last, *options, "WITHSCORES")
-    return make_call(to_scores, "ZRANGE", *words, holds_text=True)
+    args = (key, first, last, *options, "WITHSCORES")
+    return make_call(to_scores, "ZRANGE", *args, holds_text=True)
 
 
 def build_bzpopmin(*keys: Text, timeout_s: float) -> Call[tuple[bytes, bytes, float] | None]:
-    """Remove the lowest member of the first sorted set that has any, or wait, as `blpop`.
+    """Pop the lowest-scored member of the first non-empty sorted set, blocking like `blpop`.
 
     Returns:
-        The sorted set, the member and its score, or None when there was none in time.
+        The key, the member and its score, or None on timeout.
     """
-    words = (*_some("BZPOPMIN", keys), _waiting(timeout_s))
-    return make_call(to_popped_member, "BZPOPMIN", *words, holds_text=True)
+    args = (*_non_empty("BZPOPMIN", keys), _timeout_arg(timeout_s))
+    return make_call(to_popped_member, "BZPOPMIN", *args, holds_text=True)
 
 
 def build_bzpopmax(*keys: Text, timeout_s: float) -> Call[tuple[bytes, bytes, float] | None]:
-    """Remove the highest member of the first sorted set that has any, or wait, as `bzpopmin`."""
-    words = (*_some("BZPOPMAX", keys), _waiting(timeout_s))
-    return make_call(to_popped_member, "BZPOPMAX", *words, holds_text=True)
+    """Pop the highest-scored member of the first non-empty sorted set; see `bzpopmin`."""
+    args = (*_non_empty("BZPOPMAX", keys), _timeout_arg(timeout_s))
+    return make_call(to_popped_member, "BZPOPMAX", *args, holds_text=True)
 
 
 def build_zpopmin(key: Text, count: int = 1) -> Call[list[tuple[bytes, float]]]:
@@ -416,7 +414,7 @@ def build_zremrangebyscore(key: Text, low: Argument, high: Argument) -> Call[int
 def build_zscan(
     key: Text, cursor: int = 0, *, match: Text | None = None, count: int | None = None
 ) -> Call[tuple[int, list[tuple[bytes, float]]]]:
-    """Return one page of a sorted set: the cursor of the next, 0 at the end, and its members."""
+    """Return the next cursor (0 at the end) and one page of members with their scores."""
     options = _page_options(match, count)
     return make_call(to_scores_page, "ZSCAN", key, cursor, *options, holds_text=True)
 
@@ -425,7 +423,7 @@ def build_zscan(
 
 
 def build_setbit(key: Text, position: int, bit: int) -> Call[int]:
-    """Set a bit of a string and return the one before."""
+    """Set a bit of a string and return its previous value."""
     return make_call(to_integer, "SETBIT", key, position, bit)
 
 

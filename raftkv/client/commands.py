@@ -1,11 +1,10 @@
-"""One typed builder for each command: arguments in, a `Call` out.
+"""Typed builders for string, key and server commands; each returns a `Call`.
 
-Owns names and order of arguments and their documentation, shared by the
-synchronous client, the asynchronous client and pipelines: a builder `build_x`
-becomes the method `x` of each. Owns no I/O and no retry.
+A builder `build_x` becomes the method `x` of both clients and of pipelines, with the same
+parameters and docstring.
 
-Options that exclude each other are for the server to refuse, with the texts of
-Redis; only what cannot be sent at all raises here.
+Builders raise only for input that cannot be sent at all. The server rejects conflicting options,
+with Redis' error texts.
 
 Source: names, arguments and replies are documented at redis.io/commands.
 """
@@ -41,7 +40,7 @@ Text = bytes | bytearray | memoryview | str
 def make_call(
     convert: Callable[[Any], T], *arguments: Argument, holds_text: bool = False
 ) -> Call[T]:
-    """Return the call of a command; see `Call` for `convert` and `holds_text`."""
+    """Build a `Call`, which documents `convert` and `holds_text`."""
     return Call(request_of(encode_arguments(arguments)), convert, holds_text)
 
 
@@ -59,14 +58,14 @@ def _same(reply: Any) -> Any:
 
 
 def build_execute(*arguments: Argument) -> Call[Any]:
-    """Send any command and return its reply unconverted.
+    """Send any command and return its raw reply.
 
     Args:
-        arguments: Name and arguments. A command that this client does not know
-            as a read is treated as a write: it is never sent twice.
+        arguments: Command name and arguments. An unknown command is treated as a write and never
+            sent twice.
     """
     if not arguments:
-        raise ValueError("the name of a command is missing")
+        raise ValueError("a command name is required")
     return make_call(_same, *arguments, holds_text=True)
 
 
@@ -74,7 +73,7 @@ def build_execute(*arguments: Argument) -> Call[Any]:
 
 
 def _expiry(ex: int | None, px: int | None, exat: int | None, pxat: int | None) -> list[Argument]:
-    """Return the option for a time to live; more than one is for the server to refuse."""
+    """Return the TTL options; the server rejects more than one."""
     options: list[Argument] = []
     for name, value in (("EX", ex), ("PX", px), ("EXAT", exat), ("PXAT", pxat)):
         if value is not None:
@@ -92,7 +91,6 @@ def _set_options(
 
 
 def _condition(ifeq: Argument | None, ifne: Argument | None) -> list[Argument]:
-    """Return the options for a condition on the value."""
     options: list[Argument] = []
     for name, value in (("IFEQ", ifeq), ("IFNE", ifne)):
         if value is not None:
@@ -111,20 +109,20 @@ def build_set(
 
     Args:
         key: Name of the key.
-        value: Any bytes, text or number.
-        ex: Seconds to live.
-        px: Milliseconds to live.
-        exat: Unix time in seconds at which the key dies.
-        pxat: Unix time in milliseconds at which the key dies.
+        value: Bytes, a string or a number.
+        ex: TTL in seconds.
+        px: TTL in milliseconds.
+        exat: Expiry as a Unix time in seconds.
+        pxat: Expiry as a Unix time in milliseconds.
         nx: Only if the key does not exist.
         xx: Only if the key exists.
-        keepttl: Keep the time to live that the key has.
-        ifeq: Only if the key holds this string.
-        ifne: Only if the key does not hold this string, or does not exist.
-        lease: Id of a lease to bind the key to.
+        keepttl: Keep the key's current TTL.
+        ifeq: Only if the current value equals this.
+        ifne: Only if the current value differs from this, or the key does not exist.
+        lease: Id of a lease to attach the key to.
 
     Returns:
-        False when a condition kept it from being set.
+        False if a condition was not met.
     """
     options = _set_options(ex, px, exat, pxat, nx, xx, keepttl, ifeq, ifne)
     if lease is not None:
@@ -139,11 +137,7 @@ def build_set_get(
     nx: bool = False, xx: bool = False, keepttl: bool = False,
     ifeq: Argument | None = None, ifne: Argument | None = None,
 ) -> Call[bytes | None]:  # fmt: skip
-    """Set a key as `set` does and return the value it had (SET with GET).
-
-    Returns:
-        The value before, or None where there was none.
-    """
+    """Set a key like `set` and return its previous value, or None (SET with GET)."""
     options = _set_options(ex, px, exat, pxat, nx, xx, keepttl, ifeq, ifne)
     return make_call(to_optional, "SET", key, value, *options, "GET", holds_text=True)
 
@@ -163,33 +157,33 @@ def build_getex(
     ex: int | None = None, px: int | None = None,
     exat: int | None = None, pxat: int | None = None, persist: bool = False,
 ) -> Call[bytes | None]:  # fmt: skip
-    """Return the value of a key and change its time to live, as in `set`."""
+    """Return the value of a key and change its TTL; see `set` for the options."""
     options = _expiry(ex, px, exat, pxat) + (["PERSIST"] if persist else [])
     return make_call(to_optional, "GETEX", key, *options, holds_text=True)
 
 
 def build_getset(key: Text, value: Argument) -> Call[bytes | None]:
-    """Set a key and return the value it had."""
+    """Set a key and return its previous value."""
     return make_call(to_optional, "GETSET", key, value, holds_text=True)
 
 
 def build_setnx(key: Text, value: Argument) -> Call[bool]:
-    """Set a key only if it does not exist; False if it did."""
+    """Set a key only if it does not exist; return whether it was set."""
     return make_call(to_truth, "SETNX", key, value)
 
 
 def build_setex(key: Text, seconds: int, value: Argument) -> Call[None]:
-    """Set a key that lives for some seconds."""
+    """Set a key with a TTL in seconds."""
     return make_call(to_nothing, "SETEX", key, seconds, value)
 
 
 def build_psetex(key: Text, milliseconds: int, value: Argument) -> Call[None]:
-    """Set a key that lives for some milliseconds."""
+    """Set a key with a TTL in milliseconds."""
     return make_call(to_nothing, "PSETEX", key, milliseconds, value)
 
 
 def build_mget(*keys: Text) -> Call[list[bytes | None]]:
-    """Return the values of several keys at one moment, None for each missing one."""
+    """Read several keys atomically and return their values, with None for missing keys."""
     return make_call(to_optional_list, *_keys("MGET", keys), holds_text=True)
 
 
@@ -203,12 +197,12 @@ def _pairs(name: str, mapping: Mapping[Any, Argument]) -> list[Argument]:
 
 
 def build_mset(mapping: Mapping[Any, Argument]) -> Call[None]:
-    """Set several keys at one moment."""
+    """Set several keys atomically."""
     return make_call(to_nothing, *_pairs("MSET", mapping))
 
 
 def build_msetnx(mapping: Mapping[Any, Argument]) -> Call[bool]:
-    """Set several keys at one moment, only if none of them exists."""
+    """Set several keys atomically, only if none of them exists."""
     return make_call(to_truth, *_pairs("MSETNX", mapping))
 
 
@@ -218,51 +212,51 @@ def build_strlen(key: Text) -> Call[int]:
 
 
 def build_append(key: Text, value: Argument) -> Call[int]:
-    """Append to a value and return its size in bytes."""
+    """Append to a value and return its new size in bytes."""
     return make_call(to_integer, "APPEND", key, value)
 
 
 def build_getrange(key: Text, first: int, last: int) -> Call[bytes]:
-    """Return the bytes of a value from `first` to `last`, both inclusive; negative from the end."""
+    """Return the bytes from `first` to `last` inclusive; negative offsets count from the end."""
     return make_call(to_bytes, "GETRANGE", key, first, last, holds_text=True)
 
 
 def build_substr(key: Text, first: int, last: int) -> Call[bytes]:
-    """Return what `getrange` returns, under its old name."""
+    """Older name of `getrange`."""
     return make_call(to_bytes, "SUBSTR", key, first, last, holds_text=True)
 
 
 def build_setrange(key: Text, position: int, value: Argument) -> Call[int]:
-    """Overwrite a value from a position on and return its size in bytes."""
+    """Overwrite a value starting at `position` and return its new size in bytes."""
     return make_call(to_integer, "SETRANGE", key, position, value)
 
 
 def build_incr(key: Text, amount: int = 1) -> Call[int]:
-    """Add to a number and return it; a missing key counts as 0."""
+    """Add `amount` to an integer and return the new value; a missing key counts as 0."""
     if amount == 1:
         return make_call(to_integer, "INCR", key)
     return make_call(to_integer, "INCRBY", key, amount)
 
 
 def build_decr(key: Text, amount: int = 1) -> Call[int]:
-    """Subtract from a number and return it; a missing key counts as 0."""
+    """Subtract `amount` from an integer and return the new value; a missing key counts as 0."""
     if amount == 1:
         return make_call(to_integer, "DECR", key)
     return make_call(to_integer, "DECRBY", key, amount)
 
 
 def build_incrby(key: Text, amount: int) -> Call[int]:
-    """Add `amount` to a number and return it."""
+    """Add `amount` to an integer and return the new value."""
     return make_call(to_integer, "INCRBY", key, amount)
 
 
 def build_decrby(key: Text, amount: int) -> Call[int]:
-    """Subtract `amount` from a number and return it."""
+    """Subtract `amount` from an integer and return the new value."""
     return make_call(to_integer, "DECRBY", key, amount)
 
 
 def build_incrbyfloat(key: Text, amount: float | str) -> Call[float]:
-    """Add `amount` to a decimal number and return it."""
+    """Add `amount` to a floating-point number and return the new value."""
     return make_call(to_decimal, "INCRBYFLOAT", key, amount)
 
 
@@ -277,17 +271,17 @@ def build_delete(*keys: Text) -> Call[int]:
 def build_delex(
     key: Text, *, ifeq: Argument | None = None, ifne: Argument | None = None
 ) -> Call[bool]:
-    """Delete a key if it holds (`ifeq`), or does not hold (`ifne`), a string; say if it was."""
+    """Delete a key if its value equals `ifeq` or differs from `ifne`; return True if deleted."""
     return make_call(to_truth, "DELEX", key, *_condition(ifeq, ifne))
 
 
 def build_unlink(*keys: Text) -> Call[int]:
-    """Delete keys and return how many existed; memory is freed bit by bit."""
+    """Delete keys and return how many existed; memory is freed incrementally."""
     return make_call(to_integer, *_keys("UNLINK", keys))
 
 
 def build_exists(*keys: Text) -> Call[int]:
-    """Return how many of the keys exist; one named twice counts twice."""
+    """Return how many of the keys exist; a key listed twice counts twice."""
     return make_call(to_integer, *_keys("EXISTS", keys))
 
 
@@ -299,28 +293,28 @@ def build_touch(*keys: Text) -> Call[int]:
 def _expire(
     name: str, key: Text, amount: int, conditions: tuple[bool, bool, bool, bool]
 ) -> Call[bool]:
-    words = [
-        word for word, wanted in zip(("NX", "XX", "GT", "LT"), conditions, strict=True) if wanted
+    flags = [
+        flag for flag, wanted in zip(("NX", "XX", "GT", "LT"), conditions, strict=True) if wanted
     ]
-    return make_call(to_truth, name, key, amount, *words)
+    return make_call(to_truth, name, key, amount, *flags)
 
 
 def build_expire(
     key: Text, seconds: int, *,
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
-    """Let a key die after some seconds.
+    """Set a key's TTL in seconds.
 
     Args:
         key: Name of the key.
-        seconds: Time to live from now; zero or less deletes the key at once.
-        nx: Only if it has no time to live.
-        xx: Only if it has one.
-        gt: Only if that makes it live longer.
-        lt: Only if that makes it live shorter.
+        seconds: New TTL; zero or less deletes the key immediately.
+        nx: Only if the key has no TTL.
+        xx: Only if the key has a TTL.
+        gt: Only if the new TTL is longer than the current one.
+        lt: Only if the new TTL is shorter than the current one.
 
     Returns:
-        False when the key is missing or the condition does not hold.
+        False if the key does not exist or the condition is not met.
     """
     return _expire("EXPIRE", key, seconds, (nx, xx, gt, lt))
 
@@ -329,7 +323,7 @@ def build_pexpire(
     key: Text, milliseconds: int, *,
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
-    """Let a key die after some milliseconds; conditions as in `expire`."""
+    """Set a key's TTL in milliseconds; see `expire` for the conditions."""
     return _expire("PEXPIRE", key, milliseconds, (nx, xx, gt, lt))
 
 
@@ -337,7 +331,7 @@ def build_expireat(
     key: Text, unix_seconds: int, *,
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
-    """Let a key die at a Unix time in seconds; conditions as in `expire`."""
+    """Make a key expire at a Unix time in seconds; see `expire` for the conditions."""
     return _expire("EXPIREAT", key, unix_seconds, (nx, xx, gt, lt))
 
 
@@ -345,42 +339,42 @@ def build_pexpireat(
     key: Text, unix_milliseconds: int, *,
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
-    """Let a key die at a Unix time in milliseconds; conditions as in `expire`."""
+    """Make a key expire at a Unix time in milliseconds; see `expire` for the conditions."""
     return _expire("PEXPIREAT", key, unix_milliseconds, (nx, xx, gt, lt))
 
 
 def build_ttl(key: Text) -> Call[int]:
-    """Return the seconds a key has to live; -1 for ever, -2 if it is missing."""
+    """Return a key's remaining TTL in seconds; -1 if it has none, -2 if the key is missing."""
     return make_call(to_integer, "TTL", key)
 
 
 def build_pttl(key: Text) -> Call[int]:
-    """Return the milliseconds a key has to live; -1 for ever, -2 if it is missing."""
+    """Return a key's remaining TTL in ms; -1 if it has none, -2 if the key is missing."""
     return make_call(to_integer, "PTTL", key)
 
 
 def build_expiretime(key: Text) -> Call[int]:
-    """Return the Unix time in seconds at which a key dies; -1 never, -2 if it is missing."""
+    """Return a key's expiry in Unix seconds; -1 if it has none, -2 if the key is missing."""
     return make_call(to_integer, "EXPIRETIME", key)
 
 
 def build_pexpiretime(key: Text) -> Call[int]:
-    """Return the Unix time in milliseconds at which a key dies; -1 never, -2 if missing."""
+    """Return a key's expiry in Unix milliseconds; -1 if it has none, -2 if the key is missing."""
     return make_call(to_integer, "PEXPIRETIME", key)
 
 
 def build_persist(key: Text) -> Call[bool]:
-    """Let a key live for ever; False if it is missing or did so already."""
+    """Remove a key's TTL; return False if the key is missing or has no TTL."""
     return make_call(to_truth, "PERSIST", key)
 
 
 def build_type(key: Text) -> Call[str]:
-    """Return the kind of value a key has, or `none`."""
+    """Return the type of a key's value, or `none` if the key is missing."""
     return make_call(to_name, "TYPE", key)
 
 
 def build_keys(pattern: Text = "*") -> Call[list[bytes]]:
-    """Return all keys that match a pattern, at one moment; `scan` is gentler."""
+    """Return all keys that match a pattern, atomically; prefer `scan` for large databases."""
     return make_call(to_list, "KEYS", pattern, holds_text=True)
 
 
@@ -388,16 +382,16 @@ def build_scan(
     cursor: int = 0, *, match: Text | None = None, count: int | None = None,
     kind: str | None = None,
 ) -> Call[tuple[int, list[bytes]]]:  # fmt: skip
-    """Return one page of keys; `scan_iter` turns the pages.
+    """Return one page of keys; `scan_iter` iterates over all pages.
 
     Args:
-        cursor: 0 at first, then what the page before returned.
-        match: Pattern that the keys must match.
-        count: How many keys to look at, about.
-        kind: Kind of value that the keys must have, such as `string`.
+        cursor: 0 for the first page, then the cursor returned with the previous page.
+        match: Glob pattern that keys must match.
+        count: Approximate number of keys to examine.
+        kind: Only keys of this type, such as `string`.
 
     Returns:
-        The cursor of the next page, 0 at the end, and the keys of this one.
+        The next cursor (0 at the end) and the keys of this page.
     """
     options: list[Argument] = []
     if match is not None:
@@ -410,29 +404,29 @@ def build_scan(
 
 
 def build_randomkey() -> Call[bytes | None]:
-    """Return one of the keys, or None where there is none."""
+    """Return a random key, or None if the database is empty."""
     return make_call(to_optional, "RANDOMKEY", holds_text=True)
 
 
 def build_rename(source: Text, target: Text) -> Call[None]:
-    """Give a key another name, over whatever has that name."""
+    """Rename a key, overwriting `target` if it exists."""
     return make_call(to_nothing, "RENAME", source, target)
 
 
 def build_renamenx(source: Text, target: Text) -> Call[bool]:
-    """Give a key another name, unless something has that name."""
+    """Rename a key only if `target` does not exist."""
     return make_call(to_truth, "RENAMENX", source, target)
 
 
 def build_copy(source: Text, target: Text, *, replace: bool = False) -> Call[bool]:
-    """Copy a value with its time to live; False if `target` exists and is not replaced."""
+    """Copy a key with its TTL; an existing `target` is overwritten only with `replace`."""
     return make_call(to_truth, "COPY", source, target, *(["REPLACE"] if replace else []))
 
 
 def build_staleness() -> Call[int | None]:
-    """Return how old, in ms, what the asked node has is at most; None if nobody knows.
+    """Return an upper bound on the node's staleness in ms, or None if it is unknown.
 
-    In front of reads in a pipeline of `reading(level)` it says so of what they return.
+    In a pipeline of `reading(level)`, the bound applies to the reads that follow it.
     """
     return make_call(to_optional_integer, "RAFT", "STALENESS")
 
@@ -443,12 +437,12 @@ def build_dbsize() -> Call[int]:
 
 
 def build_flushdb() -> Call[None]:
-    """Delete all keys."""
+    """Delete all keys in the selected database."""
     return make_call(to_nothing, "FLUSHDB")
 
 
 def build_flushall() -> Call[None]:
-    """Delete all keys."""
+    """Delete all keys in all databases."""
     return make_call(to_nothing, "FLUSHALL")
 
 
@@ -456,7 +450,7 @@ def build_flushall() -> Call[None]:
 
 
 def build_ping(message: Text | None = None) -> Call[bytes]:
-    """Return `PONG`, or the message, from a node that is up."""
+    """Ping a node and return `PONG`, or `message` if given."""
     return make_call(to_bytes, "PING", *(() if message is None else (message,)),
                  holds_text=True)  # fmt: skip
 
@@ -472,5 +466,5 @@ def build_time() -> Call[float]:
 
 
 def build_info(section: str | None = None) -> Call[dict[str, str]]:
-    """Return the fields of INFO, of one section or of the default ones."""
+    """Return the fields of one INFO section, or of the default sections."""
     return make_call(to_info, "INFO", *(() if section is None else (section,)))

@@ -1,10 +1,8 @@
-"""Conversations of several calls as generators: what leases and recipes are made of.
+"""Multi-call operations written as generators ("conversations"), for leases and recipes.
 
-A conversation yields an `Ask` and is sent what the call returned, or has what it
-raised thrown into it; or it yields a `Pause` and goes on behind it. So one policy
-drives the blocking client and the asynchronous one, and a test without either. Pure.
-
-Users: client.leases and client.recipes; the driver is client._async.driver.
+A conversation yields an `Ask` and receives the call's result, or has its error thrown in. It yields
+a `Pause` to sleep. It does no I/O, so the same logic serves both clients and can be tested without
+either. client._async.driver runs it.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from raftkv.errors import CommandError, IndefiniteError, RequestError
 
 T = TypeVar("T")
 
-# A pause between two looks at something that others change.
+# Bounds of the polling interval.
 POLL_S_FIRST: Final = 0.02
 POLL_S_MAX: Final = 0.5
 
@@ -28,8 +26,8 @@ class Ask(NamedTuple):
     """Effect: run a call.
 
     Attributes:
-        call: What to run.
-        deadline_s: Seconds it may take; None for what the client allows.
+        call: The call to run.
+        deadline_s: Timeout in seconds; None for the client's deadline.
     """
 
     call: Call[Any]
@@ -40,11 +38,11 @@ Steps: TypeAlias = Generator[Ask | Pause, Any, T]
 
 
 class Outside(NamedTuple):
-    """What a conversation takes from outside.
+    """The clock and random generator of a conversation.
 
     Attributes:
-        clock: Returns seconds; never goes back.
-        chance: Returns a number from 0 to 1.
+        clock: Returns monotonic seconds.
+        chance: Returns a random number from 0 to 1.
     """
 
     clock: Callable[[], float]
@@ -52,7 +50,6 @@ class Outside(NamedTuple):
 
 
 def run(call: Call[T]) -> Steps[T]:
-    """Run one call."""
     result: T = yield Ask(call)
     return result
 
@@ -60,17 +57,17 @@ def run(call: Call[T]) -> Steps[T]:
 def repeat(
     call: Call[T], *, end_s: float, outside: Outside, doubts: list[IndefiniteError] | None = None
 ) -> Steps[T]:
-    """Run a call that may be executed twice, until its outcome is known.
+    """Retry an idempotent call until its outcome is known.
 
     Args:
-        call: What to run.
-        end_s: When to give up, on the clock.
-        outside: Clock and chance.
-        doubts: Receives the errors of attempts that may have been executed.
+        call: The call to run.
+        end_s: Deadline on the clock.
+        outside: Clock and random generator.
+        doubts: Collects the errors of attempts that may have been executed.
 
     Raises:
-        IndefiniteError: It is not known at the end.
-        RequestError: As of any call.
+        IndefiniteError: The outcome is still unknown at the deadline.
+        RequestError: The call failed definitely.
     """
     unknown: IndefiniteError | None = None
     pauses = 0
@@ -89,16 +86,15 @@ def repeat(
 
 
 def still_unknown(unknown: IndefiniteError | None, error: RequestError) -> IndefiniteError:
-    """Return why it is not known what became of a call that is run again and again.
+    """Return the error that leaves a retried call's outcome unknown, or raise a final one.
 
     Args:
-        unknown: What an earlier request ended with, if nobody knows its fate.
-        error: What the last one ended with. That it was not executed says nothing about
-            an earlier one, unless the store has looked at it.
+        unknown: Indefinite error of an earlier attempt, if any.
+        error: Error of the latest attempt. A definite error says nothing about earlier attempts,
+            unless it came from the store.
 
     Raises:
-        RequestError: The last error, if it leaves no doubt; or the one before, if the
-            client is closed.
+        RequestError: `error` if it settles the outcome; `unknown` if the client is closed.
     """
     if isinstance(error, IndefiniteError):
         return error
@@ -112,14 +108,14 @@ def still_unknown(unknown: IndefiniteError | None, error: RequestError) -> Indef
 def poll(
     look: Callable[[], Steps[T | None]], *, end_s: float | None, outside: Outside
 ) -> Steps[T | None]:
-    """Look at something again and again, until there is something to see or the time is over.
+    """Repeat `look` until it returns a value; return None on timeout.
 
-    This is the one place in which recipes wait for others.
+    All waiting in recipes goes through this function.
 
     Args:
-        look: Makes a conversation that returns None while there is nothing to see.
-        end_s: When to give up, on the clock; None for never.
-        outside: Clock and chance.
+        look: Creates a conversation that returns None until the condition holds.
+        end_s: Deadline on the clock; None to wait forever.
+        outside: Clock and random generator.
     """
     pauses = 0
     while True:
@@ -137,6 +133,6 @@ def poll(
 
 
 def poll_pause_s(pauses: int, chance: float) -> float:
-    """Return the seconds before the next look, growing and jittered by half."""
+    """Return the delay before the next poll: exponential backoff with 50% jitter."""
     longest = min(POLL_S_FIRST * 1.5 ** min(pauses - 1, 16), POLL_S_MAX)
     return longest * (0.5 + 0.5 * chance)

@@ -1,7 +1,7 @@
-"""What leases and recipes take from outside: a clock and chance.
+"""The real clock and random generator for leases and recipes.
 
-The clock goes on while the machine is suspended, where the system has such a clock: a
-laptop that wakes must not believe in what it held when it fell asleep.
+Where the system supports it, the clock keeps running during suspend: a laptop that wakes up must
+not assume that it still holds its leases.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ _BOOT_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", None)
 
 
 def boot_s() -> float:
-    """Return seconds since some moment in the past; never goes back."""
+    """Return monotonic seconds, including time spent suspended where possible."""
     return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
 
 
 def new_lease_id() -> int:
-    """Return an id that no other lease has."""
+    """Return a random lease id."""
     return secrets.randbelow(LEASE_ID_MAX) + 1
 
 
 def new_mark() -> bytes:
-    """Return a value that no other claim writes."""
+    """Return a random marker that identifies one claim's value."""
     return secrets.token_hex(MARK_BYTES // 2).encode()
 
 

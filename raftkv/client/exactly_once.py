@@ -1,16 +1,15 @@
-"""Writes that take effect once, though they are sent until an answer comes.
+"""Exactly-once writes: retried until a reply arrives, but executed only once.
 
-Owns the conversation around `client.retry_policy`: it opens a session at the first write,
-gives each write its number, and sees to it that every number ends: with its answer;
-or, short of the deadline, with what `KV OUTCOME` says, which fences what was not
-executed; or with an error that names it, so that the caller may ask later.
+Wraps the conversation of `client.retry_policy`. It opens a session at the first write and numbers
+each write. Every numbered write ends in one of three ways: with its reply; shortly before the
+deadline, with the result of `KV OUTCOME`, which fences a write that was not executed; or with an
+error that carries the number, so the caller can ask later.
 
-Invariant: what is raised as definite was not executed and never will be, also where
-a copy of it is still under way. So a refusal counts only if no copy came before it of
-which nothing is known.
+Invariant: a write that raises a definite error was not executed and never will be, even if a copy
+is still in flight. A rejection is therefore definite only if no earlier copy has an unknown
+outcome.
 
-Without I/O, as the policy. What is done for the session beside the calls is in
-client.session_duties. Users: both clients.
+No I/O. The session's background work is in client.session_keepalive.
 """
 
 from __future__ import annotations
@@ -57,18 +56,18 @@ from raftkv.errors import (
 
 Step = Generator[Exchange | Pause, Exchanged, Any]
 
-# Limit: numbers that one part of a pipeline takes, so that several callers fit into
-# the window of a session.
+# Maximum number of writes in one chunk of a pipeline, so that several callers fit into the
+# session's window.
 PART_NUMBERS_MAX: Final = 1024
-# Of the deadline, for asking what became of a write.
+# Share of the deadline that is reserved for KV OUTCOME.
 RESERVE_SHARE: Final = 0.1
 RESERVE_S_MAX: Final = 1.0
-# While another caller opens the session, or the window is full.
+# Poll interval while another caller opens the session or the window is full.
 _WAIT_S: Final = 0.002
 
 
-class _Talk:
-    """What the parts of one conversation share."""
+class _Context:
+    """State shared by the chunks of one conversation."""
 
     def __init__(
         self,
@@ -98,23 +97,23 @@ def converse(
     chance: Callable[[], float],
     caller: object,
 ) -> Conversation:
-    """Get a reply for each of `requests`, as `reading.converse`, its writes once.
+    """Get a reply for each request like `read_levels.converse`, executing writes exactly once.
 
     Args:
-        sessions: Of the client; None to send writes without a number, at most once.
-        reading: See `reading.converse`, as for the others.
-        route: Where to send them. On one that is pinned nothing is sent twice, nor where
-            a request changes its connection, as MULTI does.
-        requests: At least one.
-        end_s: See `policy.converse`, as for the others.
-        reach_s_max: See there.
-        clock: See there.
-        chance: See there.
-        caller: Who asks; the same as that of a call which this one has interrupted.
+        sessions: The client's session state; None to send writes unnumbered, at most once.
+        reading: See `read_levels.converse`.
+        route: Cluster topology. Writes are not numbered if it is pinned, or if a request changes
+            connection state, as MULTI does.
+        requests: At least one request.
+        end_s: See `retry_policy.converse`.
+        reach_s_max: See `retry_policy.converse`.
+        clock: See `retry_policy.converse`.
+        chance: See `retry_policy.converse`.
+        caller: Identifies the caller; a signal handler shares it with the call it interrupted.
 
     Returns:
-        For each request its reply, or the `RequestError` that it ended with. An
-        `IndefiniteError` of a numbered write names session and number.
+        The reply or `RequestError` of each request. The `IndefiniteError` of a numbered write
+        carries its session and number.
     """
 
     def ordinary(asked: Sequence[Request | NumberedRequest], until_s: float) -> Conversation:
@@ -130,20 +129,20 @@ def converse(
         or any(request.stateful for request in requests)
     ):
         return (yield from ordinary(requests, end_s))
-    talk = _Talk(sessions, ordinary, end_s, clock, caller)
+    context = _Context(sessions, ordinary, end_s, clock, caller)
     if len(requests) <= PART_NUMBERS_MAX:
-        return (yield from _converse_part(talk, requests))
+        return (yield from _converse_chunk(context, requests))
     results: list[object] = []
-    for part in _parts(requests):
+    for chunk in _chunks(requests):
         if any(isinstance(result, IndefiniteError) for result in results):
-            results += [NotAppliedError(BEHIND_UNKNOWN) for _ in part]
+            results += [NotAppliedError(BEHIND_UNKNOWN) for _ in chunk]
         else:
-            results += yield from _converse_part(talk, part)
+            results += yield from _converse_chunk(context, chunk)
     return results
 
 
-def _parts(requests: Sequence[Request]) -> Generator[Sequence[Request], None, None]:
-    """Cut a pipeline where it has as many writes as one part may have."""
+def _chunks(requests: Sequence[Request]) -> Generator[Sequence[Request], None, None]:
+    """Split a pipeline into chunks of at most `PART_NUMBERS_MAX` writes."""
     first = count = 0
     for position, request in enumerate(requests):
         if request.once and count == PART_NUMBERS_MAX:
@@ -153,40 +152,40 @@ def _parts(requests: Sequence[Request]) -> Generator[Sequence[Request], None, No
     yield requests[first:]
 
 
-def _converse_part(talk: _Talk, requests: Sequence[Request]) -> Conversation:
+def _converse_chunk(context: _Context, requests: Sequence[Request]) -> Conversation:
     if not any(request.once for request in requests):
-        return (yield from talk.ordinary(requests, talk.end_s))
+        return (yield from context.ordinary(requests, context.end_s))
     while True:
-        session = yield from _session(talk)
+        session = yield from _session(context)
         if session is None:
-            return (yield from talk.ordinary(requests, talk.end_s))
+            return (yield from context.ordinary(requests, context.end_s))
         if isinstance(session, RequestError):
             return [session for _ in requests]
         numbers: list[int] = []
         try:
-            if not (yield from _take_numbers(talk, session, requests, numbers)):
+            if not (yield from _take_numbers(context, session, requests, numbers)):
                 return [NotAppliedError("too many writes are unfinished") for _ in requests]
             following = iter(numbers)
             numbered = [
                 NumberedRequest(session, next(following), one.arguments) if one.once else one
                 for one in requests
             ]
-            results = yield from _execute(talk, session, numbered)
+            results = yield from _execute(context, session, numbered)
         finally:
-            # A caller that was cancelled leaves numbers behind. First of all they are kept:
-            # a signal handler that raises may end what follows.
+            # A cancelled caller leaves unfinished numbers. Record them first, because a signal
+            # handler that raises can abort the next line.
             session.left.append(numbers)
-            session.tidy(talk.sessions.wake)
-        if not _is_worth_another_session(requests, results):
+            session.tidy(context.sessions.wake)
+        if not _needs_new_session(requests, results):
             break
     if len(requests) == 1 and _is_too_large(results[0]):
-        # Certainly not executed: as good as new, but without a number.
-        return (yield from talk.ordinary(requests, talk.end_s))
+        # The write was certainly not executed, so send it again without a number.
+        return (yield from context.ordinary(requests, context.end_s))
     return results
 
 
-def _is_worth_another_session(requests: Sequence[Request], results: Sequence[object]) -> bool:
-    """Whether all writes were refused because the session had expired before."""
+def _needs_new_session(requests: Sequence[Request], results: Sequence[object]) -> bool:
+    """Whether all writes were rejected because the session had already expired."""
     for request, result in zip(requests, results, strict=True):
         if not request.once:
             if not request.reads:
@@ -200,41 +199,41 @@ def _is_too_large(result: object) -> bool:
     return isinstance(result, NotAppliedError) and str(result).startswith(RESULT_TOO_LARGE)
 
 
-def _session(talk: _Talk) -> Step:
-    """Return the session to use, None to go without, or why there is none."""
-    sessions = talk.sessions
-    while talk.clock() < talk.end_s:
-        if talk.clock() < sessions.refused_until_s:
+def _session(context: _Context) -> Step:
+    """Return the session, None to proceed without one, or the error that prevented opening it."""
+    sessions = context.sessions
+    while context.clock() < context.end_s:
+        if context.clock() < sessions.refused_until_s:
             return None
         session = sessions.current
         if session is not None:
             return session
         try:
-            sessions.opening[talk.caller] = None
-            if sessions.may_open(talk.caller):
-                return (yield from _open(talk))
+            sessions.opening[context.caller] = None
+            if sessions.may_open(context.caller):
+                return (yield from _open(context))
             yield Pause(_WAIT_S)
         finally:
-            sessions.opening.pop(talk.caller, None)
+            sessions.opening.pop(context.caller, None)
     return NotAppliedError("no session was opened before the deadline")
 
 
-def _open(talk: _Talk) -> Step:
-    sessions = talk.sessions
-    asked_s = talk.clock()
-    words = (b"KV", b"SESSION", b"OPEN", b"TTL", b"%d" % sessions.ttl_ms)
-    # One that nobody uses, because its answer was lost, expires.
-    asked = Request(words, reads=False, stateful=False, repeats=True)
-    (reply,) = yield from talk.ordinary([asked], talk.end_s)
+def _open(context: _Context) -> Step:
+    sessions = context.sessions
+    asked_s = context.clock()
+    args = (b"KV", b"SESSION", b"OPEN", b"TTL", b"%d" % sessions.ttl_ms)
+    # Safe to retry: a session whose reply was lost is never used and expires.
+    asked = Request(args, reads=False, stateful=False, repeats=True)
+    (reply,) = yield from context.ordinary([asked], context.end_s)
     if isinstance(reply, int):
         # A signal handler may have opened another one meanwhile.
         sessions.current = sessions.current or ClientSession(reply, asked_s)
         return sessions.current
     if isinstance(reply, NotAppliedError) and str(reply) == TOO_MANY_SESSIONS:
-        sessions.refused_until_s = talk.clock() + REFUSED_S
+        sessions.refused_until_s = context.clock() + REFUSED_S
         return None
     if isinstance(reply, CommandError) and reply.code == "ERR":
-        sessions.refused_until_s = talk.clock() + NOT_KNOWN_S
+        sessions.refused_until_s = context.clock() + NOT_KNOWN_S
         return None
     if isinstance(reply, DefiniteError):
         return reply
@@ -242,12 +241,12 @@ def _open(talk: _Talk) -> Step:
 
 
 def _take_numbers(
-    talk: _Talk, session: ClientSession, requests: Sequence[Request], numbers: list[int]
+    context: _Context, session: ClientSession, requests: Sequence[Request], numbers: list[int]
 ) -> Step:
-    """Fill `numbers` with one for each write; False if the cluster did not admit them in time."""
+    """Allocate a number per write into `numbers`; return False if the window stays full."""
     session.take(sum([request.once for request in requests]), numbers)
     while not session.admits(numbers[-1]):
-        if talk.clock() >= talk.end_s:
+        if context.clock() >= context.end_s:
             for number in numbers:
                 session.finish(number)
             return False
@@ -256,17 +255,17 @@ def _take_numbers(
 
 
 def _execute(
-    talk: _Talk, session: ClientSession, requests: Sequence[Request | NumberedRequest]
+    context: _Context, session: ClientSession, requests: Sequence[Request | NumberedRequest]
 ) -> Conversation:
-    """Send until the answers are there, or ask what became of the writes without."""
-    sent_s = talk.clock()
-    results = yield from talk.ordinary(requests, talk.end_s - talk.reserve_s)
+    """Send the requests, then query the outcome of writes that got no definite reply."""
+    sent_s = context.clock()
+    results = yield from context.ordinary(requests, context.end_s - context.reserve_s)
     unresolved: list[int] = []
     for position, (request, result) in enumerate(zip(requests, results, strict=True)):
         if not isinstance(request, NumberedRequest):
             continue
         if is_expired(result):
-            talk.sessions.forget(session)
+            context.sessions.forget(session)
             results[position] = _expired(request)
         elif is_decided(result):
             session.renewed_s = max(session.renewed_s, sent_s)
@@ -275,7 +274,7 @@ def _execute(
             continue
         request.finish()
     if unresolved:
-        yield from _resolve(talk, requests, results, unresolved)
+        yield from _resolve(context, requests, results, unresolved)
     return results
 
 
@@ -286,12 +285,12 @@ def _expired(request: NumberedRequest) -> RequestError:
 
 
 def _resolve(
-    talk: _Talk,
+    context: _Context,
     requests: Sequence[Request | NumberedRequest],
     results: list[object],
     unresolved: list[int],
 ) -> Step:
-    """Ask for outcomes, the last first: what is executed of a pipeline is its beginning."""
+    """Query outcomes in reverse order, so that the executed writes form a prefix."""
     waiting: list[tuple[int, NumberedRequest]] = []
     for position in reversed(unresolved):
         request = requests[position]
@@ -299,7 +298,7 @@ def _resolve(
         waiting.append((position, request))
         results[position] = named(_as_error(results[position]), request)
     asked = [outcome_request(request.session.id, request.number) for _, request in waiting]
-    replies = yield from talk.ordinary(asked, talk.end_s)
+    replies = yield from context.ordinary(asked, context.end_s)
     for (position, request), reply in zip(waiting, replies, strict=True):
         outcome = outcome_of(reply)
         if isinstance(outcome, Outcome):
@@ -307,7 +306,7 @@ def _resolve(
             request.finish()
         elif is_expired(outcome):
             results[position] = named(outcome, request)
-            talk.sessions.forget(request.session)
+            context.sessions.forget(request.session)
             request.finish()
 
 
@@ -317,44 +316,44 @@ def _as_error(result: object) -> RequestError:
 
 
 def outcome_request(session_id: int, number: int) -> Request:
-    """Return the request that decides a number; it may be sent again."""
-    words = (b"KV", b"OUTCOME", b"%d" % session_id, b"%d" % number)
-    return Request(words, reads=False, stateful=False, repeats=True, is_owed=True)
+    """Return the KV OUTCOME request that settles a numbered write; it can be retried."""
+    args = (b"KV", b"OUTCOME", b"%d" % session_id, b"%d" % number)
+    return Request(args, reads=False, stateful=False, repeats=True, is_owed=True)
 
 
-# ------------------------------------------------------------- asked by a caller
+# ---------------------------------------------------------------- Client.outcome
 
 
 def write_of(error: RequestError) -> tuple[int, int]:
-    """Return session and number of the write that an error is about.
+    """Return the session id and number of the write that raised `error`.
 
     Raises:
-        ValueError: It is not about a numbered write.
+        ValueError: The error did not come from a numbered write.
     """
     if error.session is None or error.number is None:
-        raise ValueError("the error is not about a write of a session")
+        raise ValueError("the error must be an indefinite error of an exactly-once write")
     return error.session, error.number
 
 
 def known_outcome(sessions: Sessions | None, write: tuple[int, int]) -> Outcome | None:
-    """Return what became of a write if it was found out beside the calls."""
+    """Return a write's outcome if it has already been resolved, else None."""
     return None if sessions is None else sessions.outcome(*write)
 
 
 def shown_outcome(outcome: Outcome, *, decode: bool) -> Outcome:
-    """Return an outcome as the caller wants it."""
+    """Apply the client's `decode` option to an outcome."""
     return outcome._replace(result=decoded(outcome.result)) if decode else outcome
 
 
 def learn_outcome(sessions: Sessions | None, write: tuple[int, int], reply: object) -> Outcome:
-    """Take the reply to `outcome_request`.
+    """Record and return the outcome in a reply to `outcome_request`.
 
     Raises:
-        RequestError: It says nothing.
+        RequestError: The reply is an error, and the outcome is still unknown.
     """
     outcome = outcome_of(reply)
     if isinstance(outcome, RequestError):
-        # Somebody else may have asked meanwhile, and the number was freed.
+        # The background worker or another caller may have settled and freed the number.
         known = known_outcome(sessions, write)
         if known is None:
             raise outcome

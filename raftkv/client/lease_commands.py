@@ -1,7 +1,7 @@
-"""Builders of the calls about leases, and of KV TXN, which recipes decide by.
+"""Typed builders for the lease commands, and for KV TXN, which recipes use.
 
-As `client.commands`: a builder `build_x` becomes the method `x` of each client and of
-pipelines, and owns the documentation. Times on the wire are milliseconds.
+As in `client.commands`, a builder `build_x` becomes the method `x` of both clients and of
+pipelines. Times on the wire are in milliseconds.
 """
 
 from __future__ import annotations
@@ -17,43 +17,43 @@ from raftkv.errors import ProtocolError, RequestError
 
 
 def build_lease_grant(ttl_ms: int, *, lease_id: int | None = None) -> Call[int]:
-    """Grant a lease and return its id; `lease` of the client renews it by itself.
+    """Grant a lease and return its id; use `lease` for automatic renewal.
 
     Args:
-        ttl_ms: Milliseconds it lives without being renewed, from 100.
-        lease_id: A number from 1 to 2**53 - 1; None for a random one.
+        ttl_ms: TTL in milliseconds, at least 100.
+        lease_id: An id from 1 to 2**53 - 1; None for a random one.
     """
     options: list[Argument] = [] if lease_id is None else ["ID", lease_id]
     return make_call(to_integer, "KV", "LEASE", "GRANT", ttl_ms, *options)
 
 
 def build_lease_keepalive(lease_id: int) -> Call[int]:
-    """Renew a lease and return the milliseconds it has to live."""
+    """Renew a lease and return its TTL in milliseconds."""
     return make_call(to_integer, "KV", "LEASE", "KEEPALIVE", lease_id)
 
 
 def build_lease_revoke(lease_id: int) -> Call[int]:
-    """End a lease and all keys bound to it, and return how many these are."""
+    """Revoke a lease, delete its keys and return their number."""
     return make_call(to_integer, "KV", "LEASE", "REVOKE", lease_id)
 
 
 def build_lease_ttl(lease_id: int, *, keys: bool = False) -> Call[dict[str, Any] | None]:
-    """Describe a lease: `id`, `ttl_ms`, `remaining_ms`, `key_count`; None if it is over.
+    """Return a lease's `id`, `ttl_ms`, `remaining_ms` and `key_count`; None if it has ended.
 
     Args:
-        lease_id: Of the lease.
-        keys: True to get the `keys` bound to it as well.
+        lease_id: Id of the lease.
+        keys: True to also return the attached `keys`.
     """
-    words: list[Argument] = ["KV", "LEASE", "TTL", lease_id, *(["KEYS"] if keys else [])]
-    return make_call(_to_facts, *words, holds_text=True)
+    args: list[Argument] = ["KV", "LEASE", "TTL", lease_id, *(["KEYS"] if keys else [])]
+    return make_call(_to_lease_info, *args, holds_text=True)
 
 
 def build_lease_list(*, after: int | None = None, count: int | None = None) -> Call[list[int]]:
-    """Return the ids of leases in ascending order, one page of at most 1000.
+    """Return one page of at most 1000 lease ids, in ascending order.
 
     Args:
-        after: Only ids above this one: the last of the page before.
-        count: At most so many.
+        after: Return only higher ids; pass the last id of the previous page.
+        count: Maximum number of ids.
     """
     options: list[Argument] = [] if after is None else ["AFTER", after]
     options += [] if count is None else ["COUNT", count]
@@ -61,22 +61,22 @@ def build_lease_list(*, after: int | None = None, count: int | None = None) -> C
 
 
 def build_lease_attach(lease_id: int, *keys: Text) -> Call[int]:
-    """Bind keys to a lease and return how many of them exist."""
+    """Attach keys to a lease and return how many of them exist."""
     return make_call(to_integer, "KV", "LEASE", "ATTACH", lease_id, *keys)
 
 
 def build_lease_detach(*keys: Text) -> Call[int]:
-    """Release keys from their leases and return how many had one."""
+    """Detach keys from their leases and return how many had one."""
     return make_call(to_integer, "KV", "LEASE", "DETACH", *keys)
 
 
 class Decided(NamedTuple):
-    """Outcome of a KV TXN.
+    """Result of a KV TXN.
 
     Attributes:
-        holds: Whether all compares held, so that the first list was executed.
-        replies: One for each command of the list that was.
-        revision: Of the store behind it.
+        holds: Whether all compares succeeded, so that the first branch was executed.
+        replies: One reply per command of the executed branch.
+        revision: Store revision after the transaction.
     """
 
     holds: bool
@@ -89,35 +89,36 @@ Words = Sequence[Argument]
 
 
 def decide(
-    compares: Sequence[Compare], chosen: Sequence[Words], others: Sequence[Words] = ()
+    compares: Sequence[Compare], on_success: Sequence[Words], on_failure: Sequence[Words] = ()
 ) -> Call[Decided]:
-    """Return the call that executes one or the other list, as compares decide.
+    """Build a KV TXN, which executes one of two branches.
 
     Args:
-        compares: Key, target (VALUE, EXISTS, CREATE, MODIFY, VERSION), comparison, operand.
-        chosen: The words of each command for when all hold.
-        others: Of each command for when one does not.
+        compares: Tuples of key, target (VALUE, EXISTS, CREATE, MODIFY, VERSION), operator and
+            operand.
+        on_success: Commands to execute if all compares succeed.
+        on_failure: Commands to execute otherwise.
     """
-    words: list[Argument] = ["KV", "TXN", len(compares)]
+    args: list[Argument] = ["KV", "TXN", len(compares)]
     for compare in compares:
-        words += compare
-    for commands in (chosen, others):
-        words.append(len(commands))
+        args += compare
+    for commands in (on_success, on_failure):
+        args.append(len(commands))
         for command in commands:
-            words += (len(command), *command)
-    return make_call(_to_decided, *words)
+            args += (len(command), *command)
+    return make_call(_to_decided, *args)
 
 
 def _to_decided(reply: Any) -> Decided:
     if not isinstance(reply, list) or len(reply) != 3 or not isinstance(reply[1], list):
-        raise ProtocolError(f"a reply of an unexpected kind: {reply!r:.200}")
+        raise ProtocolError(f"unexpected reply type: {reply!r:.200}")
     for one in reply[1]:
         if isinstance(one, RequestError):
             raise one
     return Decided(to_integer(reply[0]) != 0, reply[1], to_integer(reply[2]))
 
 
-def _to_facts(reply: Any) -> dict[str, Any] | None:
+def _to_lease_info(reply: Any) -> dict[str, Any] | None:
     if reply is None or reply == []:
         return None
     pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
@@ -126,5 +127,5 @@ def _to_facts(reply: Any) -> dict[str, Any] | None:
 
 def _to_integers(reply: Any) -> list[int]:
     if not isinstance(reply, list):
-        raise ProtocolError(f"a reply of an unexpected kind: {reply!r:.200}")
+        raise ProtocolError(f"unexpected reply type: {reply!r:.200}")
     return [to_integer(item) for item in reply]

@@ -1,13 +1,12 @@
-"""What a client may believe of a lease, and how it keeps one: the pure half.
+"""Client-side lease validity and renewal, without I/O.
 
-The cluster counts a lease from when it applied the last renewal; a client counts from
-when it *sent* it, which is earlier, and believes only nine tenths of the time to live,
-because its clock and those of the nodes may run at rates that differ by less than a
-tenth. So it stops believing before anybody else can see that the lease is over. What
-it once stopped believing it never believes again, although a late answer may say
-otherwise: somebody may have been told.
+The cluster measures a lease from when it applied the last renewal. The client measures from when it
+*sent* that renewal, which is earlier, and trusts only nine tenths of the TTL, assuming that clock
+rates differ by less than a tenth. So the holder considers the lease expired before any other client
+can see it expire. That is final even if a late renewal succeeds, because the application may
+already have been notified.
 
-Owns no thread and no clock; `Lease` and `AsyncLease` drive it.
+`Lease` and `AsyncLease` supply the thread or task, and the clock.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from raftkv.client.lease_commands import build_lease_grant, build_lease_keepaliv
 from raftkv.client.retry_policy import Pause
 from raftkv.errors import CommandError, IndefiniteError, RequestError
 
-# Share of the time to live that is believed; the rest allows for clocks.
+# Share of the TTL that the client trusts; the rest allows for clock drift.
 BELIEVED_SHARE: Final = 0.9
-# A lease is renewed when this share of its time has passed.
+# A lease is renewed when this share of its TTL has passed.
 RENEWED_SHARE: Final = 1 / 3
 NO_LEASE_CODE: Final = "NOLEASE"
 LEASE_EXISTS: Final = "ERR lease exists already"
@@ -29,42 +28,35 @@ LEASE_ID_MAX: Final = 2**53 - 1
 
 
 class Tenure:
-    """One lease as its holder sees it.
+    """The holder's view of one lease.
 
     Attributes:
-        lease_id: Of the lease.
-        ttl_s: Seconds it lives without being renewed.
-        renewed_s: When the last renewal that succeeded was sent.
-        ended: It was revoked, or the cluster said that it is over.
+        lease_id: Id of the lease.
+        ttl_s: TTL in seconds.
+        renewed_s: When the grant or the last successful renewal was sent, on the caller's clock.
+        ended: The lease was revoked or has expired.
     """
 
     def __init__(self, lease_id: int, ttl_s: float, sent_s: float) -> None:
-        """Begin with a grant.
-
-        Args:
-            lease_id: Of the lease.
-            ttl_s: Seconds.
-            sent_s: When the grant was sent, on the caller's clock.
-        """
         self.lease_id = lease_id
         self.ttl_s = ttl_s
         self.renewed_s = sent_s
         self.ended = False
 
     def remaining_s(self, now_s: float) -> float:
-        """Return for how many seconds the lease is believed to live; 0 when it is over."""
+        """Return how many more seconds the lease is valid; 0 if it has ended."""
         left_s = self.renewed_s + self.ttl_s * BELIEVED_SHARE - now_s
         if left_s <= 0:
             self.ended = True
         return 0.0 if self.ended else left_s
 
     def renew(self, sent_s: float, now_s: float) -> None:
-        """Take note that a renewal succeeded, unless the lease was given up before."""
+        """Record a successful renewal, unless the lease already counts as ended."""
         if self.remaining_s(now_s) > 0:
             self.renewed_s = max(self.renewed_s, sent_s)
 
     def keep(self, outside: Outside) -> Steps[None]:
-        """Renew the lease until it is over."""
+        """Renew the lease until it ends."""
         failures = 0
         while (left_s := self.remaining_s(outside.clock())) > 0:
             if failures:
@@ -77,7 +69,7 @@ class Tenure:
                     return
             sent_s = outside.clock()
             try:
-                # Not until the end: a request that hangs must not be the only try.
+                # Use a short timeout, so that a hung request leaves time to retry.
                 yield Ask(build_lease_keepalive(self.lease_id), min(left_s, self.ttl_s / 4))
             except CommandError as error:
                 if error.code == NO_LEASE_CODE:
@@ -92,11 +84,7 @@ class Tenure:
 
 
 def grant(lease_id: int, ttl_ms: int, *, end_s: float, outside: Outside) -> Steps[Tenure]:
-    """Grant a lease under an id that nobody else has, so that it can be asked for again.
-
-    Raises:
-        RequestError: As of any call.
-    """
+    """Grant a lease under a unique id, which makes the request safe to retry."""
     first_sent_s = outside.clock()
     unknown: IndefiniteError | None = None
     pauses = 0
@@ -107,7 +95,7 @@ def grant(lease_id: int, ttl_ms: int, *, end_s: float, outside: Outside) -> Step
             return Tenure(lease_id, ttl_ms / 1000, sent_s)
         except RequestError as error:
             if unknown is not None and str(error) == LEASE_EXISTS:
-                # An earlier request was executed, at the earliest when it was sent.
+                # An earlier attempt succeeded, so measure from when the first one was sent.
                 return Tenure(lease_id, ttl_ms / 1000, first_sent_s)
             if unknown is None:
                 first_sent_s = sent_s
@@ -119,12 +107,12 @@ def grant(lease_id: int, ttl_ms: int, *, end_s: float, outside: Outside) -> Step
 
 
 def ttl_to_ms(ttl_s: float) -> int:
-    """Return a time to live in milliseconds.
+    """Convert a TTL to milliseconds.
 
     Raises:
-        ValueError: It is too short to be renewed in time.
+        ValueError: The TTL is too short to be renewed in time.
     """
     ttl_ms = int(ttl_s * 1000)
     if ttl_ms < 100:
-        raise ValueError("a lease lives for 0.1 seconds or more")
+        raise ValueError(f"a lease TTL must be at least 0.1 seconds, got {ttl_s}")
     return ttl_ms

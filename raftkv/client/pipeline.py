@@ -1,10 +1,9 @@
-"""Commands gathered to be sent together, with the same methods as the clients.
+"""The command queue of a pipeline, with the same methods as the clients.
 
-Owns the list of gathered calls; the shells add `execute`, which sends them.
-A pipeline saves round trips; it is no transaction: other clients' commands may
-take effect in between, and each command succeeds or fails by itself.
+Each client's subclass adds `execute`. A pipeline saves round trips but is not a transaction: other
+clients' commands may run in between, and each command succeeds or fails on its own.
 
-Not thread-safe: a pipeline belongs to the caller that made it.
+Not thread-safe.
 """
 
 from __future__ import annotations
@@ -25,20 +24,20 @@ PipelineT = TypeVar("PipelineT", bound="Commands")
 
 
 def method_of(build: Callable[..., Any], run: Callable[..., Any]) -> Any:
-    """Give `run` the name, the documentation and the parameters of a builder."""
+    """Give `run` the name, docstring and signature of a builder."""
     name = build.__name__.removeprefix("build_")
     run.__name__ = name
     run.__qualname__ = name
     run.__doc__ = build.__doc__
     run.__signature__ = _signature_of(build)  # type: ignore[attr-defined]
-    # Python names it where the arguments of a call are wrong.
+    # Python shows this name in the TypeError for wrong arguments.
     build.__qualname__ = name
     return run
 
 
 @cache
 def _signature_of(build: Callable[..., Any]) -> Signature:
-    """Return the parameters of the method that a builder becomes, and its result."""
+    """Return the signature of the method generated from a builder."""
     signature = inspect.signature(build)
     this = Parameter("self", Parameter.POSITIONAL_OR_KEYWORD)
     result = str(signature.return_annotation).removeprefix("Call[").removesuffix("]")
@@ -47,8 +46,8 @@ def _signature_of(build: Callable[..., Any]) -> Signature:
     )
 
 
-def _gather(build: Callable[P, Call[Any]]) -> Callable[Concatenate[PipelineT, P], PipelineT]:
-    """Return a method that appends what `build` makes."""
+def _queued(build: Callable[P, Call[Any]]) -> Callable[Concatenate[PipelineT, P], PipelineT]:
+    """Return a method that queues the call that `build` creates."""
 
     def run(self: PipelineT, *arguments: P.args, **options: P.kwargs) -> PipelineT:
         self.calls.append(build(*arguments, **options))
@@ -63,7 +62,7 @@ def _gather(build: Callable[P, Call[Any]]) -> Callable[Concatenate[PipelineT, P]
 def results_of(
     calls: list[Call[Any]], replies: list[object], *, decode: bool, raise_first: bool
 ) -> list[Any]:
-    """Return one result a call; an error stands in the place of its result.
+    """Return the result or error of each call.
 
     Raises:
         RaftKvError: The first error, if `raise_first`.
@@ -80,7 +79,7 @@ def results_of(
 
 
 class Commands:
-    """The gathering half of a pipeline; every method returns the pipeline itself."""
+    """Queues the commands of a pipeline or transaction; command methods return `self`."""
 
     def __init__(self) -> None:
         self.calls: list[Call[Any]] = []
@@ -89,133 +88,133 @@ class Commands:
         return len(self.calls)
 
     def take_calls(self) -> list[Call[Any]]:
-        """Return the gathered calls and forget them."""
+        """Return the queued calls and clear the queue."""
         taken, self.calls = self.calls, []
         return taken
 
     def command(self: PipelineT, *arguments: Argument) -> PipelineT:
-        """Add any command; its reply is returned unconverted."""
+        """Queue any command; its raw reply is returned."""
         self.calls.append(commands.build_execute(*arguments))
         return self
 
-    set = _gather(commands.build_set)
-    set_get = _gather(commands.build_set_get)
-    get = _gather(commands.build_get)
-    getdel = _gather(commands.build_getdel)
-    getex = _gather(commands.build_getex)
-    getset = _gather(commands.build_getset)
-    setnx = _gather(commands.build_setnx)
-    setex = _gather(commands.build_setex)
-    psetex = _gather(commands.build_psetex)
-    mget = _gather(commands.build_mget)
-    mset = _gather(commands.build_mset)
-    msetnx = _gather(commands.build_msetnx)
-    strlen = _gather(commands.build_strlen)
-    append = _gather(commands.build_append)
-    getrange = _gather(commands.build_getrange)
-    substr = _gather(commands.build_substr)
-    setrange = _gather(commands.build_setrange)
-    incr = _gather(commands.build_incr)
-    decr = _gather(commands.build_decr)
-    incrby = _gather(commands.build_incrby)
-    decrby = _gather(commands.build_decrby)
-    incrbyfloat = _gather(commands.build_incrbyfloat)
-    delete = _gather(commands.build_delete)
-    delex = _gather(commands.build_delex)
-    unlink = _gather(commands.build_unlink)
-    exists = _gather(commands.build_exists)
-    touch = _gather(commands.build_touch)
-    expire = _gather(commands.build_expire)
-    pexpire = _gather(commands.build_pexpire)
-    expireat = _gather(commands.build_expireat)
-    pexpireat = _gather(commands.build_pexpireat)
-    ttl = _gather(commands.build_ttl)
-    pttl = _gather(commands.build_pttl)
-    expiretime = _gather(commands.build_expiretime)
-    pexpiretime = _gather(commands.build_pexpiretime)
-    persist = _gather(commands.build_persist)
-    type = _gather(commands.build_type)
-    keys = _gather(commands.build_keys)
-    scan = _gather(commands.build_scan)
-    randomkey = _gather(commands.build_randomkey)
-    get_revision = _gather(revision_commands.build_get_revision)
-    range_page = _gather(revision_commands.build_range_page)
-    range_count = _gather(revision_commands.build_range_count)
-    history = _gather(revision_commands.build_history)
-    staleness = _gather(commands.build_staleness)
-    rename = _gather(commands.build_rename)
-    renamenx = _gather(commands.build_renamenx)
-    copy = _gather(commands.build_copy)
-    dbsize = _gather(commands.build_dbsize)
-    flushdb = _gather(commands.build_flushdb)
-    flushall = _gather(commands.build_flushall)
-    ping = _gather(commands.build_ping)
-    echo = _gather(commands.build_echo)
-    time = _gather(commands.build_time)
-    info = _gather(commands.build_info)
-    hset = _gather(collection_commands.build_hset)
-    hsetnx = _gather(collection_commands.build_hsetnx)
-    hget = _gather(collection_commands.build_hget)
-    hmget = _gather(collection_commands.build_hmget)
-    hgetall = _gather(collection_commands.build_hgetall)
-    hdel = _gather(collection_commands.build_hdel)
-    hexists = _gather(collection_commands.build_hexists)
-    hlen = _gather(collection_commands.build_hlen)
-    hkeys = _gather(collection_commands.build_hkeys)
-    hvals = _gather(collection_commands.build_hvals)
-    hincrby = _gather(collection_commands.build_hincrby)
-    hincrbyfloat = _gather(collection_commands.build_hincrbyfloat)
-    hscan = _gather(collection_commands.build_hscan)
-    lpush = _gather(collection_commands.build_lpush)
-    rpush = _gather(collection_commands.build_rpush)
-    lpop = _gather(collection_commands.build_lpop)
-    rpop = _gather(collection_commands.build_rpop)
-    llen = _gather(collection_commands.build_llen)
-    lrange = _gather(collection_commands.build_lrange)
-    lindex = _gather(collection_commands.build_lindex)
-    lset = _gather(collection_commands.build_lset)
-    lrem = _gather(collection_commands.build_lrem)
-    ltrim = _gather(collection_commands.build_ltrim)
-    lmove = _gather(collection_commands.build_lmove)
-    blpop = _gather(collection_commands.build_blpop)
-    brpop = _gather(collection_commands.build_brpop)
-    blmove = _gather(collection_commands.build_blmove)
-    lpos = _gather(collection_commands.build_lpos)
-    sadd = _gather(collection_commands.build_sadd)
-    srem = _gather(collection_commands.build_srem)
-    sismember = _gather(collection_commands.build_sismember)
-    smismember = _gather(collection_commands.build_smismember)
-    smembers = _gather(collection_commands.build_smembers)
-    scard = _gather(collection_commands.build_scard)
-    spop = _gather(collection_commands.build_spop)
-    srandmember = _gather(collection_commands.build_srandmember)
-    smove = _gather(collection_commands.build_smove)
-    sinter = _gather(collection_commands.build_sinter)
-    sunion = _gather(collection_commands.build_sunion)
-    sdiff = _gather(collection_commands.build_sdiff)
-    sscan = _gather(collection_commands.build_sscan)
-    zadd = _gather(collection_commands.build_zadd)
-    zincrby = _gather(collection_commands.build_zincrby)
-    zrem = _gather(collection_commands.build_zrem)
-    zscore = _gather(collection_commands.build_zscore)
-    zmscore = _gather(collection_commands.build_zmscore)
-    zcard = _gather(collection_commands.build_zcard)
-    zcount = _gather(collection_commands.build_zcount)
-    zrank = _gather(collection_commands.build_zrank)
-    zrange = _gather(collection_commands.build_zrange)
-    bzpopmin = _gather(collection_commands.build_bzpopmin)
-    bzpopmax = _gather(collection_commands.build_bzpopmax)
-    zpopmin = _gather(collection_commands.build_zpopmin)
-    zpopmax = _gather(collection_commands.build_zpopmax)
-    zremrangebyscore = _gather(collection_commands.build_zremrangebyscore)
-    zscan = _gather(collection_commands.build_zscan)
-    setbit = _gather(collection_commands.build_setbit)
-    getbit = _gather(collection_commands.build_getbit)
-    bitcount = _gather(collection_commands.build_bitcount)
-    lease_grant = _gather(lease_commands.build_lease_grant)
-    lease_keepalive = _gather(lease_commands.build_lease_keepalive)
-    lease_revoke = _gather(lease_commands.build_lease_revoke)
-    lease_ttl = _gather(lease_commands.build_lease_ttl)
-    lease_list = _gather(lease_commands.build_lease_list)
-    lease_attach = _gather(lease_commands.build_lease_attach)
-    lease_detach = _gather(lease_commands.build_lease_detach)
+    set = _queued(commands.build_set)
+    set_get = _queued(commands.build_set_get)
+    get = _queued(commands.build_get)
+    getdel = _queued(commands.build_getdel)
+    getex = _queued(commands.build_getex)
+    getset = _queued(commands.build_getset)
+    setnx = _queued(commands.build_setnx)
+    setex = _queued(commands.build_setex)
+    psetex = _queued(commands.build_psetex)
+    mget = _queued(commands.build_mget)
+    mset = _queued(commands.build_mset)
+    msetnx = _queued(commands.build_msetnx)
+    strlen = _queued(commands.build_strlen)
+    append = _queued(commands.build_append)
+    getrange = _queued(commands.build_getrange)
+    substr = _queued(commands.build_substr)
+    setrange = _queued(commands.build_setrange)
+    incr = _queued(commands.build_incr)
+    decr = _queued(commands.build_decr)
+    incrby = _queued(commands.build_incrby)
+    decrby = _queued(commands.build_decrby)
+    incrbyfloat = _queued(commands.build_incrbyfloat)
+    delete = _queued(commands.build_delete)
+    delex = _queued(commands.build_delex)
+    unlink = _queued(commands.build_unlink)
+    exists = _queued(commands.build_exists)
+    touch = _queued(commands.build_touch)
+    expire = _queued(commands.build_expire)
+    pexpire = _queued(commands.build_pexpire)
+    expireat = _queued(commands.build_expireat)
+    pexpireat = _queued(commands.build_pexpireat)
+    ttl = _queued(commands.build_ttl)
+    pttl = _queued(commands.build_pttl)
+    expiretime = _queued(commands.build_expiretime)
+    pexpiretime = _queued(commands.build_pexpiretime)
+    persist = _queued(commands.build_persist)
+    type = _queued(commands.build_type)
+    keys = _queued(commands.build_keys)
+    scan = _queued(commands.build_scan)
+    randomkey = _queued(commands.build_randomkey)
+    get_revision = _queued(revision_commands.build_get_revision)
+    range_page = _queued(revision_commands.build_range_page)
+    range_count = _queued(revision_commands.build_range_count)
+    history = _queued(revision_commands.build_history)
+    staleness = _queued(commands.build_staleness)
+    rename = _queued(commands.build_rename)
+    renamenx = _queued(commands.build_renamenx)
+    copy = _queued(commands.build_copy)
+    dbsize = _queued(commands.build_dbsize)
+    flushdb = _queued(commands.build_flushdb)
+    flushall = _queued(commands.build_flushall)
+    ping = _queued(commands.build_ping)
+    echo = _queued(commands.build_echo)
+    time = _queued(commands.build_time)
+    info = _queued(commands.build_info)
+    hset = _queued(collection_commands.build_hset)
+    hsetnx = _queued(collection_commands.build_hsetnx)
+    hget = _queued(collection_commands.build_hget)
+    hmget = _queued(collection_commands.build_hmget)
+    hgetall = _queued(collection_commands.build_hgetall)
+    hdel = _queued(collection_commands.build_hdel)
+    hexists = _queued(collection_commands.build_hexists)
+    hlen = _queued(collection_commands.build_hlen)
+    hkeys = _queued(collection_commands.build_hkeys)
+    hvals = _queued(collection_commands.build_hvals)
+    hincrby = _queued(collection_commands.build_hincrby)
+    hincrbyfloat = _queued(collection_commands.build_hincrbyfloat)
+    hscan = _queued(collection_commands.build_hscan)
+    lpush = _queued(collection_commands.build_lpush)
+    rpush = _queued(collection_commands.build_rpush)
+    lpop = _queued(collection_commands.build_lpop)
+    rpop = _queued(collection_commands.build_rpop)
+    llen = _queued(collection_commands.build_llen)
+    lrange = _queued(collection_commands.build_lrange)
+    lindex = _queued(collection_commands.build_lindex)
+    lset = _queued(collection_commands.build_lset)
+    lrem = _queued(collection_commands.build_lrem)
+    ltrim = _queued(collection_commands.build_ltrim)
+    lmove = _queued(collection_commands.build_lmove)
+    blpop = _queued(collection_commands.build_blpop)
+    brpop = _queued(collection_commands.build_brpop)
+    blmove = _queued(collection_commands.build_blmove)
+    lpos = _queued(collection_commands.build_lpos)
+    sadd = _queued(collection_commands.build_sadd)
+    srem = _queued(collection_commands.build_srem)
+    sismember = _queued(collection_commands.build_sismember)
+    smismember = _queued(collection_commands.build_smismember)
+    smembers = _queued(collection_commands.build_smembers)
+    scard = _queued(collection_commands.build_scard)
+    spop = _queued(collection_commands.build_spop)
+    srandmember = _queued(collection_commands.build_srandmember)
+    smove = _queued(collection_commands.build_smove)
+    sinter = _queued(collection_commands.build_sinter)
+    sunion = _queued(collection_commands.build_sunion)
+    sdiff = _queued(collection_commands.build_sdiff)
+    sscan = _queued(collection_commands.build_sscan)
+    zadd = _queued(collection_commands.build_zadd)
+    zincrby = _queued(collection_commands.build_zincrby)
+    zrem = _queued(collection_commands.build_zrem)
+    zscore = _queued(collection_commands.build_zscore)
+    zmscore = _queued(collection_commands.build_zmscore)
+    zcard = _queued(collection_commands.build_zcard)
+    zcount = _queued(collection_commands.build_zcount)
+    zrank = _queued(collection_commands.build_zrank)
+    zrange = _queued(collection_commands.build_zrange)
+    bzpopmin = _queued(collection_commands.build_bzpopmin)
+    bzpopmax = _queued(collection_commands.build_bzpopmax)
+    zpopmin = _queued(collection_commands.build_zpopmin)
+    zpopmax = _queued(collection_commands.build_zpopmax)
+    zremrangebyscore = _queued(collection_commands.build_zremrangebyscore)
+    zscan = _queued(collection_commands.build_zscan)
+    setbit = _queued(collection_commands.build_setbit)
+    getbit = _queued(collection_commands.build_getbit)
+    bitcount = _queued(collection_commands.build_bitcount)
+    lease_grant = _queued(lease_commands.build_lease_grant)
+    lease_keepalive = _queued(lease_commands.build_lease_keepalive)
+    lease_revoke = _queued(lease_commands.build_lease_revoke)
+    lease_ttl = _queued(lease_commands.build_lease_ttl)
+    lease_list = _queued(lease_commands.build_lease_list)
+    lease_attach = _queued(lease_commands.build_lease_attach)
+    lease_detach = _queued(lease_commands.build_lease_detach)

@@ -1,12 +1,11 @@
-"""Connections that wait for their next use, and the calls that wait for their turn.
+"""Connection pool data structures shared by both clients; no I/O and no waiting.
 
-Owns no socket and waits for nothing: both clients share it. `Places` says whose turn it
-is, `Idle` keeps connections, `Living` what has to be closed with the client.
+`Places` limits concurrent callers, `Idle` holds idle connections, and `Living` tracks the objects
+to close with the client.
 
-Invariant: everything is one operation on a dict, a set or a deque, so that neither other
-threads nor a signal handler, which may call the same client or raise, can find or leave
-anything half done. A place belongs to a caller: his own inner call, from a signal
-handler, takes none and so never waits for itself.
+Invariant: each update is one operation on a dict, set or deque, so other threads and signal
+handlers, which may call the same client or raise, never see or leave partial state. A permit
+belongs to a caller: a nested call from a signal handler needs none and so cannot deadlock.
 """
 
 from __future__ import annotations
@@ -34,14 +33,11 @@ T = TypeVar("T")
 
 
 class Places(Generic[BellT]):
-    """Whose turn it is: the first so many callers, in the order in which they came.
-
-    Args:
-        count: How many may go on at once.
+    """Admits the first `count` callers, in order of arrival.
 
     Attributes:
-        callers: All who came and have not left, each with what wakes him while he
-            waits. Whoever pops himself has left.
+        callers: Active and waiting callers, each with the `Bell` that wakes it if it has to wait. A
+            caller leaves by removing its entry.
     """
 
     def __init__(self, count: int) -> None:
@@ -49,12 +45,12 @@ class Places(Generic[BellT]):
         self._count = count
 
     def has_turn(self, caller: object) -> bool:
-        """Whether a caller may go on."""
+        """Whether a caller may proceed."""
         callers = self.callers
         return len(callers) <= self._count or caller in tuple(callers)[: self._count]
 
     def wake_next(self) -> None:
-        """Wake the one whose turn it is since somebody has left."""
+        """Wake the caller that moved up when another one left."""
         if len(self.callers) >= self._count:
             for bell in tuple(self.callers.values())[self._count - 1 : self._count]:
                 if bell is not None:
@@ -62,30 +58,29 @@ class Places(Generic[BellT]):
 
 
 class Idle(Generic[ConnectionT]):
-    """Connections without a user, the one used last in front."""
+    """Idle connections by address; the most recently used is taken first."""
 
     def __init__(self) -> None:
         self._idle: dict[str, deque[ConnectionT]] = {}
 
     def at(self, address: str) -> deque[ConnectionT]:
-        """Return those to a node; append one to keep it for the next caller."""
+        """Return the idle connections to a node; append to it to return a connection."""
         return self._idle.setdefault(address, deque())
 
     def take(self, address: str) -> ConnectionT | None:
-        """Return one to a node that still stands, or None."""
+        """Remove and return a usable connection to a node, or None."""
         connections = self.at(address)
         while connections:
             try:
                 connection = connections.pop()
             except IndexError:
-                break  # Somebody else took it.
+                break  # Another thread took it.
             if connection.is_usable():
                 return connection
             connection.close()
         return None
 
     def close(self) -> None:
-        """Close all."""
         for connections in tuple(self._idle.values()):
             with suppress(IndexError):
                 while True:
@@ -93,16 +88,15 @@ class Idle(Generic[ConnectionT]):
 
 
 class Living(Generic[T]):
-    """Objects that are still in use somewhere."""
+    """A set of weak references that is safe for threads and signal handlers."""
 
     def __init__(self) -> None:
         self._references: set[weakref.ref[T]] = set()
 
     def add(self, one: T) -> None:
-        """Remember an object for as long as it lives."""
         self._references.add(weakref.ref(one, self._references.discard))
 
     def all(self) -> list[T]:
-        """Return those that live."""
+        """Return the objects that are still alive."""
         found = [reference() for reference in tuple(self._references)]
         return [one for one in found if one is not None]

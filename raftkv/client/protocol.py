@@ -1,15 +1,11 @@
-"""Redis protocol as a client speaks it: requests to bytes, bytes to replies.
+"""Client side of the Redis protocol: request encoding, reply parsing and node URLs.
 
-Owns the encoding of arguments, the incremental reader of replies (over hiredis)
-and the table from error texts to the types of `raftkv.errors`. Owns no socket,
-no retry and no knowledge of single commands.
+Replies are parsed incrementally by hiredis, and error texts are mapped to the types in
+`raftkv.errors`. No I/O.
 
-Invariants: a request is an array of bulk strings; an error reply is a value,
-never raised here, so that one failed command of a pipeline does not hide the
-others; text is UTF-8 with surrogate escapes both ways, so that a key which is
-not text survives being read and written back.
-
-Users: client.policy, the connections of both clients, the CLI.
+Invariants: a request is an array of bulk strings. An error reply is returned, never raised, so one
+failed command does not hide the other results of a pipeline. Text is UTF-8 with surrogate escapes
+in both directions, so a binary key survives being read and written back.
 """
 
 from __future__ import annotations
@@ -33,49 +29,48 @@ from raftkv.kv.catalog.databases import DATABASES
 
 Argument = bytes | bytearray | memoryview | str | int | float
 
-# What `ReplyReader.next_reply` returns while the bytes of a reply are incomplete.
+# Returned by `ReplyReader.next_reply` while a reply is incomplete.
 NOT_READY: Any = object()
 
 
 def encode_text(text: str) -> bytes:
-    """Return the bytes of a text; the inverse of `decode_text` for any bytes."""
+    """Encode as UTF-8; the inverse of `decode_text` for any bytes."""
     return text.encode("utf-8", "surrogateescape")
 
 
 def decode_text(data: bytes) -> str:
-    """Return the text of bytes; what is not UTF-8 becomes surrogate escapes."""
+    """Decode UTF-8; invalid bytes become surrogate escapes."""
     return data.decode("utf-8", "surrogateescape")
 
 
 def encode_argument(value: Argument) -> bytes:
-    """Return the bytes that stand for one argument of a request.
+    """Encode one request argument.
 
     Raises:
-        TypeError: The type has no obvious bytes. A bool is refused because Redis
-            has none and `True` would silently become `1`.
+        TypeError: The type is not supported. A bool is rejected because `True` would silently
+            become `1`.
     """
     if isinstance(value, bytes):
         return value
     if isinstance(value, str):
         return encode_text(value)
     if isinstance(value, bool):
-        raise TypeError("a bool is no argument; write 0, 1 or a text")
+        raise TypeError("an argument must not be a bool; use 0, 1 or a string")
     if isinstance(value, int):
         return b"%d" % value
     if isinstance(value, float):
         return repr(value).encode()
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
-    raise TypeError(f"an argument is bytes, str, int or float, not {type(value).__name__}")
+    raise TypeError(f"an argument must be bytes, str, int or float, not {type(value).__name__}")
 
 
 def encode_arguments(values: Iterable[Argument]) -> tuple[bytes, ...]:
-    """Return the bytes of every argument of a request."""
     return tuple([encode_argument(value) for value in values])
 
 
 def encode_request(arguments: Sequence[bytes]) -> bytes:
-    """Return one request as an array of bulk strings."""
+    """Encode a request as an array of bulk strings."""
     parts = [b"*%d\r\n" % len(arguments)]
     for argument in arguments:
         parts.append(b"$%d\r\n%b\r\n" % (len(argument), argument))
@@ -83,17 +78,17 @@ def encode_request(arguments: Sequence[bytes]) -> bytes:
 
 
 def _not_leader(text: str) -> RequestError:
-    """Read `MOVED <slot> <host>:<port>`, where an IPv6 host has no brackets."""
-    words = text.split(" ")
-    if len(words) < 3:
+    """Parse `MOVED <slot> <host>:<port>`, in which an IPv6 host has no brackets."""
+    fields = text.split(" ")
+    if len(fields) < 3:
         return CommandError(text)
-    host, colon, port = words[2].rpartition(":")
+    host, colon, port = fields[2].rpartition(":")
     bare = ":" in host and not host.startswith("[")
-    return NotLeaderError(f"[{host}]{colon}{port}" if bare else words[2])
+    return NotLeaderError(f"[{host}]{colon}{port}" if bare else fields[2])
 
 
 def _after_code(text: str) -> str:
-    """Return the reason that follows the code word."""
+    """Return the text after the error code."""
     return text.partition(" ")[2] or text
 
 
@@ -106,23 +101,21 @@ _ERROR_TYPES: dict[str, Callable[[str], RequestError]] = {
 
 
 def error_from_text(text: str) -> RequestError:
-    """Return the error that an error reply stands for.
+    """Return the exception for an error reply.
 
     Args:
-        text: The reply without its leading `-`. The first word decides the type;
-            any word that is not in the table makes a `CommandError`.
+        text: The reply without its leading `-`. The error code selects the type; the default is
+            `CommandError`.
     """
     make = _ERROR_TYPES.get(text.partition(" ")[0])
     return make(text) if make else CommandError(text)
 
 
 class ReplyReader:
-    """Incremental reader of the replies of one connection.
+    """Incremental reply parser for one connection.
 
-    Bulk and simple strings become bytes, numbers int or float, nil None, arrays
-    and sets list, maps dict, errors `RequestError` values. Messages that the
-    server pushes unasked are dropped, since they answer nothing, unless they are
-    what the user waits for.
+    Strings become bytes, numbers int or float, nil None, arrays and sets list, maps dict, and
+    errors `RequestError` values. Push messages are dropped unless `keeps_pushes` is set.
     """
 
     def __init__(self, *, keeps_pushes: bool = False) -> None:
@@ -132,30 +125,29 @@ class ReplyReader:
         )
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
-        """Take bytes as they came from the network."""
         self._reader.feed(bytes(data))
 
     def next_reply(self) -> Any:
-        """Return the next whole reply, or `NOT_READY`.
+        """Return the next complete reply, or `NOT_READY`.
 
         Raises:
-            ProtocolError: The bytes are no reply; the connection is useless.
+            ProtocolError: The data is malformed; the connection must be closed.
         """
         while True:
             try:
                 reply = self._reader.gets()
             except (TypeError, UnicodeDecodeError) as error:
                 # A map whose key is itself a list cannot be a dict.
-                raise ProtocolError(f"a reply that cannot be represented: {error}") from error
+                raise ProtocolError(f"cannot convert the reply: {error}") from error
             if self._keeps_pushes or not isinstance(reply, hiredis.PushNotification):
                 return reply
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Return host and port of `host:port`; an IPv6 host may stand in brackets.
+    """Split `host:port`; an IPv6 host may be in brackets.
 
     Raises:
-        ValueError: There is no port from 1 to 65535, or no host.
+        ValueError: The host is missing, or the port is not from 1 to 65535.
     """
     host, _, port_text = address.strip().rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
@@ -166,7 +158,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 class Login(NamedTuple):
-    """Who logs in, and with what."""
+    """Credentials for AUTH."""
 
     user: bytes
     password: bytes
@@ -175,41 +167,41 @@ class Login(NamedTuple):
 def parse_login(
     nodes: str | Iterable[str], user: str | None = None, password: str | None = None
 ) -> Login | None:
-    """Return who is to log in; None for nobody.
+    """Return the credentials to log in with, or None.
 
     Args:
-        nodes: Of which `redis://user:password@host:port` may say it.
-        user: Who; the first user of every cluster if only a password is given.
-        password: Instead of the one in the URLs.
+        nodes: Addresses, which may have the form `redis://user:password@host:port`.
+        user: Overrides the user in the URLs. A password alone logs in as `default`.
+        password: Overrides the password in the URLs.
 
     Raises:
-        ValueError: The URLs name several, or a user has no password.
+        ValueError: The URLs have different credentials, or a user has no password.
     """
     listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
     named = {_login_in(part) for part in listed if "://" in part} - {("", "")}
     if len(named) > 1:
-        raise ValueError("the addresses name several users or passwords")
+        raise ValueError("all node URLs must use the same user and password")
     own_user, own_password = named.pop() if named else ("", "")
     user, password = user or own_user, password or own_password
     if not user and not password:
         return None
     if not password:
-        raise ValueError(f"there is no password for the user {user!r}")
+        raise ValueError(f"a password is required for user {user!r}")
     return Login(encode_text(user or "default"), encode_text(password))
 
 
 def _login_in(text: str) -> tuple[str, str]:
-    """Return user and password of a URL; characters such as `@` and `,` are written as %40."""
-    place = text.partition("://")[2].partition("?")[0].rpartition("@")[0]
-    user, _, password = place.partition(":")
+    """Return the user and password of a URL, in which `@` and `,` must be percent-encoded."""
+    userinfo = text.partition("://")[2].partition("?")[0].rpartition("@")[0]
+    user, _, password = userinfo.partition(":")
     return unquote(user.strip()), unquote(password)
 
 
 def _from_url(text: str, *, allows_database: bool) -> str:
-    """Return the address in a URL as clients of Redis take it; anything else as it is.
+    """Return the `host:port` of a Redis URL; return other text unchanged.
 
     Raises:
-        ValueError: It asks for what there is not.
+        ValueError: The scheme is unknown, or the URL selects a database where none is allowed.
     """
     scheme, found, rest = text.partition("://")
     if not found:
@@ -218,7 +210,7 @@ def _from_url(text: str, *, allows_database: bool) -> str:
     address, _, database = address.partition("/")
     for wrong, problem in (
         (scheme.lower() not in ("redis", "rediss"), "is neither host:port nor redis://host:port"),
-        (not allows_database and database not in ("", "0"), f"asks for database {database}"),
+        (not allows_database and database not in ("", "0"), f"must not select database {database}"),
     ):
         if wrong:
             shown = f"{scheme}://{address}" if user else text
@@ -227,47 +219,47 @@ def _from_url(text: str, *, allows_database: bool) -> str:
 
 
 def asks_for_tls(nodes: str | Iterable[str]) -> bool:
-    """Whether the URLs of nodes begin with `rediss://`.
+    """Whether the node URLs use `rediss://`.
 
     Raises:
-        ValueError: Only some of them do.
+        ValueError: They mix `redis://` and `rediss://`.
     """
     listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
     schemes = {part.strip().partition("://")[0].lower() for part in listed if "://" in part}
     if {"redis", "rediss"} <= schemes:
-        raise ValueError("some addresses are with TLS (rediss://), others without")
+        raise ValueError("node URLs must not mix rediss:// (TLS) and redis://")
     return "rediss" in schemes
 
 
 def parse_database(nodes: str | Iterable[str]) -> int:
-    """Return the database that the URLs of nodes name, 0 where none does.
+    """Return the database that the node URLs select; 0 by default.
 
     Raises:
-        ValueError: They name several, or what is no number from 0 to 15.
+        ValueError: They select different databases, or one that is not from 0 to 15.
     """
     listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
     rests = (part.partition("://")[2].partition("?")[0].rpartition("@")[2] for part in listed)
     named = {rest.partition("/")[2] for rest in rests} - {""}
     if len(named) > 1:
-        raise ValueError("the addresses name several databases")
+        raise ValueError("all node URLs must select the same database")
     text = named.pop() if named else "0"
     if not text.isascii() or not text.isdigit() or int(text) >= DATABASES:
-        raise ValueError(f"there is no database {text!r}: they are 0 to {DATABASES - 1}")
+        raise ValueError(f"database must be from 0 to {DATABASES - 1}, got {text!r}")
     return int(text)
 
 
 def parse_addresses(
     nodes: str | Iterable[str], *, allows_database: bool = False
 ) -> tuple[str, ...]:
-    """Return the addresses of a list, or of one text with commas, without repeats.
+    """Return the distinct addresses in a list or a comma-separated string.
 
     Args:
-        nodes: `host:port`, `redis://host:port` or `rediss://host:port` each. What stands in
-            front of an `@` is for `parse_login`.
-        allows_database: URLs may name one, which `parse_database` returns.
+        nodes: Each is `host:port`, `redis://host:port` or `rediss://host:port`. Credentials are
+            left to `parse_login`.
+        allows_database: Allow URLs to select a database; see `parse_database`.
 
     Raises:
-        ValueError: One is neither, or there is none.
+        ValueError: An address is invalid, or there is none.
     """
     listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
     named = (part.strip() for part in listed if part.strip())
@@ -277,11 +269,11 @@ def parse_addresses(
     for address in addresses:
         split_address(address)
     if not addresses:
-        raise ValueError("at least one node is needed, as host:port")
+        raise ValueError("at least one node address (host:port) is required")
     return addresses
 
 
 def unreachable(address: str, error: Exception) -> str:
-    """Return what people are told about a connection that failed."""
+    """Return the error message for a failed connection."""
     reason = getattr(error, "strerror", None) or str(error) or "no answer in time"
     return reason if reason.startswith(f"{address}: ") else f"{address}: {reason}"

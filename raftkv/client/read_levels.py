@@ -1,16 +1,15 @@
-"""Reads that a client asks for at another level than the nodes' own, and sessions.
+"""Client-selected read levels and read-your-writes sessions.
 
-`Reading` says how: at which level, and after which token. Such a read is tried where the
-leader is believed to be for a lease, and else at the nodes in turn, until one can be
-reached. If that one does not answer it, it goes the ordinary way, linearizable whatever the
-level of the nodes: so a level is never weaker than asked for, and a node that lags costs a
-detour only.
+`Reading` holds the level and the session. A lease read goes to the last known leader; bounded and
+stale reads go round-robin to the first reachable node. If that node cannot serve the read, the
+client falls back to a linearizable read, whatever the nodes' default level. So a read is never
+weaker than requested, and a lagging node only adds latency.
 
-A session carries a token from each answer to the next question, so that reads from any
-nodes see its own writes, and never less than before. A token tells of a write only if
-both were answered on one connection; else the next read asks the leader.
+A session passes a token from each reply to the next request, so reads from any node are monotonic
+and see the session's writes. A token covers a write only if both replies came on the same
+connection; otherwise the next read goes to the leader.
 
-Without I/O, as client.policy, which does the ordinary part. Users: both clients.
+No I/O. The fallback path is client.retry_policy.
 """
 
 from __future__ import annotations
@@ -41,15 +40,15 @@ _LINEARIZABLE = encode_request((b"RAFT", b"READS", b"LINEARIZABLE"))
 _DEFAULT = (b"RAFT", b"READS", b"DEFAULT")
 _TOKEN_FORM = re.compile(rb"\d{1,19}/(\d{1,19})\Z")
 _TOO_EARLY = NotAppliedError("the command before was not executed")
-# A node that is behind its token is not waited for much longer than the leader takes.
+# Do not wait for a lagging node much longer than a read from the leader would take.
 _TRY_S_MAX = 0.5
 
 
 class Session:
-    """What the reads of one caller have to see.
+    """The log position that a read-your-writes session must see.
 
     Attributes:
-        uncertain: Something was answered without a token: ask the leader next.
+        uncertain: A reply came without a token, so the next read must go to the leader.
     """
 
     def __init__(self) -> None:
@@ -58,11 +57,11 @@ class Session:
 
     @property
     def token(self) -> bytes | None:
-        """The highest position that was shown, or None."""
+        """The highest token received, or None."""
         return max(tuple(self._tokens.items()), default=(0, None))[1]
 
     def note(self, reply: object) -> bool:
-        """Take a reply to RAFT TOKEN; False where it is none."""
+        """Record a reply to RAFT TOKEN; return False if it is not a token."""
         form = _TOKEN_FORM.match(reply) if isinstance(reply, bytes) else None
         if form is None:
             return False
@@ -75,28 +74,30 @@ class Session:
 
 
 class Reading:
-    """How a view of a client reads.
+    """Read options of a client view.
 
     Attributes:
-        level: Tried first.
-        words: What RAFT READS is told.
-        session: Where tokens are kept, or None.
+        level: The read level to try first.
+        words: The RAFT READS request that selects the level.
+        session: Holds the session token, or None.
     """
 
     def __init__(
         self, level: Level, *, bound_ms: int | None = None, session: Session | None = None
     ) -> None:
-        """Read at a level; `bound_ms` belongs to `bounded` only.
+        """Validate the options; `bound_ms` is only for `bounded`.
 
         Raises:
-            ValueError: There is no such level, or the bound does not fit it.
+            ValueError: The level or the bound is invalid.
         """
         if level not in ("linearizable", "lease", "bounded", "stale"):
-            raise ValueError(f"{level!r} is not one of linearizable, lease, bounded, stale")
+            raise ValueError(f"level must be linearizable, lease, bounded or stale, got {level!r}")
         if (level == "bounded") != (bound_ms is not None) or (
             bound_ms is not None and bound_ms < 1
         ):
-            raise ValueError("a bound of at least 1 ms belongs to the level bounded")
+            raise ValueError(
+                f"bound_ms must be at least 1 for bounded and None for other levels, got {bound_ms}"
+            )
         self.level = level
         self.words: tuple[bytes, ...] = (b"RAFT", b"READS", level.encode())
         if bound_ms is not None:
@@ -105,7 +106,7 @@ class Reading:
         self._turns = itertools.count()
 
     def addresses(self, route: Route, now_s: float) -> Sequence[str]:
-        """Return whom to try until one answers: for a lease the leader, else all in turn."""
+        """Return the nodes to try: the leader for lease reads, otherwise all, round-robin."""
         if self.level == "lease" or route.pinned:
             return (route.choose(now_s),)
         addresses, down = route.addresses, route.down(now_s)
@@ -123,7 +124,7 @@ def converse(
     clock: Callable[[], float],
     chance: Callable[[], float],
 ) -> Conversation:
-    """Get a reply for each of `requests`, as `policy.converse`, read as `reading` says."""
+    """Get a reply for each request like `retry_policy.converse`, at the level of `reading`."""
 
     def ordinary(asked: Sequence[Request | NumberedRequest]) -> Conversation:
         return retry_policy.converse(
@@ -150,7 +151,7 @@ def _unchanged(conversation: Conversation) -> Conversation:
 
 
 def _linearizable(conversation: Conversation) -> Conversation:
-    """Carry out a conversation in which every read is linearizable."""
+    """Wrap a conversation so that all its reads are linearizable."""
     try:
         effect = next(conversation)
         while True:
@@ -177,13 +178,13 @@ def _try(
     end_s: float,
     clock: Callable[[], float],
 ) -> Generator[Exchange | Pause, Exchanged, list[object] | None]:
-    """Ask at the level the first node that can be reached; None if it does not answer all of it."""
+    """Read from the first reachable node; return None unless it serves all requests."""
     session = reading.session
     before: list[tuple[bytes, ...]] = [reading.words]
     if session is not None and session.token is not None:
         before.append((b"RAFT", b"AFTER", session.token))
-    behind = [_DEFAULT] if session is None else [_TOKEN.arguments, _DEFAULT]
-    words = [*before, *(request.arguments for request in requests), *behind]
+    after = [_DEFAULT] if session is None else [_TOKEN.arguments, _DEFAULT]
+    words = [*before, *(request.arguments for request in requests), *after]
     payload = b"".join([encode_request(one) for one in words])
     reusable = not any(request.stateful for request in requests)
     exchanged = Exchanged(Fate.UNREACHABLE)
@@ -191,7 +192,7 @@ def _try(
         reply_s_max = max(0.0, min(end_s - clock(), _TRY_S_MAX))
         exchanged = yield Exchange(address, payload, len(words), reply_s_max, reusable)
         if exchanged.fate is Fate.TIMED_OUT and session is not None:
-            break  # It may still wait for what the token names.
+            break  # The node may still be catching up to the token.
         is_down = exchanged.fate in (Fate.UNREACHABLE, Fate.TIMED_OUT)
         route.note(address, exchanged.detail if is_down else "", clock())
         if exchanged.fate is Fate.COMPLETE or clock() >= end_s:
@@ -202,16 +203,16 @@ def _try(
     first, end = len(before), len(before) + len(requests)
     if any(isinstance(reply, RequestError) for reply in replies[:first] + replies[end:]):
         return None
-    answers = replies[first:end]
-    if any(retry_policy.is_retryable(reply) for reply in answers):
+    results = replies[first:end]
+    if any(retry_policy.is_retryable(reply) for reply in results):
         return None
     if session is not None and not session.note(replies[end]):
         return None
-    return answers
+    return results
 
 
 def _with_token(session: Session, conversation: Conversation) -> Conversation:
-    """Carry out a conversation that ends with RAFT TOKEN, and keep the token if it counts."""
+    """Run a conversation that ends with RAFT TOKEN, and record the token if it is valid."""
     session.uncertain = True
     asked_last = 0
     replies: list[object]
@@ -225,16 +226,16 @@ def _with_token(session: Session, conversation: Conversation) -> Conversation:
             effect = conversation.send(exchanged)
     except StopIteration as stop:
         *replies, token = stop.value
-    # Alone it was asked of another connection, perhaps another node, than what it is for.
+    # A token requested on its own may come from another connection or node than the writes.
     session.uncertain = not (asked_last > 1 and session.note(token))
     return replies
 
 
 def _without_early_token(exchanged: Exchanged) -> Exchanged:
-    """Take back a token that came behind a refusal: all of it is to be sent again."""
-    *answers, last = exchanged.replies or (None,)
-    if not any(retry_policy.is_retryable(reply) for reply in answers) or retry_policy.is_retryable(
+    """Discard a token that follows a retryable error, so that it is retried with the rest."""
+    *results, last = exchanged.replies or (None,)
+    if not any(retry_policy.is_retryable(reply) for reply in results) or retry_policy.is_retryable(
         last
     ):
         return exchanged
-    return exchanged._replace(replies=[*answers, _TOO_EARLY])
+    return exchanged._replace(replies=[*results, _TOO_EARLY])

@@ -1,10 +1,7 @@
-"""What replies mean: from what the protocol brings to Python values.
+"""Converters from RESP replies to Python values.
 
-A function for each kind of reply; `commands` and its like say which command has which.
-Replies of either protocol version are understood; one of an unexpected kind raises
-`ProtocolError`. Pure.
-
-Users: whatever makes a `calls.Call`, and the CLI.
+The command builders select one per command. They accept both RESP2 and RESP3, and raise
+`ProtocolError` for a reply of an unexpected type.
 """
 
 from __future__ import annotations
@@ -17,7 +14,7 @@ from raftkv.errors import ProtocolError
 
 
 def decoded(value: Any) -> Any:
-    """Return `value` with all bytes inside turned into text."""
+    """Return `value` with all nested bytes decoded to `str`."""
     if isinstance(value, bytes):
         return decode_text(value)
     if isinstance(value, list | tuple | set):
@@ -28,30 +25,26 @@ def decoded(value: Any) -> Any:
 
 
 def _unexpected(reply: object) -> ProtocolError:
-    return ProtocolError(f"a reply of an unexpected kind: {reply!r:.200}")
+    return ProtocolError(f"unexpected reply type: {reply!r:.200}")
 
 
 def to_integer(reply: Any) -> int:
-    """Take a number."""
     if isinstance(reply, int):
         return int(reply)
     raise _unexpected(reply)
 
 
 def to_truth(reply: Any) -> bool:
-    """Take a number as yes or no."""
     return to_integer(reply) != 0
 
 
 def to_bytes(reply: Any) -> bytes:
-    """Take bytes."""
     if isinstance(reply, bytes):
         return reply
     raise _unexpected(reply)
 
 
 def to_optional(reply: Any) -> bytes | None:
-    """Take bytes or nil."""
     return None if reply is None else to_bytes(reply)
 
 
@@ -62,32 +55,28 @@ def _items(reply: Any) -> list[Any]:
 
 
 def to_list(reply: Any) -> list[bytes]:
-    """Take a list of bytes."""
     return [to_bytes(item) for item in _items(reply)]
 
 
 def to_optional_list(reply: Any) -> list[bytes | None]:
-    """Take a list of bytes and nils."""
     return [to_optional(item) for item in _items(reply)]
 
 
 def to_name(reply: Any) -> str:
-    """Take bytes as text."""
     return decode_text(to_bytes(reply))
 
 
 def to_nothing(reply: Any) -> None:
-    """Take a reply that only says that it is done."""
+    """Check and discard a status reply such as OK."""
     to_bytes(reply)
 
 
 def to_was_set(reply: Any) -> bool:
-    """Take nil as no, anything else as yes."""
+    """Return False for nil and True for any other reply."""
     return to_optional(reply) is not None
 
 
 def to_decimal(reply: Any) -> float:
-    """Take a decimal number."""
     return float(reply) if isinstance(reply, float | int) else float(to_bytes(reply))
 
 
@@ -98,38 +87,34 @@ def _page(reply: Any) -> tuple[int, Any]:
 
 
 def to_page(reply: Any) -> tuple[int, list[bytes]]:
-    """Take a cursor and the keys of one page."""
+    """Convert a cursor and one page of keys."""
     cursor, items = _page(reply)
     return cursor, to_list(items)
 
 
 def to_optional_integer(reply: Any) -> int | None:
-    """Take a number or nil."""
     return None if reply is None else to_integer(reply)
 
 
 def to_optional_decimal(reply: Any) -> float | None:
-    """Take a decimal number or nil."""
     return None if reply is None else to_decimal(reply)
 
 
 def to_optional_decimals(reply: Any) -> list[float | None]:
-    """Take a list of decimal numbers and nils."""
     return [to_optional_decimal(item) for item in _items(reply)]
 
 
 def to_truths(reply: Any) -> list[bool]:
-    """Take a list of numbers as yes or no."""
     return [to_truth(item) for item in _items(reply)]
 
 
 def to_members(reply: Any) -> set[bytes]:
-    """Take a set of bytes, also where RESP2 made a list of it."""
+    """Convert a RESP3 set or a RESP2 array."""
     return set(to_list(reply))
 
 
 def to_popped(reply: Any) -> tuple[bytes, bytes] | None:
-    """Take a key and what was popped from it, or nil."""
+    """Convert a (key, element) reply or nil."""
     if reply is None:
         return None
     key, element = to_list(reply)
@@ -137,7 +122,7 @@ def to_popped(reply: Any) -> tuple[bytes, bytes] | None:
 
 
 def to_popped_member(reply: Any) -> tuple[bytes, bytes, float] | None:
-    """Take a key and the member and score that were popped from it, or nil."""
+    """Convert a (key, member, score) reply or nil."""
     if reply is None:
         return None
     key, member, score = _items(reply)
@@ -145,7 +130,7 @@ def to_popped_member(reply: Any) -> tuple[bytes, bytes, float] | None:
 
 
 def to_fields(reply: Any) -> dict[bytes, bytes]:
-    """Take a map of bytes, also where RESP2 made a flat list of it."""
+    """Convert a RESP3 map or a flat RESP2 array."""
     if isinstance(reply, dict):
         return {to_bytes(field): to_bytes(value) for field, value in reply.items()}
     flat = to_list(reply)
@@ -153,7 +138,7 @@ def to_fields(reply: Any) -> dict[bytes, bytes]:
 
 
 def to_scores(reply: Any) -> list[tuple[bytes, float]]:
-    """Take members and scores, in pairs or as the flat list of RESP2."""
+    """Convert members and scores, given as RESP3 pairs or a flat RESP2 array."""
     items = _items(reply)
     if items and isinstance(items[0], list):
         return [(to_bytes(member), to_decimal(score)) for member, score in items]
@@ -164,19 +149,19 @@ def to_scores(reply: Any) -> list[tuple[bytes, float]]:
 
 
 def to_fields_page(reply: Any) -> tuple[int, dict[bytes, bytes]]:
-    """Take a cursor and the fields and values of one page."""
+    """Convert a cursor and one page of hash fields."""
     cursor, items = _page(reply)
     return cursor, to_fields(items)
 
 
 def to_scores_page(reply: Any) -> tuple[int, list[tuple[bytes, float]]]:
-    """Take a cursor and the members and scores of one page."""
+    """Convert a cursor and one page of members with scores."""
     cursor, items = _page(reply)
     return cursor, to_scores(items)
 
 
 def to_seconds(reply: Any) -> float:
-    """Take seconds and microseconds."""
+    """Convert the seconds and microseconds of a TIME reply."""
     seconds, microseconds = to_list(reply)
     return int(seconds) + int(microseconds) / 1e6
 
@@ -192,7 +177,7 @@ def to_info(reply: Any) -> dict[str, str]:
 
 
 def to_mapping(reply: Any) -> dict[str, Any]:
-    """Return a map with text keys, also where RESP2 made a flat list of it."""
+    """Convert a RESP3 map or a flat RESP2 array, decoding keys and values."""
     if isinstance(reply, dict):
         pairs: Iterable[tuple[Any, Any]] = reply.items()
     elif isinstance(reply, list) and len(reply) % 2 == 0:

@@ -1,11 +1,11 @@
-"""Where the names of nodes lead: looked up in threads of their own, and remembered.
+"""DNS cache whose lookups run in background threads.
 
-A lookup may take seconds, or hang, and cannot be ended. So nobody waits for one beyond his
-own time: it goes on, and whoever asks next finds what it brought. What was found once is
-used until something newer is known, which is looked for after a while and after a
-connection that failed. Addresses that are numbers need none of this.
+A lookup can take seconds or hang, and cannot be cancelled. A caller therefore waits only until its
+own deadline; the lookup continues and serves the next caller. A cached result is used until a
+refresh replaces it. Refreshes start after `FRESH_S` and after a failed connection. Numeric
+addresses bypass the cache.
 
-Both clients share `NAMES`. Like the rest of what they share it takes no lock.
+Both clients share `NAMES`, which, like their other shared state, takes no lock.
 """
 
 from __future__ import annotations
@@ -21,49 +21,49 @@ from typing import Any, Final, NamedTuple
 from raftkv.client.protocol import split_address
 from raftkv.client.threads import begin_anew_in_forks, start_thread
 
-# What was found is looked up again after so long, beside its use.
+# Age at which a cached result is refreshed in the background.
 FRESH_S: Final = 30.0
-# For so long a name that nobody has is not looked up again.
+# How long a failed lookup is cached.
 REFUSED_S: Final = 0.5
 
 Resolver = Callable[..., list[tuple[Any, ...]]]
 
 
 class Place(NamedTuple):
-    """Where to connect to.
+    """A resolved socket address.
 
     Attributes:
-        family: For the socket.
-        address: For its `connect`.
+        family: Address family.
+        address: Argument for `socket.connect`.
     """
 
     family: int
     address: tuple[Any, ...]
 
 
-class _Search:
-    """A lookup that is under way, unless it has ended."""
+class _Lookup:
+    """Tracks whether a lookup is still running."""
 
     has_ended = False
 
 
-class _Name:
-    """What is known of one name."""
+class _CacheEntry:
+    """Cache entry for one host name."""
 
     def __init__(self) -> None:
         self.found: list[tuple[Any, ...]] = []
         self.error: OSError | None = None
-        self.looked_s = float("-inf")
+        self.resolved_s = float("-inf")
         self.waiting: deque[Callable[[], object]] = deque()
-        self.search = _Search()
-        self.search.has_ended = True
+        self.lookup = _Lookup()
+        self.lookup.has_ended = True
 
 
 class Names:
-    """Remembers where names lead.
+    """Cache of resolved host names.
 
     Attributes:
-        resolve: Looks up a name; takes and returns what `socket.getaddrinfo` does.
+        resolve: Lookup function with the signature of `socket.getaddrinfo`.
     """
 
     def __init__(self, resolve: Resolver = socket.getaddrinfo) -> None:
@@ -72,48 +72,48 @@ class Names:
         begin_anew_in_forks(self)
 
     def begin(self) -> None:
-        """Know nothing: the lookups of a parent process do not go on in its child."""
-        self._names: dict[str, _Name] = {}
+        """Clear the cache: a parent's lookup threads do not survive a fork."""
+        self._names: dict[str, _CacheEntry] = {}
 
-    def places(self, address: str, tell: Callable[[], object]) -> list[Place]:
-        """Return where an address leads; nothing while that is being looked up.
+    def places(self, address: str, notify: Callable[[], object]) -> list[Place]:
+        """Return the socket addresses of a node, or an empty list while the lookup is pending.
 
         Args:
             address: `host:port`.
-            tell: Called, in any thread, as soon as there is something to ask again for.
+            notify: Called, in any thread, when a pending lookup ends.
 
         Raises:
-            OSError: Nobody has the name.
+            OSError: The host name does not resolve.
         """
         host, port = split_address(address)
         with suppress(OSError):
             return _places(_numeric(host), port)
-        name = self._names.setdefault(host, _Name())
-        age_s = time.monotonic() - name.looked_s
+        name = self._names.setdefault(host, _CacheEntry())
+        age_s = time.monotonic() - name.resolved_s
         if name.error is not None and not name.found and age_s < REFUSED_S:
             raise type(name.error)(*name.error.args)
         if not name.found:
-            name.waiting.append(tell)
-        if age_s >= (FRESH_S if name.found else 0.0) and name.search.has_ended:
-            search = _Search()
-            start_thread(partial(self._search, host, name, search), f"raftkv name {host}")
-            name.search = search
+            name.waiting.append(notify)
+        if age_s >= (FRESH_S if name.found else 0.0) and name.lookup.has_ended:
+            lookup = _Lookup()
+            start_thread(partial(self._run_lookup, host, name, lookup), f"raftkv name {host}")
+            name.lookup = lookup
         return _places(name.found, port)
 
     def doubt(self, address: str) -> None:
-        """Look a name up again at its next use: where it led nobody answers."""
+        """Refresh a host name at its next use, because connecting to it failed."""
         name = self._names.get(split_address(address)[0])
         if name is not None:
-            name.looked_s = float("-inf")
+            name.resolved_s = float("-inf")
 
-    def _search(self, host: str, name: _Name, search: _Search) -> None:
+    def _run_lookup(self, host: str, name: _CacheEntry, lookup: _Lookup) -> None:
         try:
             name.found = self.resolve(host, None, type=socket.SOCK_STREAM) or name.found
             name.error = None
         except (OSError, UnicodeError) as error:
             name.error = error if isinstance(error, OSError) else OSError(str(error))
-        name.looked_s = time.monotonic()
-        search.has_ended = True
+        name.resolved_s = time.monotonic()
+        lookup.has_ended = True
         with suppress(IndexError):
             while True:
                 name.waiting.popleft()()

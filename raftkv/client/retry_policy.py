@@ -1,21 +1,20 @@
-"""Which node is asked next, what is sent again, and when to give up.
+"""Retry policy: which node to try next, what to resend, and when to give up.
 
-Owns the whole behaviour of a client towards a cluster as a generator without
-I/O: `converse` yields an `Exchange` (send these bytes to that node, bring back
-so many replies) or a `Pause`, and is sent what came of it. The two shells only
-carry that out, so they cannot differ in what they retry.
+`converse` is a generator without I/O (a "conversation"). It yields an `Exchange` (send bytes to a
+node and read the replies) or a `Pause`, and receives the result. Both clients only perform these
+effects, so they retry identically.
 
 Invariants:
-* Sent again is only what was certainly not executed, definite refusals and requests
-  that never left, and what may be repeated: reads, which change nothing, and numbered
-  writes, which the cluster executes once. Any other write whose outcome is unknown is
-  an `IndefiniteError` and is never sent again.
-* Order in a pipeline is kept: a command is sent again only together with all
-  commands behind it, and never behind one whose outcome is unknown.
-* Every conversation ends at its deadline, with the last known reason.
 
-Source: design of redirects in Redis Cluster; the distinction of definite and
-indefinite errors follows Maelstrom's protocol.
+* A request is resent only if it was certainly not executed (it was rejected or never sent) or is
+  safe to repeat (a read or a numbered write). Any other write with an unknown outcome ends with an
+  `IndefiniteError`.
+* Pipeline order is preserved: a command is resent only together with all later commands, and never
+  after one whose outcome is unknown.
+* Every conversation ends by its deadline, with the last known error.
+
+Source: design of redirects in Redis Cluster; the distinction of definite and indefinite errors
+follows Maelstrom's protocol.
 """
 
 from __future__ import annotations
@@ -51,25 +50,25 @@ from raftkv.errors import (
 
 DEADLINE_S_DEFAULT = 10.0
 CONNECT_S_MAX = 1.0
-# A server answers within 4 s. A read that waits longer is asked elsewhere.
+# A server replies within 4 s, so a read that takes longer is retried on another node.
 READ_REPLY_S_MAX = 5.0
 BACK_OFF_S_FIRST = 0.02
 BACK_OFF_S_MAX = 0.5
-# A dead node and a redirect or two cost no time; but two nodes that name each
-# other as leader must not be asked in a tight loop.
+# Attempts without backoff. A dead node or a few redirects should add no delay, but two nodes that
+# redirect to each other must not cause a tight loop.
 FREE_TRIES_AT_FIRST = 3
 FREE_TRIES_AFTER_PAUSE = 2
-# A node that answers says at once whether anybody leads.
+# A live node replies to RAFT STATUS immediately.
 PROBE_S_MAX = 1.0
 
-# What calls of a client end with once it is closed, and those behind them.
+# Error texts for calls in progress when the client is closed, and for later calls.
 CLOSED_UNDER_WAY = "the client was closed"
 CLOSED = "the client is closed"
 ELSEWHERE = "the client belongs to the event loop in which it was first used"
-# Waiting does not help against these within the life of a request.
+# Retrying within one request's deadline does not help against these errors.
 BEHIND_UNKNOWN = "earlier command unknown"
 _FINAL_REASONS = ("disk full", BEHIND_UNKNOWN, FENCED, RESULT_TOO_LARGE, TOO_MANY_SESSIONS)
-# Errors whose cause may be nodes that are down.
+# Errors that may be caused by nodes being down.
 _UNANSWERED = (ConnectFailedError, ConnectionLostError, DeadlineExceededError, NoLeaderError)
 _BEFORE_CLOSING = (OutcomeUnknownError, NotLeaderError)
 _TRANSIENT_CODES = frozenset({"TRYAGAIN", "LOADING"})
@@ -78,17 +77,17 @@ _TRANSIENT_CODES = frozenset({"TRYAGAIN", "LOADING"})
 class Fate(enum.Enum):
     """How an exchange with a node ended."""
 
-    COMPLETE = "complete"  # every reply came
+    COMPLETE = "complete"  # all replies arrived
     UNREACHABLE = "unreachable"  # nothing was sent
-    LOST = "lost"  # the connection ended before the last reply
-    TIMED_OUT = "timed out"  # the time for the replies is over
+    LOST = "lost"  # the connection closed before the last reply
+    TIMED_OUT = "timed out"  # the replies did not arrive in time
 
 
 class Exchange(NamedTuple):
-    """Effect: send `payload` to `address` and bring back `reply_count` replies.
+    """Effect: send `payload` to `address` and read `reply_count` replies.
 
     Attributes:
-        reply_s_max: Seconds from now until the last reply.
+        reply_s_max: Timeout for all replies, in seconds.
         reusable: Whether the connection may serve another call afterwards.
     """
 
@@ -100,13 +99,13 @@ class Exchange(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Effect: let time go by."""
+    """Effect: sleep."""
 
     seconds: float
 
 
 class Exchanged(NamedTuple):
-    """What came of an exchange: replies in order, maybe fewer than asked for."""
+    """Result of an exchange: the replies in order, possibly fewer than expected."""
 
     fate: Fate
     replies: Sequence[object] = ()
@@ -117,17 +116,17 @@ Conversation = Generator[Exchange | Pause, Exchanged, list[object]]
 
 
 class Request(NamedTuple):
-    """One command as the policy sees it.
+    """A command with its retry properties.
 
     Attributes:
-        arguments: Name and arguments as they are sent.
-        reads: True when it certainly changes nothing, so that it may be sent again.
-        stateful: True when it changes the connection it was sent on.
-        once: True when it is a write that the cluster can execute once.
-        repeats: True when a second execution changes nothing more.
-        waits_s: How long a server may hold it back on purpose, besides the deadline.
-        is_owed: It asks what became of a write that may have been executed, which is worth
-            the whole deadline.
+        arguments: Command name and arguments.
+        reads: It never modifies data, so it can be resent.
+        stateful: It changes the state of its connection.
+        once: It is a write that can be numbered for exactly-once execution.
+        repeats: It is idempotent.
+        waits_s: Timeout of a blocking command, which is added to the deadline.
+        is_owed: It resolves a write that may have been executed, so it is retried for the whole
+            deadline.
     """
 
     arguments: tuple[bytes, ...]
@@ -140,12 +139,12 @@ class Request(NamedTuple):
 
     @property
     def repeatable(self) -> bool:
-        """Whether it may be sent again although it may have been executed."""
+        """Whether it is safe to resend after it may have been executed."""
         return self.reads or self.repeats
 
 
 def handshake(route: Route) -> tuple[bytes, int]:
-    """Return what to send first on a new connection, and how many replies will come."""
+    """Return the first requests of a new connection, and the number of replies to expect."""
     login = () if route.login is None else (b"AUTH", *route.login)
     requests = [(b"HELLO", b"3", *login), (b"CLUSTER", b"SLOTS")]
     if route.database:
@@ -154,15 +153,15 @@ def handshake(route: Route) -> tuple[bytes, int]:
 
 
 def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> str | None:
-    """Judge the replies to `handshake` and learn the members from them.
+    """Check the replies to `handshake` and learn the members from them.
 
     Returns:
-        Why the connection cannot be used, or None. A server without RESP3 or
-        without cluster commands is usable.
+        The reason why the connection is unusable, or None. A server without RESP3 or cluster
+        commands is usable.
     """
     hello, *selected, slots = replies
     if route.login is not None and isinstance(hello, RequestError):
-        # To go on would be to go on as somebody else.
+        # Continuing would run commands as a different user.
         return str(hello)
     if selected and isinstance(selected[0], RequestError):
         return str(selected[0])
@@ -175,7 +174,7 @@ def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> s
 
 
 def refused_login(refusal: str) -> CommandError | None:
-    """Return the answer to all requests where a password is wrong; nothing was executed."""
+    """Return the definite error for a wrong password, or None for any other failure."""
     return CommandError(refusal) if refusal.startswith("WRONGPASS") else None
 
 
@@ -194,9 +193,9 @@ def _members_of(slots: object, *, told_by: str) -> list[str]:
 def may_reuse(exchange: Exchange, exchanged: Exchanged, *, keep_state: bool) -> bool:
     """Whether the connection of an exchange may serve another call.
 
-    A server closes its connection after saying that an outcome is unknown, and may do so a
-    moment after a redirect. If it has not yet, the next write would be lost with it. With
-    `keep_state` a redirected connection is kept anyway, or its state would be lost.
+    A server closes the connection after reporting an unknown outcome, and may close it shortly
+    after a redirect; a write sent in between would be lost. With `keep_state` a redirected
+    connection is kept anyway, to preserve its state.
     """
     before_closing = OutcomeUnknownError if keep_state else _BEFORE_CLOSING
     return (
@@ -207,7 +206,7 @@ def may_reuse(exchange: Exchange, exchanged: Exchanged, *, keep_state: bool) -> 
 
 
 def is_retryable(error: object) -> bool:
-    """Whether a reply says: not executed, and another try may succeed."""
+    """Whether the request was not executed and a retry may succeed."""
     if isinstance(error, NotLeaderError | NoLeaderError | ConnectFailedError):
         return True
     if isinstance(error, NotAppliedError):
@@ -216,10 +215,10 @@ def is_retryable(error: object) -> bool:
 
 
 def back_off_s(attempt: int, chance: float) -> float:
-    """Seconds to wait before the try after `attempt` (from 0), jittered by half.
+    """Return the delay before a retry: exponential backoff with 50% jitter.
 
     Args:
-        attempt: How many waits there were before.
+        attempt: Number of earlier delays.
         chance: Random number from 0 to 1.
     """
     longest = min(BACK_OFF_S_FIRST * 2.0 ** min(attempt, 16), BACK_OFF_S_MAX)
@@ -235,20 +234,18 @@ def converse(
     clock: Callable[[], float],
     chance: Callable[[], float],
 ) -> Conversation:
-    """Get a reply for each of `requests`, in order, whichever node leads.
+    """Get a reply for each request, in order, following the leader.
 
     Args:
-        route: Shared knowledge of the cluster; updated on the way.
-        requests: At least one; executed in this order.
-        end_s: Time on `clock` after which nothing is waited for.
-        reach_s_max: Seconds after which a cluster of which no node at all can be
-            reached is given up.
-        clock: Monotone seconds.
-        chance: Random numbers from 0 to 1, for the jitter.
+        route: Shared cluster topology, which this function updates.
+        requests: At least one request; they are executed in this order.
+        end_s: Deadline on `clock`.
+        reach_s_max: Give up after this many seconds without reaching any node.
+        clock: Returns monotonic seconds.
+        chance: Returns random numbers from 0 to 1, for jitter.
 
     Returns:
-        For each request its reply, or the `RequestError` that it ended with. A request
-        that changes nothing has no unknown outcome: its error is a definite one.
+        The reply or `RequestError` of each request. The error of a read is always definite.
     """
     results = yield from _converse(
         route, requests, end_s=end_s, reach_s_max=reach_s_max, clock=clock, chance=chance
@@ -263,7 +260,7 @@ def converse(
 
 
 def _explained(result: object, troubles: str, *, reads: bool) -> object:
-    """Return an error with what is known of its cause; anything else as it is."""
+    """Add the known node failures to an error; return any other result unchanged."""
     if troubles and isinstance(result, NotLeaderError):
         return ConnectFailedError(troubles)
     if reads and isinstance(result, IndefiniteError):
@@ -301,19 +298,19 @@ def _converse(
         gives_up = route.lacks_majority(now_s) and not any(request.is_owed for request in rest)
         if gives_up and (yield from _is_without_leader(address, remaining_s)):
             return _without_leader(results, first, route, clock())
-        harmless = all(request.repeatable for request in rest)
+        resendable = all(request.repeatable for request in rest)
         exchanged = yield Exchange(
             address,
             b"".join([encode_request(request.arguments) for request in rest]),
             len(rest),
-            min(remaining_s, READ_REPLY_S_MAX) if harmless else remaining_s,
+            min(remaining_s, READ_REPLY_S_MAX) if resendable else remaining_s,
             not any(request.stateful for request in rest),
         )
         waited_s = clock() - now_s
         if exchanged.fate is not Fate.UNREACHABLE:
             reached_s = clock()
         elif tried and clock() >= end_s:
-            # What came before tells more than the deadline that cut this try short.
+            # The previous error is more informative than this attempt's timeout.
             return results
         if exchanged.fate is not Fate.TIMED_OUT or waited_s >= CONNECT_S_MAX:
             is_down = exchanged.fate in (Fate.UNREACHABLE, Fate.TIMED_OUT)
@@ -331,7 +328,7 @@ def _converse(
             if exchanged.fate is Fate.COMPLETE:
                 route.answered()
             return results
-        # Until it was lost somebody was there, maybe for the whole time of a blocking pop.
+        # The node was up until the connection was lost, possibly for a whole blocking pop.
         route.unanswered(clock() if exchanged.fate is Fate.LOST else now_s, clock())
         quick = moved is not None or (
             exchanged.fate is not Fate.COMPLETE and len(route.addresses) > 1
@@ -345,7 +342,7 @@ def _converse(
 
 
 def _is_without_leader(address: str, remaining_s: float) -> Generator[Exchange, Exchanged, bool]:
-    """Ask a node whether it knows of a leader; True if it answers that there is none."""
+    """Return True if the node replies that it knows no leader."""
     request = encode_request((b"RAFT", b"STATUS"))
     exchanged = yield Exchange(address, request, 1, min(remaining_s, PROBE_S_MAX), reusable=True)
     try:
@@ -355,15 +352,15 @@ def _is_without_leader(address: str, remaining_s: float) -> Generator[Exchange, 
 
 
 def _without_leader(results: list[object], first: int, route: Route, now_s: float) -> list[object]:
-    """Say of all that was not executed that it will not be, and why."""
-    error = NoLeaderError(f"nobody leads; {route.troubles(now_s)}")
+    """Fail the remaining requests with `NoLeaderError`, keeping indefinite errors."""
+    error = NoLeaderError(f"no leader; {route.troubles(now_s)}")
     return results[:first] + [
         result if isinstance(result, IndefiniteError) else error for result in results[first:]
     ]
 
 
 def _redirect(results: Sequence[object], first: int, fate: Fate) -> str | None:
-    """Return the address to follow, if that is what the first refusal says."""
+    """Return the redirect address if the first request to retry got MOVED."""
     if fate is Fate.COMPLETE and first < len(results):
         refusal = results[first]
         if isinstance(refusal, NotLeaderError):
@@ -372,7 +369,7 @@ def _redirect(results: Sequence[object], first: int, fate: Fate) -> str | None:
 
 
 def _is_unsettled(results: Sequence[object], first: int) -> bool:
-    """Whether the node has refused for now, or lost its leadership on the way."""
+    """Whether the node rejected a request temporarily or lost leadership meanwhile."""
     return first < len(results) or isinstance(results[-1], IndefiniteError | NotAppliedError)
 
 
@@ -382,10 +379,10 @@ def _record(
     rest: Sequence[Request | NumberedRequest],
     exchanged: Exchanged,
 ) -> int:
-    """Write down what an exchange brought.
+    """Store the replies of an exchange in `results`.
 
     Returns:
-        Position of the first request to send again; the number of requests if none.
+        The index of the first request to resend, or the number of requests if there is none.
     """
     end = first + len(rest)
     answered = min(first + len(exchanged.replies), end)
@@ -397,14 +394,14 @@ def _record(
     ]
     if unanswered:
         sent = exchanged.fate is not Fate.UNREACHABLE
-        # Commands behind the lost one may have been executed too, so a tail with
-        # a write in it is not sent again in parts.
-        harmless = not sent or all(request.repeatable for request in unanswered)
+        # Commands after the lost one may have been executed too, so the unanswered tail is resent
+        # only if all of it is repeatable.
+        resendable = not sent or all(request.repeatable for request in unanswered)
         for position in range(answered, end):
             results[position] = _failure(exchanged)
-        repeatable += [harmless] * len(unanswered)
-    # A node refuses bad commands itself before it says to the others who leads. Behind a
-    # MULTI what it refuses says more: the end of the transaction.
+        repeatable += [resendable] * len(unanswered)
+    # A follower rejects invalid commands itself and redirects the rest, so such errors do not
+    # prevent a retry. After MULTI they do, because they abort the transaction.
     passes = not any(request.stateful for request in rest)
     again = end
     while again > first and (
@@ -415,7 +412,7 @@ def _record(
         again += 1
     if any(isinstance(result, IndefiniteError) for result in results[:again]):
         again = end
-    # A number whose write is sent again is not finished.
+    # Do not finish the number of a write that will be resent.
     noted = [
         position
         for position in range(first, end)
@@ -426,11 +423,11 @@ def _record(
 
 
 def _may_repeat(request: Request | NumberedRequest, reply: object) -> bool:
-    """Whether a request with this reply may be sent again, together with all behind it."""
+    """Whether a request with this reply may be resent, together with all later ones."""
     if isinstance(reply, IndefiniteError):
         return request.repeatable and not is_expired(reply)
-    behind_unknown = isinstance(reply, NotAppliedError) and str(reply) == BEHIND_UNKNOWN
-    return behind_unknown or is_retryable(reply)
+    after_unknown = isinstance(reply, NotAppliedError) and str(reply) == BEHIND_UNKNOWN
+    return after_unknown or is_retryable(reply)
 
 
 def _failure(exchanged: Exchanged) -> RequestError:

@@ -1,7 +1,7 @@
-"""Builders for the commands on revisions: keys as they were, and ranges of keys in order.
+"""Typed builders for revision commands: historical reads and ordered key ranges.
 
-As in `client.commands`, a builder `build_x` becomes the method `x` of each client, and
-of pipelines. Pure.
+As in `client.commands`, a builder `build_x` becomes the method `x` of both clients and of
+pipelines.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ _ITEM = ("key", "value", "create_revision", "modify_revision", "version")
 
 
 def build_get_revision(key: Text, revision: int | None = None) -> Call[dict[str, Any] | None]:
-    """Return a key of any type with its revisions, as it is or as it was.
+    """Return a key of any type with its revision metadata, now or at a past revision.
 
     Args:
         key: Name of the key.
-        revision: Behind which it is wanted; as it is now if not given.
+        revision: Revision to read at; the latest by default.
 
     Returns:
-        `value` (a collection in whole), `create_revision`, `modify_revision`, `version` and
-        `type`; None if there is, or was, no such key.
+        A dict of `value` (all of a collection), `create_revision`, `modify_revision`, `version` and
+        `type`, or None if the key does not exist at that revision.
 
     Raises:
-        CommandError: The revision is compacted, or has not come yet.
+        CommandError: The revision is compacted or in the future.
     """
     at: list[Argument] = [] if revision is None else ["REV", revision]
     return make_call(_to_entry, "KV", "GET", key, *at, holds_text=True)
@@ -40,23 +40,24 @@ def build_range_page(
     resume: Text | None = None, limit: int | None = None, revision: int | None = None,
     keys_only: bool = False,
 ) -> Call[dict[str, Any]]:  # fmt: skip
-    """Return one page of keys in ascending order; `range_iter` turns the pages.
+    """Return one page of keys in ascending order; `range_iter` iterates over all pages.
 
     Args:
-        start: First key.
-        end: Key before which to stop; empty for none.
-        prefix: Of all keys wanted, instead of `start` and `end`.
-        resume: Where to go on: `next` of the page before.
-        limit: Most keys on a page; 1000 if not given, 10,000 at most.
-        revision: As of which the keys are wanted; the present one if not given.
-        keys_only: Leave out values and revisions.
+        start: First key, inclusive.
+        end: Last key, exclusive; empty for no upper bound.
+        prefix: Key prefix, instead of `start` and `end`.
+        resume: The `next` value of the previous page.
+        limit: Maximum number of keys per page; 1000 by default, at most 10,000.
+        revision: Revision to read at; the latest by default.
+        keys_only: Omit values and revisions.
 
     Returns:
-        `revision` of the page; `next`, None at the end; and `items`: keys, or a dict of
-        `key`, `value`, `create_revision`, `modify_revision` and `version` each.
+        A dict of `revision`, `next` (None on the last page) and `items`. Each item is a dict of
+        `key`, `value`, `create_revision`, `modify_revision` and `version`, or just the key with
+        `keys_only`.
 
     Raises:
-        CommandError: The revision is compacted, or has not come yet.
+        CommandError: The revision is compacted or in the future.
     """
     options: list[Argument] = []
     for name, value in (("FROM", resume), ("LIMIT", limit), ("REV", revision)):
@@ -71,23 +72,23 @@ def build_range_page(
 def build_range_count(
     start: Text = "", end: Text = "", *, prefix: Text | None = None, revision: int | None = None
 ) -> Call[int]:
-    """Return the number of keys in a range; arguments as in `range_page`."""
+    """Return the number of keys in a range; see `range_page` for the arguments."""
     at: list[Argument] = [] if revision is None else ["REV", revision]
     return make_call(to_integer, "KV", "RANGE", *_bounds(start, end, prefix), "COUNT", *at)
 
 
 def build_history() -> Call[dict[str, Any]]:
-    """Return which revisions can be read: `newest`, `oldest`, and what they take."""
+    """Return the `oldest` and `newest` readable revisions, and the size of the history."""
     return make_call(to_mapping, "KV", "HISTORY")
 
 
 def _bounds(start: Text, end: Text, prefix: Text | None) -> list[Argument]:
     if prefix is not None:
         if start or end:
-            raise ValueError("a prefix goes without start and end")
+            raise ValueError("prefix cannot be combined with start or end")
         return ["PREFIX", prefix]
     if _upper(start) == b"PREFIX":
-        # The server would take it for the word.
+        # The server would parse this key as the PREFIX keyword.
         return ["", end, "FROM", start]
     return [start, end]
 
@@ -97,11 +98,11 @@ def _upper(text: Text) -> bytes:
 
 
 def _fields(reply: Any) -> dict[str, Any]:
-    """Return a map with text keys and values as they are, from RESP2 or RESP3."""
+    """Convert a RESP2 or RESP3 map, decoding only its keys."""
     if isinstance(reply, dict):
         return {decode_text(key): value for key, value in reply.items()}
     if not isinstance(reply, list) or len(reply) % 2:
-        raise ProtocolError("the reply is no map")
+        raise ProtocolError("the reply is not a map")
     return {decode_text(key): value for key, value in zip(reply[::2], reply[1::2], strict=True)}
 
 
@@ -116,7 +117,7 @@ def _to_entry(reply: Any) -> dict[str, Any] | None:
 def _to_page(reply: Any) -> dict[str, Any]:
     fields = _fields(reply)
     if not {"revision", "next", "items"} <= fields.keys():
-        raise ProtocolError("the reply is no page of a range")
+        raise ProtocolError("the KV RANGE reply lacks revision, next or items")
     items = [
         dict(zip(_ITEM, item, strict=True)) if isinstance(item, list) else item
         for item in fields["items"]

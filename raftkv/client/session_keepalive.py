@@ -1,8 +1,7 @@
-"""What is done for a session of a client beside its calls: keeping it, clearing it, closing it.
+"""Background work for a client's session: keepalives and resolving abandoned writes.
 
-Owns no thread and no task: `duties` is a generator without I/O that says what to ask
-and how long to wait, carried out by the keeper of either client. The
-calls themselves are in client.once.
+`duties` is a generator without I/O, run by each client's keeper. The foreground path is in
+client.exactly_once.
 """
 
 from __future__ import annotations
@@ -14,21 +13,20 @@ from raftkv.client.exactly_once import outcome_request
 from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.sessions import ClientSession, Outcome, Sessions, is_expired, outcome_of
 
-# Of the time to live of a session, until it is kept alive.
+# Send a keepalive when this share of the session's TTL has passed.
 _KEEPALIVE_SHARE: Final = 1 / 3
 _RETRY_S: Final = 1.0
-# Limit: a question waits this long for an answer.
+# Timeout of each background request.
 DUTY_S_MAX: Final = 5.0
 
 
 def duties(
     sessions: Sessions, clock: Callable[[], float]
 ) -> Generator[Request | Pause, object, None]:
-    """Say what has to be done for a session while nobody calls.
+    """Keep the session alive, and resolve abandoned writes so they do not fill its window.
 
-    Yields a request to be answered with its reply, or a pause, which ends early when a
-    write is given up. Keeps the session alive, and finds out what became of writes whose
-    callers have given up, so that their numbers do not fill the window.
+    Yields either a request, and receives its reply, or a pause, which ends early when a write is
+    abandoned.
     """
     while True:
         keepalive_s = sessions.ttl_ms / 1000 * _KEEPALIVE_SHARE
@@ -48,8 +46,8 @@ def duties(
                 yield Pause(_RETRY_S)
         elif due_s <= 0:
             asked_s = clock()
-            words = (b"KV", b"SESSION", b"KEEPALIVE", b"%d" % session.id)
-            reply = yield Request(words, reads=False, stateful=False, repeats=True)
+            args = (b"KV", b"SESSION", b"KEEPALIVE", b"%d" % session.id)
+            reply = yield Request(args, reads=False, stateful=False, repeats=True)
             if reply == 1:
                 session.renewed_s = asked_s
             elif reply == 0:

@@ -1,18 +1,16 @@
-"""Which writes of a client carry which number, and which of them are finished.
+"""Sequence numbers of exactly-once writes, and which of them are finished.
 
-A client opens one session of the cluster and gives each of its writes a number there;
-the cluster executes a number once, however many copies of it arrive. `NumberedRequest`
-is such a write as it is sent, `ClientSession` the numbers of one session, and
-`Sessions` what all callers of a client share.
+A client opens one session on the cluster and numbers each write in it. The cluster executes a
+number once, however many copies arrive. `NumberedRequest` is one such write, `ClientSession` holds
+the numbers of one session, and `Sessions` is the state that a client's callers share.
 
-Invariants: a number belongs to one call for ever. The lowest unfinished number goes
-with every copy and frees the results below it on the cluster, so a number is finished
-only once its outcome is known, or is not wanted any more. A write whose outcome is
-unknown is never sent under another session.
+Invariants: a number is never reused. Every copy carries the lowest unfinished number, and the
+cluster frees the results below it, so a number is finished only once its outcome is known or no
+longer needed. A write with an unknown outcome is never sent under another session.
 
-Pure, and safe for threads and signal handlers without a lock: what is shared is changed
-by one operation on a dict or a deque at a time, and each may be done twice. What is sent
-when: client.once, client.session_duties. Users: these, client.policy and both clients.
+No I/O. Safe for threads and signal handlers without a lock: each change of shared state is one
+idempotent operation on a dict or deque. client.exactly_once and client.session_keepalive decide
+what to send.
 """
 
 from __future__ import annotations
@@ -32,16 +30,16 @@ from raftkv.errors import (
     RequestError,
 )
 
-# A session lives for this long without a word of its client, or for twice the deadline
-# of its calls, so that it outlives what a call outlives.
+# Bounds of the session TTL. Within them it is twice the call deadline, so that a session outlasts
+# any outage that a call does.
 TTL_MS_MIN: Final = 60_000
 TTL_MS_MAX: Final = 24 * 3600 * 1000
-# Limit: numbers from the lowest unfinished one on; the cluster takes no more.
+# The cluster accepts this many numbers, counted from the lowest unfinished one.
 WINDOW_NUMBERS_MAX: Final = 8192
-# Limit: outcomes remembered of writes that were given up.
+# Maximum number of remembered outcomes of abandoned writes.
 OUTCOMES_MAX: Final = 4096
-# After a refusal to open a session, because there are too many or none is known, writes
-# go without one for so long.
+# How long writes go unnumbered after the server refuses a session: because it has too many, or
+# because it does not support sessions.
 REFUSED_S: Final = 5.0
 NOT_KNOWN_S: Final = 60.0
 
@@ -49,21 +47,21 @@ SESSION_EXPIRED: Final = "session expired"
 FENCED: Final = "fenced"
 RESULT_TOO_LARGE: Final = "result exceeds what a session keeps"
 TOO_MANY_SESSIONS: Final = "too many sessions"
-# Refusals that the store itself decided, for all copies of a number.
+# Rejections decided by the store, which apply to all copies of a write.
 _DECIDED_REASONS: Final = (FENCED, RESULT_TOO_LARGE)
-# First words of errors that a node answers by itself, whatever other copies are told.
+# Error codes that a node returns locally; other copies may get a different reply.
 _NODE_CODES: Final = frozenset(
     {"TRYAGAIN", "LOADING", "NOAUTH", "NOPERM", "WRONGPASS", "MISCONF", "READONLY"}
 )
 
 
 class Outcome(NamedTuple):
-    """What became of a write.
+    """The outcome of a write.
 
     Attributes:
-        applied: Whether it was executed. If not, it never will be.
-        result: The reply to it, unconverted, as from `execute`; the error that it was
-            answered with, if it was; None if it was not executed.
+        applied: Whether the write was executed. If not, it never will be.
+        result: Its raw reply, as from `execute`, which may be an error. None if it was not
+            executed.
     """
 
     applied: bool
@@ -71,16 +69,14 @@ class Outcome(NamedTuple):
 
 
 class NumberedRequest:
-    """A write with its number; may be sent any number of times.
+    """A write with a sequence number, which makes it safe to resend.
 
     Attributes:
-        session: Where the number counts.
-        number: Of this write.
-        words: The command itself.
-        reads: False.
-        stateful: False.
-        is_uncertain: A copy was sent of which nothing is known.
-        is_finished: The outcome is known, or is not wanted any more.
+        session: The session that the number belongs to.
+        number: Sequence number of this write.
+        words: The wrapped command.
+        is_uncertain: A copy was sent whose outcome is unknown.
+        is_finished: The outcome is known or no longer needed.
     """
 
     __slots__ = ("is_finished", "is_uncertain", "number", "session", "words")
@@ -103,13 +99,13 @@ class NumberedRequest:
 
     @property
     def arguments(self) -> tuple[bytes, ...]:
-        """The words to send now; the lowest unfinished number may be another one later."""
+        """The KV ONCE request, with the current lowest unfinished number."""
         session = self.session
         lowest = session.lowest()
         return (b"KV", b"ONCE", session.word, b"%d" % self.number, b"%d" % lowest, *self.words)
 
     def note(self, reply: object) -> None:
-        """Take what a copy brought."""
+        """Record the reply to one copy."""
         if isinstance(reply, IndefiniteError):
             if not is_expired(reply):
                 self.is_uncertain = True
@@ -124,19 +120,19 @@ class NumberedRequest:
 
 
 def note_replies(requests: Iterable[object], replies: Iterable[object]) -> None:
-    """Tell the numbered ones among `requests` what came back for them."""
+    """Pass each reply to its request, if that is a numbered write."""
     for request, reply in zip(requests, replies, strict=True):
         if isinstance(request, NumberedRequest):
             request.note(reply)
 
 
 def is_expired(reply: object) -> bool:
-    """Whether a reply says that the session, or the number in it, is not known any more."""
+    """Whether a reply says that the cluster no longer knows the session or the number."""
     return isinstance(reply, OutcomeUnknownError) and str(reply) == SESSION_EXPIRED
 
 
 def is_decided(reply: object) -> bool:
-    """Whether a reply to a numbered write is what every copy of it is told."""
+    """Whether a reply to a numbered write is final, so that every copy gets the same one."""
     if isinstance(reply, CommandError):
         return reply.code not in _NODE_CODES
     if isinstance(reply, NotAppliedError):
@@ -145,13 +141,13 @@ def is_decided(reply: object) -> bool:
 
 
 class ClientSession:
-    """The numbers of one session.
+    """The sequence numbers of one session.
 
     Attributes:
-        id: Of the session, on the cluster.
-        word: The same, as it is sent.
-        renewed_s: When something was last sent that kept it alive.
-        left: The numbers of each call that has ended; `tidy` looks through them.
+        id: Session id on the cluster.
+        word: The id, encoded for requests.
+        renewed_s: When the last request that renewed the session was sent.
+        left: The numbers of each ended call, until `tidy` processes them.
     """
 
     def __init__(self, session_id: int, now_s: float) -> None:
@@ -161,15 +157,15 @@ class ClientSession:
         self.left: deque[list[int]] = deque()
         self._numbers = count(1)
         self._last = 0
-        # Unfinished numbers, and for each caller who is taking some, one that is not above them.
+        # Unfinished numbers, plus a lower bound for each allocation in progress.
         self._unfinished: dict[object, int] = {}
         self._lowest = 0
         self._given_up: dict[int, None] = {}
 
     def take(self, number_count: int, numbers: list[int]) -> None:
-        """Add that many new numbers, in ascending order, to a list of the caller.
+        """Append `number_count` new ascending numbers to `numbers`.
 
-        He finishes each of them, or leaves it to `tidy`, also if this is interrupted.
+        The caller must finish each one or leave it to `tidy`, even if this call is interrupted.
         """
         taking = object()
         try:
@@ -181,23 +177,23 @@ class ClientSession:
             self._unfinished.pop(taking, None)
 
     def lowest(self) -> int:
-        """Return the lowest unfinished number, or a lower one; the caller has one himself."""
+        """Return a lower bound on the unfinished numbers; the caller must hold one."""
         if self._lowest not in self._unfinished:
             self._lowest = min(tuple(self._unfinished.values()))
         return self._lowest
 
     def admits(self, number: int) -> bool:
-        """Whether the cluster takes a number at this moment."""
+        """Whether a number is within the window that the cluster accepts."""
         return number - self.lowest() < WINDOW_NUMBERS_MAX
 
     def finish(self, number: int) -> None:
-        """Note that the outcome of a number is known, or not wanted any more."""
+        """Record that a number's outcome is known or no longer needed."""
         self._unfinished.pop(number, None)
 
     def tidy(self, wake: Callable[[], object]) -> None:
-        """Give up what ended calls have left unfinished, and wake whoever settles it.
+        """Mark the unfinished numbers of ended calls as abandoned, and wake the keeper.
 
-        A call is forgotten last, so the next one does again what was interrupted.
+        A call's entry is removed last, so the next call redoes the work if this one is interrupted.
         """
         for numbers in tuple(self.left):
             found = False
@@ -211,33 +207,33 @@ class ClientSession:
                 self.left.remove(numbers)
 
     def give_up(self, number: int) -> None:
-        """Note that nobody waits for a number whose outcome is unknown."""
+        """Mark a number as abandoned: its outcome is unknown and no caller is waiting."""
         self._given_up[number] = None
 
     def next_given_up(self) -> int | None:
-        """Return the oldest number to be asked about, or None."""
+        """Return the oldest abandoned number, or None."""
         return next(iter(tuple(self._given_up)), None)
 
     def settle(self, number: int) -> None:
-        """Note that the outcome of a number that was given up is known."""
+        """Finish an abandoned number whose outcome is now known."""
         if number in self._given_up:
             self.finish(number)
             self._given_up.pop(number, None)
 
 
 class Sessions:
-    """What all callers of a client share.
+    """Session state shared by all callers of a client.
 
     Args:
-        deadline_s: Of the calls.
+        deadline_s: The client's call deadline.
 
     Attributes:
-        ttl_ms: Time to live that sessions are opened with.
-        current: The session of new writes, or None.
-        opening: Callers who want to open one, in the order in which they came.
-        refused_until_s: Until then none is opened: the cluster has too many, or knows none.
-        wake: Called when a write is given up.
-        keeper: Who does what is to be done beside the calls.
+        ttl_ms: TTL of new sessions.
+        current: The session for new writes, or None.
+        opening: Callers that want to open a session, in order of arrival.
+        refused_until_s: Open no session before this time, because the server refused one.
+        wake: Called when a write is abandoned.
+        keeper: Identifies the active background worker.
     """
 
     def __init__(self, deadline_s: float) -> None:
@@ -254,20 +250,20 @@ class Sessions:
         self._outcomes: dict[tuple[int, int], Outcome] = {}
 
     def may_open(self, caller: object) -> bool:
-        """Whether a caller among those in `opening` shall open a session; the others wait."""
+        """Whether this caller should open the session; the others in `opening` wait."""
         return self.current is None and next(iter(tuple(self.opening)), None) == caller
 
     def forget(self, session: ClientSession) -> None:
-        """Use another session for new writes: this one has expired."""
+        """Stop using an expired session for new writes."""
         if self.current is session:
             self.current = None
 
     def outcome(self, session_id: int, number: int) -> Outcome | None:
-        """Return what is known here of a write, or None."""
+        """Return the remembered outcome of a write, or None."""
         return self._outcomes.get((session_id, number))
 
     def settle(self, session_id: int, number: int, outcome: Outcome) -> None:
-        """Note what became of a write that was given up, and remember it for a while."""
+        """Record the outcome of an abandoned write, evicting the oldest outcomes."""
         self._outcomes[session_id, number] = outcome
         for old in tuple(self._outcomes)[:-OUTCOMES_MAX]:
             self._outcomes.pop(old, None)
@@ -277,23 +273,23 @@ class Sessions:
 
 
 def outcome_of(reply: object) -> Outcome | RequestError:
-    """Return what a reply to KV OUTCOME says, or the error that it is."""
+    """Convert a KV OUTCOME reply to an `Outcome` or an error."""
     if isinstance(reply, RequestError):
         return reply
     if isinstance(reply, list) and reply == [b"fenced"]:
         return Outcome(applied=False)
     if isinstance(reply, list) and len(reply) == 2 and reply[0] == b"applied":
         return Outcome(applied=True, result=reply[1])
-    return OutcomeUnknownError("an outcome of an unexpected kind")
+    return OutcomeUnknownError("unexpected reply to KV OUTCOME")
 
 
 def reply_of(outcome: Outcome) -> object:
-    """Return what a write with this outcome would have been answered."""
+    """Return the reply that corresponds to an outcome."""
     return outcome.result if outcome.applied else NotAppliedError(FENCED)
 
 
 def named(error: RequestError, request: NumberedRequest) -> RequestError:
-    """Return an error with the session and the number of its write."""
+    """Return `error` as an indefinite error that carries the write's session and number."""
     if isinstance(error, DefiniteError):
         error = OutcomeUnknownError(str(error))
     error.session = request.session.id

@@ -1,10 +1,4 @@
-"""What a node says about itself, as a value.
-
-Owns the reading of `RAFT STATUS` and `RAFT MEMBERS` in either protocol version.
-Owns no request: the clients ask each node and hand the replies over.
-
-Users: both clients, `raftkv status`, `raftkv member list`, `raftkv up`.
-"""
+"""Parsing of `RAFT STATUS` and `RAFT MEMBERS` replies, in RESP2 or RESP3."""
 
 from __future__ import annotations
 
@@ -17,20 +11,20 @@ from raftkv.errors import ProtocolError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeStatus:
-    """One node as it answered, or why it did not.
+    """The status that a node reported, or the reason why it did not reply.
 
     Attributes:
-        address: `host:port` that was asked.
-        node_id: Name of the node; empty where it did not answer.
-        role: leader, follower, candidate or learner; empty where it did not answer.
-        term: Number of the election period.
-        leader_id: Who leads as far as the node knows; empty if nobody.
-        leader_address: Client address of that node.
-        commit_index: Last index known to be on a quorum.
-        applied_index: Last index whose effects are readable on the node.
+        address: `host:port` that was queried.
+        node_id: Id of the node; empty if it did not reply.
+        role: leader, follower, candidate or learner; empty if it did not reply.
+        term: Current Raft term.
+        leader_id: Id of the leader known to the node; empty if there is none.
+        leader_address: Client address of that leader.
+        commit_index: Highest log index known to be committed.
+        applied_index: Highest log index applied on the node.
         last_index: Last index in the node's log.
-        error: Why there is no answer; empty where there is one.
-        fields: Everything that the node said, by name without the prefix `raft_`.
+        error: Why the node did not reply; empty if it did.
+        fields: All reported fields, without the `raft_` prefix.
     """
 
     address: str
@@ -47,15 +41,14 @@ class NodeStatus:
 
     @property
     def is_leader(self) -> bool:
-        """Whether the node says that it leads."""
+        """Whether the node reports itself as leader."""
         return self.role == "leader"
 
 
 def status_from_reply(address: str, reply: object) -> NodeStatus:
-    """Return the status that a reply to `RAFT STATUS` describes."""
     try:
-        said = to_mapping(reply)
-        fields = {name.removeprefix("raft_"): value for name, value in said.items()}
+        reported = to_mapping(reply)
+        fields = {name.removeprefix("raft_"): value for name, value in reported.items()}
         return NodeStatus(
             address=address,
             node_id=str(fields.get("node_id") or ""),
@@ -69,14 +62,14 @@ def status_from_reply(address: str, reply: object) -> NodeStatus:
             fields=fields,
         )
     except (ProtocolError, TypeError, ValueError) as error:
-        return NodeStatus(address=address, error=f"answered something else: {error}")
+        return NodeStatus(address=address, error=f"invalid status reply: {error}")
 
 
 def merge_statuses(statuses: list[NodeStatus]) -> list[NodeStatus]:
-    """Return one status a node, ordered by name.
+    """Return one status per node, ordered by node id.
 
-    A node that was asked under two addresses appears once; one that did not
-    answer appears under its address, behind the others.
+    A node queried under two addresses appears once. Nodes that did not reply come last, ordered by
+    address.
     """
     answered = {status.node_id: status for status in reversed(statuses) if not status.error}
     silent = {status.address: status for status in statuses if status.error}
@@ -85,7 +78,7 @@ def merge_statuses(statuses: list[NodeStatus]) -> list[NodeStatus]:
 
 
 def lag_entries(status: NodeStatus, statuses: list[NodeStatus]) -> int | None:
-    """How many entries of the leader's log a node has not applied; None if nobody leads."""
+    """Return how many of the leader's entries a node has not applied; None if unknown."""
     leaders = [other for other in statuses if other.is_leader]
     if status.error or not leaders:
         return None
@@ -94,11 +87,11 @@ def lag_entries(status: NodeStatus, statuses: list[NodeStatus]) -> int | None:
 
 
 def members_from_reply(reply: object) -> list[dict[str, Any]]:
-    """Return one map a member from a reply to `RAFT MEMBERS`.
+    """Return one dict per member from a `RAFT MEMBERS` reply.
 
     Raises:
-        ProtocolError: The reply is no list of maps.
+        ProtocolError: The reply is not a list of maps.
     """
     if not isinstance(reply, list):
-        raise ProtocolError(f"a reply of an unexpected kind: {reply!r:.200}")
+        raise ProtocolError(f"unexpected reply type: {reply!r:.200}")
     return [to_mapping(member) for member in reply]

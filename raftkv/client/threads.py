@@ -1,8 +1,8 @@
-"""Threads, and what becomes of them in a process that is forked off.
+"""Signal-safe thread start, and state reset after a fork.
 
-A thread is started whole or not at all, whatever a signal handler does meanwhile. A child
-process has none of its parent's threads and must not use what they use: whoever has some
-begins anew there.
+A thread starts completely or not at all, whatever a signal handler does meanwhile. A forked child
+has none of its parent's threads and must not use their state, so objects that own threads register
+to be reset.
 """
 
 from __future__ import annotations
@@ -17,34 +17,34 @@ from typing import Protocol
 
 
 def start_thread(work: Callable[[], object], name: str) -> None:
-    """Let a daemon thread do some work."""
+    """Run `work` in a daemon thread."""
     thread = threading.Thread(target=work, name=name, daemon=True)
-    # Why not here: a handler that raises during `start` ends the new thread at its first
-    # step. Handlers run in the main thread only.
+    # Start it from a helper thread: a signal handler that raises during `start` would kill the new
+    # thread at its first step, and handlers run only in the main thread.
     _thread.start_new_thread(_start, (thread,))
 
 
 def _start(thread: threading.Thread) -> None:
-    # The interpreter may be shutting down, and then nobody needs the thread any more.
+    # The interpreter may be shutting down, in which case the thread is not needed.
     with suppress(RuntimeError):
         thread.start()
 
 
-class _Beginning(Protocol):
+class _Resettable(Protocol):
     def begin(self) -> None: ...
 
 
-_begun_anew_in_forks: weakref.WeakSet[_Beginning] = weakref.WeakSet()
+_registered: weakref.WeakSet[_Resettable] = weakref.WeakSet()
 
 
-def begin_anew_in_forks(one: _Beginning) -> None:
-    """Call `begin` of an object in every child process."""
-    _begun_anew_in_forks.add(one)
+def begin_anew_in_forks(one: _Resettable) -> None:
+    """Register an object whose `begin` is called in every forked child."""
+    _registered.add(one)
 
 
-def _begin_anew() -> None:
-    for one in list(_begun_anew_in_forks):
+def _reset_all() -> None:
+    for one in list(_registered):
         one.begin()
 
 
-os.register_at_fork(after_in_child=_begin_anew)
+os.register_at_fork(after_in_child=_reset_all)

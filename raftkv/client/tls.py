@@ -1,10 +1,7 @@
-"""How a client knows the nodes to which it connects over TLS, and they it.
+"""Client-side TLS: trusted CAs, the client certificate and the handshake.
 
-Owns the files that it was given, and reads them again when they have changed: a client may
-live longer than a certificate. Files that are broken by then are ignored, since whoever
-writes them may not be done; those that were read before stay in use.
-
-Used by the connections of both clients, and by `raftkv bench`.
+The files are reloaded when they change, because a client may outlive a certificate. If they are
+invalid at that point, for example half written, the previous ones stay in use.
 """
 
 from __future__ import annotations
@@ -24,33 +21,33 @@ class Tls:
     """The CAs that a client trusts, and its own certificate.
 
     Args:
-        cacert: File with certificates of CAs; None for those that the system trusts.
-        cert: File with the client's own certificate; None for none.
-        key: File with its key; None if that is in the same file.
+        cacert: CA certificate file; None for the system's CAs.
+        cert: Client certificate file, or None.
+        key: Private key file; None if the key is in `cert`.
 
     Raises:
-        ValueError: A file is missing or broken; the text names it.
+        ValueError: A file is missing or invalid; the message names it.
     """
 
     def __init__(
         self, cacert: str | None = None, cert: str | None = None, key: str | None = None
     ) -> None:
         if key and not cert:
-            raise ValueError(f"{key} is a key without a certificate")
+            raise ValueError(f"key file {key} was given without a certificate")
         self._cacert, self._cert, self._key = cacert, cert, key
-        self._seen = self._look()
+        self._seen = self._file_stamps()
         self._context = self._read()
 
     def context(self) -> ssl.SSLContext:
-        """Return what the next connection needs."""
-        seen = self._look()
+        """Return the context for a new connection, reloading changed files."""
+        seen = self._file_stamps()
         if seen != self._seen:
             with contextlib.suppress(ValueError):
                 self._context = self._read()
                 self._seen = seen
         return self._context
 
-    def _look(self) -> list[tuple[int, int, int]]:
+    def _file_stamps(self) -> list[tuple[int, int, int]]:
         found = []
         for path in filter(None, (self._cacert, self._cert, self._key)):
             with contextlib.suppress(OSError):
@@ -73,8 +70,8 @@ class Tls:
 
 
 def _no_password() -> str:
-    # OpenSSL would ask on the terminal.
-    raise ValueError("the key of the certificate has a password, which is not supported")
+    # Without this callback OpenSSL would prompt on the terminal.
+    raise ValueError("password-protected private keys are not supported")
 
 
 def _reason(error: OSError) -> str:
@@ -84,12 +81,12 @@ def _reason(error: OSError) -> str:
 
 
 def server_name(address: str) -> str:
-    """Return the host whose certificate a node at that address has to show."""
+    """Return the host name that the node's certificate must match."""
     return split_address(address)[0].rstrip(".")
 
 
 def explained(error: ssl.SSLError) -> ConnectionError:
-    """Return the same in words for people."""
+    """Convert an SSL error to a `ConnectionError` with a readable message."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return ConnectionError(f"its certificate is not trusted: {error.verify_message}")
     if error.reason == _NO_TLS:
@@ -98,10 +95,10 @@ def explained(error: ssl.SSLError) -> ConnectionError:
 
 
 def encrypted(connected: socket.socket, address: str, tls: Tls, left_s: float) -> socket.socket:
-    """Shake hands over a connected socket; return what can be used like one that does not block.
+    """Perform the TLS handshake and return an object that acts like a non-blocking socket.
 
     Raises:
-        OSError: The other side is not trusted, or speaks no TLS.
+        OSError: The server is not trusted or does not use TLS.
     """
     connected.settimeout(max(0.001, left_s))
     try:
@@ -112,10 +109,10 @@ def encrypted(connected: socket.socket, address: str, tls: Tls, left_s: float) -
 
 
 class _EncryptedSocket:
-    """Says of TLS what a socket says that does not block, where Python's ssl has other words.
+    """Adapts an `SSLSocket` to raise `BlockingIOError` like a plain non-blocking socket.
 
-    Invariant: nothing that has arrived stays in it, since reads are larger than a record of
-    TLS. So whoever waits for its descriptor misses nothing.
+    Invariant: no received data stays buffered, because reads are larger than a TLS record. Polling
+    the file descriptor therefore misses nothing.
     """
 
     def __init__(self, wrapped: ssl.SSLSocket) -> None:
@@ -125,14 +122,13 @@ class _EncryptedSocket:
         return getattr(self._wrapped, name)
 
     def recv(self, size: int, _flags: int = 0) -> bytes:
-        """Return what has arrived; it is taken, also when the flags only ask for a look."""
+        """Return the available data. Flags are ignored, so MSG_PEEK consumes it too."""
         try:
             return self._wrapped.recv(size)
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             raise BlockingIOError from None
 
     def send(self, data: bytes | memoryview) -> int:
-        """Send what goes at once."""
         try:
             return self._wrapped.send(data)
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):

@@ -1,6 +1,6 @@
-"""What a client knows of the nodes: where they are, who leads, and who is down.
+"""The client's view of the cluster: node addresses, the leader, and nodes that are down.
 
-Owns no rule of what is asked or sent again; that is client.policy. Pure.
+No I/O. The retry rules are in client.retry_policy.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 
 from raftkv.client.protocol import Login, split_address
 
-# Limit: addresses remembered from a cluster that changes its members.
+# Maximum number of remembered addresses, which accumulate as members change.
 ADDRESSES_MAX: Final = 64
-# A node that did not answer is asked after the others for so long.
+# How long a node that did not reply counts as down and is tried last.
 FAILURE_S_MAX: Final = 5.0
 
 
@@ -23,27 +23,25 @@ class _Failure(NamedTuple):
 
 
 class Route:
-    """What a client knows about where the nodes are and who leads.
+    """The known nodes and leader of a cluster.
 
-    Shared by all calls of a client, from any thread: every change replaces one
-    attribute, and a lost update costs one redirect.
+    Shared by all calls of a client, from any thread: every change replaces one attribute, and a
+    lost update costs one redirect.
 
     Args:
-        addresses: Given nodes.
-        first: Position of the one to ask first.
-        patience_s: So long a majority may be down before calls give up; by default they
-            wait for it until they end.
-        database: What each new connection selects.
-        login: User and password with which it logs in; None for nobody's.
+        addresses: Configured nodes.
+        first: Index of the node to try first.
+        patience_s: How long a majority may be down before calls give up. By default they wait until
+            their deadline.
+        database: Database that each new connection selects.
+        login: Credentials for each new connection, or None.
 
     Attributes:
-        database: As given.
-        login: As given.
-        addresses: Given and learned nodes, in the order they are tried.
-        leader: Address believed to lead, or None.
-        pinned: True when only the one address may be asked and nothing is followed.
-        members: Nodes of the cluster, as one of them has named them.
-        named: Who leads in the words of another node, whether he answers or not.
+        addresses: Configured and discovered nodes, in the order they are tried.
+        leader: Address of the presumed leader, or None.
+        pinned: Only one address is used, and redirects are not followed.
+        members: Cluster members, as last reported by a node.
+        named: Target of the last redirect, whether or not it is reachable.
     """
 
     def __init__(
@@ -62,8 +60,8 @@ class Route:
         self.pinned = False
         self.members: tuple[str, ...] = ()
         self.named: str | None = None
-        # When the first request was sent of those that no leader has answered, and when the
-        # last one failed.
+        # For the current series of requests that reached no leader: when the first was sent, and
+        # when the last failed.
         self._unanswered_s: tuple[float, float] | None = None
         self._failures: dict[str, _Failure] = {}
         self._position = first
@@ -72,7 +70,7 @@ class Route:
         self._parent: Route | None = None
 
     def pin(self, address: str) -> Route:
-        """Return a route to one node only; what is learned there is shared with this one."""
+        """Return a route to a single node, which shares its discoveries with this route."""
         route = Route((address,), database=self.database, login=self.login)
         route.pinned = True
         route._parent = self
@@ -80,7 +78,7 @@ class Route:
         return route
 
     def choose(self, now_s: float) -> str:
-        """Return the node to ask next: who leads, or one that is not known to be down."""
+        """Return the node to try next: the leader, or a node not known to be down."""
         if self.leader:
             return self.leader
         down = self.down(now_s)
@@ -90,10 +88,10 @@ class Route:
         return self.addresses[self._position]
 
     def follow(self, address: str, *, told_by: str) -> None:
-        """Believe a node that says who leads."""
+        """Follow a redirect to `address`."""
         host, _, port = address.rpartition(":")
         if not host:
-            # As in Redis Cluster: no host means the host that was asked.
+            # As in Redis Cluster, an empty host means the host that sent the redirect.
             address = f"{told_by.rpartition(':')[0]}:{port}"
         try:
             split_address(address)
@@ -105,7 +103,7 @@ class Route:
         self._suspect = None
 
     def leave(self, address: str) -> None:
-        """Ask another node than this one next."""
+        """Make the next attempt go to a node other than `address`."""
         if self.leader == address:
             self.leader = None
         self._suspect = address
@@ -115,10 +113,10 @@ class Route:
     def learn(
         self, addresses: Sequence[str], leader: str | None = None, *, all_members: bool = False
     ) -> None:
-        """Remember members that a node has named, maybe all of them, and maybe who leads.
+        """Record the members, and optionally the leader, that a node reported.
 
-        A leader that has just failed is not believed: nodes name the last known
-        one until there is another.
+        A leader that has just failed is ignored, because nodes keep reporting it until a new one is
+        elected.
         """
         if self._parent is not None:
             self._parent.learn(addresses, leader, all_members=all_members)
@@ -133,14 +131,14 @@ class Route:
     # ------------------------------------------------------------ nodes that are down
 
     def note(self, address: str, trouble: str, now_s: float) -> None:
-        """Remember why a node did not answer, or that it did: then there is no trouble."""
+        """Record why a node did not reply; an empty `trouble` marks it as up."""
         if trouble:
             self._failures[address] = _Failure(now_s, trouble)
         else:
             self._failures.pop(address, None)
 
     def down(self, now_s: float) -> dict[str, str]:
-        """Return the nodes that did not answer lately, and why."""
+        """Return the nodes that recently failed to reply, with the reasons."""
         failures = tuple(self._failures.items())
         return {
             address: failure.trouble
@@ -149,23 +147,23 @@ class Route:
         }
 
     def answered(self) -> None:
-        """Remember that somebody leads."""
+        """Record that a request reached a leader."""
         self._unanswered_s = None
 
     def unanswered(self, sent_s: float, now_s: float) -> None:
-        """Remember that a request was answered by no leader."""
+        """Record that a request reached no leader."""
         first_s, last_s = self._unanswered_s or (sent_s, sent_s)
         self._unanswered_s = (first_s if sent_s - last_s < FAILURE_S_MAX else sent_s, now_s)
 
     def lacks_majority(self, now_s: float) -> bool:
-        """Whether the others elect nobody, because of all that are down, and for too long."""
+        """Whether too many members have been down for too long to expect an election."""
         if self._unanswered_s is None or now_s - self._unanswered_s[0] < self._patience_s:
             return False
         down = self.down(now_s)
         return 2 * sum(member in down for member in self.members) >= len(self.members) > 0
 
     def troubles(self, now_s: float) -> str:
-        """Describe which nodes are down, and what the others may still do; empty if none is."""
+        """Describe the nodes that are down and what still works; empty if all are up."""
         known = self.members or self.addresses
         down = {
             address: trouble for address, trouble in self.down(now_s).items() if address in known
@@ -180,8 +178,8 @@ class Route:
             return f"no node answers ({text})"
         text = f"{len(down)} of {len(known)} nodes are down ({text})"
         if self.named in down:
-            text = f"{self.named} leads, and does not answer; {text}"
+            text = f"the leader {self.named} does not answer; {text}"
         elif 2 * len(down) < len(known):
             return text
         up = [address for address in known if address not in down]
-        return f"{text}; reads of the level stale may still be answered by {', '.join(up)}"
+        return f"{text}; stale reads may still be served by {', '.join(up)}"

@@ -1,14 +1,13 @@
-"""Read, compute, write back as one: the client's side of optimistic transactions.
+"""Client side of optimistic transactions.
 
-Owns the conversation behind `Client.transaction` and `AsyncClient.transaction` as
-a generator without I/O: it yields a call to run, a `Gather` for the caller's
-function to be called with, or a pause, and is sent what a call returned. No state
-is left on any connection: the revisions of the watched keys are read in one
-request, and the commands go with them in another one (`KV EXEC`).
+`transact` is the I/O-free generator behind `Client.transaction` and `AsyncClient.transaction`. It
+yields calls, pauses, and a `Gather` to run the caller's function. It leaves no state on any
+connection: one request reads the revisions of the watched keys, and a second (`KV EXEC`) sends them
+with the commands.
 
-Invariants: the function is called anew only for what was certainly not executed, a
-refusal because a watched key changed. What is lost on the way is sent again as any
-write is (client.once); an outcome that stays unknown is raised.
+Invariant: the function runs again only after a watched key changed, when nothing was executed. A
+lost request is resent like any write (client.exactly_once), and an outcome that stays unknown is
+raised.
 """
 
 from __future__ import annotations
@@ -28,14 +27,14 @@ WATCHED_KEYS_CHANGED = "watched keys changed until the deadline"
 
 
 class Transaction(Commands):
-    """Commands to be executed as one, unless a watched key changes before.
+    """Commands to execute atomically, unless a watched key changes first.
 
-    Given to the function that `transaction` calls; every method gathers a command.
+    `transaction` passes one to its callback. Each command method queues a command.
     """
 
 
 class Gather(NamedTuple):
-    """Effect: let the caller's function gather commands."""
+    """Effect: run the caller's function to queue the commands."""
 
     transaction: Transaction
 
@@ -49,22 +48,22 @@ def transact(
     decode: bool,
     raise_first: bool,
 ) -> Generator[Call[Any] | Gather | Pause, Any, list[Any]]:
-    """Converse until a transaction is executed.
+    """Retry a transaction until it is executed.
 
     Args:
         watched: Keys that the commands depend on.
-        end_s: When to give up, on the clock.
+        end_s: Deadline on `clock`.
         clock: Returns seconds.
-        chance: Returns a number from 0 to 1.
+        chance: Returns a random number from 0 to 1.
         decode: See `Client`.
         raise_first: See `Pipeline.execute`.
 
     Returns:
-        One result a command.
+        One result per command.
 
     Raises:
-        NotAppliedError: Watched keys changed again and again, until the end.
-        RequestError: As of any call, or the first among the results.
+        NotAppliedError: The watched keys kept changing until the deadline.
+        RequestError: A request failed, or the first error among the results.
     """
     pauses = 0
     while True:
@@ -87,24 +86,24 @@ def transact(
 def _execution(
     watched: Sequence[Text], revisions: list[int], calls: list[Call[Any]]
 ) -> Call[list[Any] | None]:
-    """Return the call that executes commands if the revisions are still these."""
-    words: list[Argument] = ["KV", "EXEC", len(watched)]
+    """Build the KV EXEC that runs `calls` if the watched keys still have `revisions`."""
+    args: list[Argument] = ["KV", "EXEC", len(watched)]
     for key, revision in zip(watched, revisions, strict=True):
-        words += (key, revision)
-    words.append(len(calls))
+        args += (key, revision)
+    args.append(len(calls))
     for call in calls:
-        words.append(len(call.request.arguments))
-        words += call.request.arguments
-    return make_call(_to_replies, *words)
+        args.append(len(call.request.arguments))
+        args += call.request.arguments
+    return make_call(_to_replies, *args)
 
 
 def _to_integers(reply: Any) -> list[int]:
     if not isinstance(reply, list):
-        raise ProtocolError(f"a reply of an unexpected kind: {reply!r:.200}")
+        raise ProtocolError(f"unexpected reply type: {reply!r:.200}")
     return [to_integer(item) for item in reply]
 
 
 def _to_replies(reply: Any) -> list[Any] | None:
     if reply is None or isinstance(reply, list):
         return reply
-    raise ProtocolError(f"a reply of an unexpected kind: {reply!r:.200}")
+    raise ProtocolError(f"unexpected reply type: {reply!r:.200}")

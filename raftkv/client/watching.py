@@ -1,15 +1,14 @@
-"""What a watch asks, what it makes of the answers, and when it goes to another node.
+"""The I/O-free state machine of a watch.
 
-`Watching` is a watch without I/O: the two shells connect where it says, hand it what
-arrives and send what it wants. It keeps the revision up to which everything has come, so
-that the next connection, to whichever node, goes on behind it: nothing is missed and
-nothing comes twice, however often nodes are lost.
+The clients connect to the node that `Watching` chooses, feed it the received bytes, and send the
+bytes it returns. It tracks the last complete revision and resumes after it on each new connection,
+so no change is lost or duplicated, however often nodes fail.
 
-A node is left when its connection ends or fails, when it says nothing at all for too
-long, and when it is cut off from the cluster: after some silence it is asked how old its
-store may be.
+The watch switches nodes when the connection fails, when the node stays silent for too long, or when
+the node is cut off from the cluster, which it detects by sending RAFT STALENESS after a period of
+silence.
 
-Users: the watch of either client. Source: docs/reference/commands.md, Watches.
+Source: docs/reference/commands.md, Watches.
 """
 
 from __future__ import annotations
@@ -43,10 +42,10 @@ from raftkv.errors import (
 
 V = TypeVar("V")
 
-# Silence behind which a node is asked how old its store is, and time for its answer.
+# Silence after which RAFT STALENESS is sent, and the timeout for its reply.
 SILENCE_S_MAX: Final = 2.0
 ANSWER_S_MAX: Final = 2.0
-# A node whose store may be older than this is cut off: another one knows more.
+# A node that may be staler than this counts as cut off from the cluster.
 STALENESS_MS_MAX: Final = 5000
 
 _COMPACTED: Final = re.compile(r"ERR revision \d+ is compacted; the oldest available is (\d+)")
@@ -54,17 +53,17 @@ _KINDS: Final = {b"put": "put", b"delete": "delete", b"expire": "expire"}
 
 
 class WatchEvent(NamedTuple, Generic[V]):
-    """What happened to one key.
+    """A change to one key.
 
     Attributes:
-        kind: `put` (also of a new time to live), `delete` or `expire`.
+        kind: `put` (also for a TTL change), `delete` or `expire`.
         key: The key.
-        type: `string`, `hash`, ...; None if the key is gone.
-        value: Of a string, else None.
-        deadline_ms: Unix time at which it expires, or 0.
-        create_revision: Revision at which the key came to be; 0 if it is gone.
-        version: How often it has changed since then; 0 if it is gone.
-        previous: The string before, if that was asked for.
+        type: `string`, `hash`, ...; None if the key was removed.
+        value: The new value of a string; None for other types.
+        deadline_ms: Expiry as a Unix time in milliseconds, or 0.
+        create_revision: Revision at which the key was created; 0 if it was removed.
+        version: Number of changes since its creation; 0 if it was removed.
+        previous: The previous string value, if the watch has `prev=True`.
     """
 
     kind: str
@@ -78,11 +77,11 @@ class WatchEvent(NamedTuple, Generic[V]):
 
 
 class Change(NamedTuple, Generic[V]):
-    """All that one command or transaction changed of what is watched.
+    """The changes that one command or transaction made to the watched keys.
 
     Attributes:
-        revision: Of the change; grows from one to the next.
-        events: One for each key.
+        revision: Revision of the change; strictly increasing.
+        events: One event per key.
     """
 
     revision: int
@@ -90,12 +89,11 @@ class Change(NamedTuple, Generic[V]):
 
 
 class Watching(Generic[V]):
-    """One watch, whichever node it is connected to.
+    """State of one watch, kept across reconnections.
 
     Attributes:
-        revision: Up to which everything has been handed out; None before the start.
-        is_started: A node has accepted the watch, so that it misses nothing from now on, or
-            refused it.
+        revision: All changes up to this revision have been delivered; None before the start.
+        is_started: A node has accepted or rejected the watch. Once accepted, it misses no change.
     """
 
     def __init__(
@@ -113,24 +111,24 @@ class Watching(Generic[V]):
         """Prepare a watch.
 
         Args:
-            route: What the client knows of the cluster.
-            key: What is watched, or None for a prefix.
-            prefix: Prefix of the keys that are watched, or None for a key.
-            from_revision: First revision to be told, from 1; None for what comes.
-            prev: Whether the values before are told.
-            decode: Whether keys and values are text.
-            reach_s_max: Seconds without any node after which it is given up.
-            chance: Random numbers from 0 to 1, for the jitter.
+            route: Cluster topology.
+            key: Key to watch, or None.
+            prefix: Key prefix to watch, or None.
+            from_revision: First revision to deliver, at least 1; None for future changes only.
+            prev: Whether to include previous values.
+            decode: Whether to return keys and values as `str`.
+            reach_s_max: Give up after this many seconds without reaching any node.
+            chance: Returns random numbers from 0 to 1, for jitter.
 
         Raises:
-            ValueError: Not exactly one of key and prefix, or a revision below 1.
+            ValueError: Both or neither of `key` and `prefix` are given, or the revision is below 1.
         """
         if (key is None) == (prefix is None):
-            raise ValueError("a watch has either a key or a prefix")
+            raise ValueError("exactly one of key and prefix is required")
         if from_revision is not None and from_revision < 1:
-            raise ValueError("a revision is a number from 1")
+            raise ValueError(f"from_revision must be at least 1, got {from_revision}")
         what = (b"KEY", key) if key is not None else (b"PREFIX", prefix)
-        self._words = (b"KV", b"WATCH", what[0], encode_argument(cast(Argument, what[1])))
+        self._args = (b"KV", b"WATCH", what[0], encode_argument(cast(Argument, what[1])))
         self._options = (b"PREV",) if prev else ()
         self._route = route
         self._decode = decode
@@ -139,30 +137,30 @@ class Watching(Generic[V]):
         self.revision: int | None = None if from_revision is None else from_revision - 1
         self.is_started = False
         self._received: int | None = self.revision
-        # The first one may have been handed out already: `revision` says so.
+        # The first change may already have been delivered; compare it with `revision`.
         self._changes: deque[Change[V]] = deque()
         self._reader = ReplyReader(keeps_pushes=True)
         self._replies_due: deque[Callable[[Any], None]] = deque()
         self._address = ""
         self._hello: object = None
-        self._heard_s = self._reached_s = 0.0
-        self._has_asked = False
+        self._received_s = self._reached_s = 0.0
+        self._has_probed = False
         self._failures = 0
         self._leave = ""
         self._error: RequestError | None = None
 
     def go_on_after(self, revision: int) -> None:
-        """Begin after a revision; before the start."""
+        """Start after `revision`; call this before connecting."""
         self.revision = self._received = revision
 
     # ------------------------------------------------------------ connections
 
     def begin(self, now_s: float) -> None:
-        """Count the time without a node from now on."""
+        """Start the timer for `reach_s_max`."""
         self._reached_s = now_s
 
     def choose(self) -> str:
-        """Return the node to connect to; any will do."""
+        """Return the next node to connect to; any node can serve a watch."""
         addresses = self._route.addresses
         if self._address in addresses:
             position = addresses.index(self._address) + 1
@@ -172,28 +170,28 @@ class Watching(Generic[V]):
         return self._address
 
     def connected(self, now_s: float) -> bytes:
-        """A connection stands; return what to send on it."""
+        """Reset the state for a new connection and return the requests to send on it."""
         self._reader = ReplyReader(keeps_pushes=True)
         self._leave = ""
-        self._has_asked = False
-        self._heard_s = now_s
+        self._has_probed = False
+        self._received_s = now_s
         selected = (self._take_selected,) if self._route.database else ()
         self._replies_due = deque((self._take_hello, *selected, self._take_slots, self._take_watch))
-        words: tuple[bytes, ...] = self._words
+        args: tuple[bytes, ...] = self._args
         if self._received is not None:
-            words += (b"FROM", b"%d" % (self._reached() + 1))
+            args += (b"FROM", b"%d" % (self._reached() + 1))
         handshake, _ = retry_policy.handshake(self._route)
-        return handshake + encode_request((*words, *self._options))
+        return handshake + encode_request((*args, *self._options))
 
     def failed(self, error: Exception, now_s: float) -> float:
-        """A connection ended or did not come about.
+        """Handle a lost connection or a failed attempt to connect.
 
         Returns:
-            Seconds to wait before the next one; `take` is to be asked before.
+            Seconds to wait before reconnecting. Call `take` first.
 
         Raises:
-            ConnectFailedError: No node could be reached for too long. Nothing is
-                missed: whoever goes on later goes on here.
+            ConnectFailedError: No node was reachable for too long. The watch can be resumed later
+                without missing changes.
         """
         if self._error is not None:
             return 0.0
@@ -201,30 +199,30 @@ class Watching(Generic[V]):
             self._reached_s = now_s
             raise ConnectFailedError(self._leave or unreachable(self._address, error))
         self._failures += 1
-        # Once through all nodes at once, then more and more slowly.
+        # Try each node once without delay, then back off.
         rounds = self._failures - len(self._route.addresses)
         return 0.0 if rounds < 0 else back_off_s(rounds, self._chance())
 
     def check_accepted(self) -> None:
-        """Check that the watch was not refused.
+        """Check that the watch was not rejected.
 
         Raises:
-            CompactedError: The history does not go back to its first revision.
-            CommandError: The cluster refuses to be watched like this.
+            CompactedError: Its first revision has been compacted.
+            CommandError: The cluster rejected the request.
         """
         if self._error is not None:
             raise self._error
 
     def left(self) -> str:
-        """Return why this node is to be left, or an empty text."""
+        """Return the reason to switch nodes, or an empty string."""
         return self._leave
 
     # ------------------------------------------------------------ bytes
 
     def received(self, data: bytes, now_s: float) -> None:
-        """Take what arrived."""
-        self._heard_s = now_s
-        self._has_asked = False
+        """Process received bytes."""
+        self._received_s = now_s
+        self._has_probed = False
         try:
             self._reader.feed(data)
             while not self._leave and (message := self._reader.next_reply()) is not NOT_READY:
@@ -241,31 +239,31 @@ class Watching(Generic[V]):
             self._leave = f"{self._address}: {error}"
 
     def due(self, now_s: float) -> bytes:
-        """Return what to send now, which is nothing unless the node has long been silent."""
-        silence_s = now_s - self._heard_s
+        """Return a staleness probe if the node has been silent for too long, else no bytes."""
+        silence_s = now_s - self._received_s
         if silence_s < SILENCE_S_MAX:
             return b""
-        if self._has_asked or self._replies_due:
+        if self._has_probed or self._replies_due:
             if silence_s >= SILENCE_S_MAX + ANSWER_S_MAX:
                 self._leave = f"{self._address}: no answer in time"
             return b""
-        self._has_asked = True
+        self._has_probed = True
         self._replies_due.append(self._take_staleness)
         return encode_request((b"RAFT", b"STALENESS"))
 
     def wait_s(self, now_s: float) -> float:
-        """Return how long to wait for bytes before `due` is asked again."""
+        """Return how long to wait for data before calling `due` again."""
         patience_s = SILENCE_S_MAX
-        if self._has_asked or self._replies_due:
+        if self._has_probed or self._replies_due:
             patience_s += ANSWER_S_MAX
-        return max(0.01, self._heard_s + patience_s - now_s)
+        return max(0.01, self._received_s + patience_s - now_s)
 
     def take(self) -> Change[V] | None:
-        """Return the next change, or None while there is none.
+        """Return the next change, or None if there is none yet.
 
         Raises:
-            CompactedError: Those behind it were missed, because they are gone.
-            CommandError: The cluster refuses to be watched like this.
+            CompactedError: The next changes were compacted before they were delivered.
+            CommandError: The cluster rejected the watch.
         """
         while self._changes and self._changes[0].revision <= (self.revision or 0):
             self._changes.popleft()
@@ -321,19 +319,19 @@ class Watching(Generic[V]):
             self._received = max(received, revision)
         elif what == b"events":
             if revision <= received:
-                raise ProtocolError(f"revision {revision} came behind {received}")
+                raise ProtocolError(f"revision {revision} arrived after {received}")
             events = tuple(map(self._event, message[4]))
             self._changes.append(Change(revision, events))
             self._received = revision
 
     def _reached(self) -> int:
-        """Return the revision up to which everything has come, whatever was interrupted."""
+        """Return the last fully received revision, even after an interruption."""
         newest = self._changes[-1].revision if self._changes else 0
-        # A change may have been queued, and handed out since, without counting as received.
+        # An interruption may have come after a change was queued but before `_received` was set.
         return max(newest, self._received or 0, self.revision or 0)
 
     def _end(self, error: RequestError) -> None:
-        """Go on with no node; what has come before is handed out first."""
+        """End the watch with an error, which is raised after the queued changes are delivered."""
         self._error = error
         self.is_started = True
         self._leave = str(error)

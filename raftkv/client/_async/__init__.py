@@ -1,1 +1,1 @@
-"""The asyncio client: written here, and the source of the blocking one."""
+"""The asyncio client, from which the blocking client is generated."""

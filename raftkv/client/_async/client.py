@@ -1,11 +1,10 @@
-"""The asyncio client: the methods that are more than one command.
+"""The asyncio client: construction, views, transactions, watches and iterators.
 
-What is sent where, and what is sent again, is decided by client.policy; what a command
-looks like, by client.commands. The methods for single commands are in
-client._async.methods, the connections in client._async.pool.
+client.retry_policy decides where requests go and which are retried; client.commands builds them.
+Single-command methods are in client._async.methods, connections in client._async.pool.
 
-A call that is cancelled or interrupted closes its connection, so that no later caller can
-read a reply that is not its own; a write that was sent by then may have been executed.
+A cancelled or interrupted call closes its connection, so a later caller cannot read its reply. A
+write that was already sent may have been executed.
 """
 
 from __future__ import annotations
@@ -52,21 +51,20 @@ V = TypeVar("V")
 
 
 class AsyncPipeline(Commands, Generic[V]):
-    """Commands that are sent together; made by `AsyncClient.pipeline`."""
+    """Commands to send in one round trip; created by `AsyncClient.pipeline`."""
 
     def __init__(self, client: AsyncClient[V]) -> None:
         super().__init__()
         self._client = client
 
     async def execute(self, *, raise_first: bool = True) -> list[Any]:
-        """Send what was gathered and return one result a command, in order.
+        """Send the queued commands and return their results, in order.
 
         Args:
-            raise_first: False to get errors in the places of the results.
+            raise_first: False to return errors in the result list instead of raising.
 
         Raises:
-            RequestError: The first error; the commands before and behind it may
-                have been executed.
+            RequestError: The first error. Commands before and after it may have been executed.
         """
         calls = self.take_calls()
         replies = await self._client.converse([call.request for call in calls]) if calls else []
@@ -74,32 +72,31 @@ class AsyncPipeline(Commands, Generic[V]):
 
 
 class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
-    """A client of the whole cluster; any number of tasks may share it.
+    """A cluster client that any number of tasks may share.
 
     Args:
-        nodes: Addresses `host:port` of some nodes, as a list or one text with
-            commas. The others are learned from them. `redis://host:port/3` works in
-            database 3.
-        deadline_s: Seconds until a call ends, whatever happens.
-        reach_s_max: Seconds until a call ends while no node can be reached, or too few
-            to elect a leader; None for the deadline.
-        decode: True to get keys and values as text; see `decode_text`.
-        connections_max: Limit of calls under way at once; more of them wait. What keeps
-            leases and the session alive does not.
-        keep_state: True to keep using a connection after a command such as
-            SELECT or READONLY has changed it; for interactive use by one task.
-        exactly_once: False to send a write at most once and without a session: what is
-            lost on the way is an `IndefiniteError`. Always so with `keep_state`.
-        tls: True to connect over TLS, as `rediss://host:port` and the next three do.
-        cacert: File with the CAs to trust; None for those of the system.
-        cert: File with a certificate of the client's own.
-        key: File with the key of that, if it is in another one.
-        user: Who logs in; `redis://user:password@host:port` says so, too. Without a name it is
-            the first user of every cluster.
-        password: Of that user.
+        nodes: `host:port` of one or more nodes, as a list or a comma-separated string. The client
+            discovers the other nodes. `redis://host:port/3` selects database 3.
+        deadline_s: Timeout of each call in seconds, including retries.
+        reach_s_max: Seconds to keep trying while no node is reachable, or too few to elect a
+            leader. Defaults to `deadline_s`.
+        decode: True to return keys and values as `str` instead of `bytes`.
+        connections_max: Maximum number of concurrent calls; further calls wait. Lease and session
+            keepalives do not count.
+        keep_state: True to reuse a connection after a command such as SELECT or READONLY has
+            changed its state. Meant for interactive use by one task.
+        exactly_once: False to send writes at most once, without a session; a lost reply then raises
+            `IndefiniteError`. `keep_state` implies False.
+        tls: True to connect over TLS. Implied by a `rediss://` URL, `cacert` or `cert`.
+        cacert: File with the CA certificates to trust. Defaults to the system's CAs.
+        cert: Client certificate file.
+        key: Private key file for `cert`, if that file does not contain the key.
+        user: User name, which can also be given as `redis://user:password@host:port`. Defaults to
+            the user `default`.
+        password: Password for `user`.
 
-    Every method raises a `DefiniteError` when the command was certainly not
-    executed and an `IndefiniteError` when it may have been; see `outcome`.
+    Every method raises `DefiniteError` if the command was certainly not executed, and
+    `IndefiniteError` if it may have been; see `outcome`.
     """
 
     @overload
@@ -137,7 +134,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         )
         trusted = None
         if tls or cacert or cert or key or asks_for_tls(nodes):
-            # Loaded by those who use it.
+            # Imported lazily: ssl is slow to load.
             from raftkv.client.tls import Tls
 
             trusted = Tls(cacert, cert, key)
@@ -168,7 +165,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         await self.close()
 
     async def close(self) -> None:
-        """Close connections, watches and the session; calls afterwards fail."""
+        """Close the connections, watches and session; later calls fail."""
         self._pool.check_home()
         if self._keeper is not None:
             await self._keeper.stop()
@@ -176,10 +173,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         await self._pool.close()
 
     def _close_session(self) -> None:
-        """Tell the cluster that the session is not needed, without waiting for an answer.
-
-        Where that is lost the session ends by itself.
-        """
+        """Send KV SESSION CLOSE without waiting; if it is lost, the session expires."""
         session = self._sessions.current if self._sessions is not None else None
         if session is None or self._route.leader is None:
             return
@@ -201,51 +195,50 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         return view
 
     def within(self, deadline_s: float) -> AsyncClient[V]:
-        """Return this client with another deadline; it shares the connections."""
+        """Return a view of this client with another deadline; it shares the connections."""
         return self._view(deadline_s=deadline_s)
 
     @property
     def deadline_s(self) -> float:
-        """Seconds until a call ends, whatever happens."""
+        """Timeout of each call in seconds, including retries."""
         return self._deadline_s
 
     def within_at_most(self, deadline_s: float | None) -> AsyncClient[V]:
-        """Return this client with another deadline, if that is an earlier one."""
+        """Return a view with the shorter of `deadline_s` and the current deadline."""
         if deadline_s is None or deadline_s >= self._deadline_s:
             return self
         return self._view(deadline_s=deadline_s)
 
     def in_background(self) -> AsyncClient[V]:
-        """Return this client for what keeps leases and sessions alive.
+        """Return a view for keepalives, whose calls bypass `connections_max`.
 
-        It shares the connections, but does not wait for a free one behind other calls.
+        It shares the connections but never queues for one.
         """
         view = self._view()
         view._in_background = True
         return view
 
     def node(self, address: str) -> AsyncClient[V]:
-        """Return this client tied to one node: redirects are raised, nothing is retried."""
+        """Return a view pinned to one node; it raises redirects and never retries."""
         return self._view(route=self._route.pin(parse_addresses([address])[0]))
 
     def reading(self, level: Level, *, bound_ms: int | None = None) -> AsyncClient[V]:
-        """Return this client with reads of another level; it shares the connections.
+        """Return a view of this client with another read level; it shares the connections.
 
         Args:
-            level: `lease` is linearizable and answered at once by a leader whose
-                lease holds; `bounded` and `stale` are answered by any node.
-            bound_ms: For `bounded`: how old what a read sees may be.
+            level: `lease` is linearizable, and a leader with a valid lease serves it at once. Any
+                node serves `bounded` and `stale`.
+            bound_ms: Maximum staleness for `bounded`, in milliseconds.
 
         Raises:
-            ValueError: The level or the bound is none.
+            ValueError: The level or the bound is invalid.
         """
         return self._view(reading=Reading(level, bound_ms=bound_ms))
 
     def session(self) -> AsyncClient[V]:
-        """Return this client with reads from any node that see its own writes.
+        """Return a view that reads from any node and sees its own writes.
 
-        They never see less than what it has seen before; what other callers do in
-        the meantime may be missing.
+        Its reads are monotonic, but may miss recent writes of other callers.
         """
         return self._view(reading=Reading("stale", session=Session()))
 
@@ -259,23 +252,22 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         *watched: commands.Text,
         raise_first: bool = True,
     ) -> list[Any]:
-        """Execute commands as one, unless a key that they depend on changes meanwhile.
+        """Execute commands atomically, and retry if a watched key changes first.
 
         Args:
-            compute: Reads with this client what it needs, and gathers commands in the
-                transaction that it is given. Called again after a change, until the
-                deadline; what it raises ends the attempt with nothing executed.
+            compute: Reads through this client and queues commands on the `Transaction` passed to
+                it. Called again after each conflict, until the deadline. If it raises, nothing is
+                executed.
                 It may be asynchronous.
-            watched: Keys that must stay as they were before `compute` was called.
-            raise_first: False to get errors in the places of the results.
+            watched: Keys that must not change between the call of `compute` and execution.
+            raise_first: False to return errors in the result list instead of raising.
 
         Returns:
-            One result a command, in order.
+            One result per command, in order.
 
         Raises:
-            NotAppliedError: The keys changed again and again, until the deadline.
-            RequestError: As of any call; or the error of one command, when the others
-                have been executed.
+            NotAppliedError: The watched keys kept changing until the deadline.
+            RequestError: The request failed, or one command failed and the others were executed.
         """
         end_s = time.monotonic() + self._deadline_s
         steps = transact(
@@ -301,23 +293,23 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         self, key: Argument | None = None, *, prefix: Argument | None = None,
         from_revision: int | None = None, prev: bool = False,
     ) -> AsyncWatch[V]:  # fmt: skip
-        """Watch the changes of a key, or of all keys with a prefix, in order.
+        """Watch a key, or all keys with a prefix, for changes.
 
-        Each change is returned once and none is left out, also across the loss of
-        nodes; see the page of the Python API.
+        Each change is delivered exactly once and in order, even if nodes fail. See
+        docs/reference/python-api.md.
 
         Args:
-            key: The key, or None for a prefix.
-            prefix: Prefix of the keys, empty for all; None for a key.
-            from_revision: First revision to be returned, from 1; None for all that is
-                changed after everything that has been acknowledged to anybody by now.
-            prev: Whether the values before are wanted.
+            key: Key to watch.
+            prefix: Key prefix to watch instead of `key`; empty for all keys.
+            from_revision: First revision to deliver, at least 1. By default the watch starts after
+                all writes acknowledged so far, to any client.
+            prev: True to include previous values.
 
         Raises:
-            CompactedError: The history does not go back to that revision.
-            ConnectFailedError: No node could be reached before the deadline.
-            NoLeaderError: Without `from_revision`: nobody knows what the newest one is.
-            ValueError: Not exactly one of key and prefix, or no such revision.
+            CompactedError: `from_revision` has been compacted.
+            ConnectFailedError: No node was reachable before the deadline.
+            NoLeaderError: `from_revision` is None, and no leader can report the latest one.
+            ValueError: Both or neither of `key` and `prefix` are given, or the revision is below 1.
         """
         self._pool.check_home()
         if self._pool.is_closed:
@@ -333,7 +325,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             chance=self._random.random,
         )
         if from_revision is None and not self._route.pinned:
-            # The node that is watched may not have applied what the client has written.
+            # The node that serves the watch may not have applied this client's writes yet.
             history = await self.reading("linearizable").run(build_history())
             watching.go_on_after(history["newest"])
         watch = AsyncWatch(watching, self._pool.tls)
@@ -343,25 +335,25 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """All nodes known: those given and those learned from them."""
+        """Addresses of all known nodes, configured or discovered."""
         return self._route.addresses
 
     @property
     def leader(self) -> str | None:
-        """Address of the node believed to lead, or None."""
+        """Address of the last known leader, or None."""
         return self._route.leader
 
     async def execute(self, *arguments: Argument) -> Any:
-        """Send any command and return its reply unconverted."""
+        """Send any command and return its raw reply."""
         return await self.run(commands.build_execute(*arguments))
 
     async def scan_iter(
         self, *, match: commands.Text | None = None, count: int | None = None,
         kind: str | None = None,
     ) -> AsyncIterator[V]:  # fmt: skip
-        """Yield all keys, page by page; arguments as in `scan`.
+        """Iterate over all keys with SCAN; takes the same options as `scan`.
 
-        A key that exists all the time is yielded at least once.
+        A key that exists throughout the iteration is yielded at least once.
         """
         cursor = 0
         while True:
@@ -376,13 +368,13 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         prefix: commands.Text | None = None, limit: int | None = None,
         revision: int | None = None, keys_only: bool = False,
     ) -> AsyncIterator[Any]:  # fmt: skip
-        """Yield all keys of a range in ascending order, with values and revisions.
+        """Iterate over a key range in ascending order, with values and revisions.
 
-        Page by page, all as of one revision, whatever is written meanwhile; arguments
-        and what is yielded as in `range_page`.
+        All pages are read at the same revision, regardless of concurrent writes. See `range_page`
+        for the arguments and items.
 
         Raises:
-            CommandError: The revision is compacted, perhaps between two pages.
+            CommandError: The revision was compacted, possibly between two pages.
         """
         resume: commands.Text | None = None
         while True:
@@ -397,16 +389,16 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
                 return
 
     async def status(self) -> list[NodeStatus]:
-        """Ask every node about itself; see `NodeStatus`."""
+        """Return a `NodeStatus` for every node."""
         statuses: dict[str, NodeStatus] = {}
-        # A node that answers may name further members.
+        # Connecting to a node may reveal more members.
         while missing := [address for address in self.addresses if address not in statuses]:
             answers = await for_each(self.node_status, missing)
             statuses.update(zip(missing, answers, strict=True))
         return merge_statuses(list(statuses.values()))
 
     async def node_status(self, address: str) -> NodeStatus:
-        """Ask one node about itself, for at most a second."""
+        """Return the status of one node, waiting at most one second."""
         client = self.node(address).within(min(self._deadline_s, 1.0))
         try:
             return await client.run(
@@ -416,12 +408,12 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             return NodeStatus(address=address, error=str(error))
 
     async def run(self, call: Call[T]) -> T:
-        """Send a call made by a builder of `client.commands` and return its result."""
+        """Send a `Call` built by `client.commands` and return its result."""
         (reply,) = await self.converse([call.request])
         return call.result(reply, decode=self.decode)
 
     async def converse(self, requests: list[Request]) -> list[object]:
-        """Carry out a conversation of the policy; return a reply or an error for each."""
+        """Send requests under the retry policy; return a reply or an error for each."""
         self._pool.check_home()
         end_s = time.monotonic() + self._deadline_s + sum(one.waits_s for one in requests)
         me = caller()
@@ -445,14 +437,15 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
                 self._keeper.start_if_needed()
 
     async def outcome(self, error: RequestError) -> Outcome:
-        """Find out what became of the write that an error is about; see `Outcome`.
+        """Return the `Outcome` of the write that raised `error`.
 
-        If it was not executed, it never will be: a copy that is still under way is refused.
+        If the write was not executed, it never will be: the cluster rejects any copy that is still
+        in flight.
 
         Raises:
-            ValueError: The error is not an indefinite one of a write in a session.
-            OutcomeUnknownError: The session has expired, and nobody knows.
-            RequestError: The cluster did not answer; ask again.
+            ValueError: `error` is not an indefinite error of an exactly-once write.
+            OutcomeUnknownError: The session has expired, so the outcome cannot be determined.
+            RequestError: The cluster did not reply; try again.
         """
         write = once.write_of(error)
         outcome = once.known_outcome(self._sessions, write)

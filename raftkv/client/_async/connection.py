@@ -1,12 +1,11 @@
 """Connections to a node on an asyncio loop.
 
-`AsyncChannel` is a stream of bytes; `AsyncConnection` speaks requests and replies. Neither
-retries or chooses a node: an exchange reports how it ended. Bytes go out and come in
-independently, so that a long pipeline cannot block against a server that waits for its
-replies to be read.
+`AsyncChannel` is a byte stream; `AsyncConnection` exchanges requests and replies. Neither retries
+or chooses a node. Sending and receiving are independent, so a long pipeline cannot deadlock with a
+server that waits for its replies to be read.
 
-Invariant: an exchange that is cancelled or too late leaves the connection unusable,
-because its replies may still come; the user closes it then.
+Invariant: after a cancelled or timed-out exchange the caller must close the connection, because the
+replies may still arrive.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ async def _open_socket(address: str, connect_s_max: float) -> socket.socket:
                     return connected
                 except OSError as error:
                     connected.close()
-                    # asyncio tells the address instead of the reason.
+                    # asyncio's message gives the address instead of the reason.
                     number = error.errno
                     failure = OSError(number, os.strerror(number)) if number else error
                 except BaseException:
@@ -57,11 +56,10 @@ async def _open_socket(address: str, connect_s_max: float) -> socket.socket:
     except TimeoutError as error:
         failure = failure or error
     NAMES.doubt(address)
-    raise failure or ConnectionError("its name leads nowhere")
+    raise failure or ConnectionError("the host name resolves to no address")
 
 
 def _tls_options(address: str, tls: Tls | None, left_s: float) -> dict[str, Any]:
-    """Return what asyncio needs to know of TLS."""
     if tls is None:
         return {}
     return {
@@ -72,11 +70,11 @@ def _tls_options(address: str, tls: Tls | None, left_s: float) -> dict[str, Any]
 
 
 async def _places(address: str) -> list[Place]:
-    """Return where an address leads, as soon as that is known."""
+    """Resolve an address, waiting for the lookup if necessary."""
     loop, known = asyncio.get_running_loop(), asyncio.Event()
 
     def tell() -> None:
-        # The loop may have ended meanwhile.
+        # The loop may be closed by now.
         with contextlib.suppress(RuntimeError):
             loop.call_soon_threadsafe(known.set)
 
@@ -87,31 +85,31 @@ async def _places(address: str) -> list[Place]:
 
 
 class AsyncChannel:
-    """A connected stream; made by `open_channel`."""
+    """A connected byte stream; created by `open_channel`."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
 
     def close(self) -> None:
-        """Close at once, also under a task that waits for it."""
+        """Close immediately, even while a task is waiting on the stream."""
         self._writer.transport.abort()
 
     async def send(self, data: bytes, *, longest_s: float) -> None:
-        """Send all.
+        """Send all of `data`.
 
         Raises:
-            OSError: The connection ended, or takes nothing any more.
+            OSError: The connection closed, or the send timed out.
         """
         self._writer.write(data)
         async with asyncio.timeout(longest_s):
             await self._writer.drain()
 
     async def receive(self, *, longest_s: float = 0.0) -> bytes:
-        """Return what has arrived, or arrives in time; may be nothing.
+        """Return the bytes received within `longest_s`, possibly none.
 
         Raises:
-            OSError: The connection ended.
+            OSError: The connection closed.
         """
         data: bytes | None = None
         with contextlib.suppress(TimeoutError):
@@ -129,11 +127,11 @@ async def open_channel(
 
     Args:
         address: `host:port` of the node.
-        connect_s_max: Seconds until the connection must stand.
-        tls: Whom to trust, for a port with TLS.
+        connect_s_max: Connect timeout in seconds.
+        tls: TLS settings, or None for plaintext.
 
     Raises:
-        OSError: It cannot be reached, or is not trusted; nothing was sent.
+        OSError: The node is unreachable or not trusted; nothing was sent.
     """
     end_s = time.monotonic() + connect_s_max
     connected = await _open_socket(address, connect_s_max)
@@ -145,12 +143,12 @@ async def open_channel(
 
 
 class AsyncConnection(asyncio.Protocol):
-    """A connection that speaks requests and replies; made by `open_connection`.
+    """A request-reply connection; created by `open_connection`.
 
     Attributes:
         address: `host:port` of the node.
-        closed: Done when the connection has ended.
-        is_leaving: It ends by itself as soon as all is sent.
+        closed: Future that completes when the connection has closed.
+        is_leaving: The connection closes once its write buffer is flushed.
     """
 
     def __init__(self, address: str) -> None:
@@ -165,11 +163,9 @@ class AsyncConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport (called by the loop)."""
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """Collect replies (called by the loop)."""
         try:
             self._reader.feed(data)
             while (reply := self._reader.next_reply()) is not NOT_READY:
@@ -179,12 +175,11 @@ class AsyncConnection(asyncio.Protocol):
             self.close()
             return
         if self._done is None:
-            self.close()  # Nobody asked: the connection is out of step.
+            self.close()  # Unsolicited reply: the connection is out of sync.
         elif len(self._replies) >= self._reply_count:
             self._finish(Fate.COMPLETE)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Tell the waiting exchange and whoever waits for the end (called by the loop)."""
         if error is not None:
             self._detail = str(error) or "connection lost"
         self._finish(Fate.LOST)
@@ -196,10 +191,10 @@ class AsyncConnection(asyncio.Protocol):
             self._done.set_result(fate)
 
     def is_usable(self) -> bool:
-        """Whether an idle connection is still open and has nothing unread.
+        """Whether an idle connection is still open and has no unread data.
 
-        The loop may not have told yet that the server closed it, so the socket is
-        asked: that keeps the next write from an unknown outcome.
+        Polls the socket, because the loop may not have noticed yet that the server closed it. A
+        write sent on such a connection would have an unknown outcome.
         """
         if self._transport is None or self._transport.is_closing():
             return False
@@ -208,14 +203,14 @@ class AsyncConnection(asyncio.Protocol):
         return not watched.poll(0)
 
     def send_and_close(self, payload: bytes) -> None:
-        """Send a request of which no answer is awaited, and close behind it."""
+        """Send a request and close without waiting for the reply."""
         if self._transport is not None and not self._transport.is_closing():
             self.is_leaving = True
             self._transport.write(payload)
             self._transport.close()
 
     def close(self) -> None:
-        """Close at once; `closed` is done when the loop has done so."""
+        """Abort the connection; `closed` completes once the loop has closed it."""
         if self._transport is not None and not self.closed.done():
             self._transport.abort()
 
@@ -239,7 +234,7 @@ class AsyncConnection(asyncio.Protocol):
 async def open_connection(
     address: str, *, connect_s_max: float, tls: Tls | None = None
 ) -> AsyncConnection:
-    """Connect to a node; arguments and errors as of `open_channel`."""
+    """Connect to a node; see `open_channel` for arguments and errors."""
     end_s = time.monotonic() + connect_s_max
     connected = await _open_socket(address, connect_s_max)
     connection = AsyncConnection(address)
@@ -258,11 +253,12 @@ async def open_connection(
 
 
 async def end_all(connections: Iterable[AsyncConnection]) -> None:
-    """Close connections, also those in use, and wait until the loop has done so."""
+    """Close connections, including those in use, and wait until they are closed."""
     ending = list(connections)
     for connection in ending:
         if connection.is_leaving:
-            # Its last request leaves in this pass. TLS would then wait for the node's goodbye.
+            # Its last request is flushed in this loop iteration. Abort afterwards, or TLS would
+            # wait for the node's close_notify.
             asyncio.get_running_loop().call_soon(connection.close)
         else:
             connection.close()

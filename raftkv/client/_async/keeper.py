@@ -1,8 +1,8 @@
-"""What keeps the session of an asyncio client alive and ends what its callers gave up.
+"""Background task that keeps the session alive and resolves abandoned writes.
 
-Works beside the calls while the client has a session, and ends with the client: by `stop`,
-or some time after the garbage collector, so neither the work nor what it holds refers to
-the client itself. What is to be done is said by client.session_duties.
+It runs while the client has a session, and ends on `stop` or some time after the client is garbage
+collected. It must therefore hold no reference to the client. The logic is in
+client.session_keepalive.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ Ask = Callable[[list[Request]], Awaitable[list[object]]]
 
 
 class AsyncKeeper:
-    """Does the duties of one client's session.
+    """Runs the background work for one client's session.
 
     Args:
-        ask: Gets replies from the cluster.
-        sessions: Of the client.
+        ask: Sends requests and returns their replies.
+        sessions: The client's session state.
     """
 
     def __init__(self, ask: Ask, sessions: Sessions) -> None:
@@ -36,7 +36,7 @@ class AsyncKeeper:
         begin_anew_in_forks(self)
 
     def begin(self) -> None:
-        """Start without a session: two processes must not number their writes alike."""
+        """Drop the session: a forked child must not reuse its parent's write numbers."""
         self._bell = Bell()
         self._worker: Worker | None = None
         self._sessions.begin()
@@ -44,7 +44,7 @@ class AsyncKeeper:
         weakref.finalize(self, self._bell.stop)
 
     def start_if_needed(self) -> None:
-        """Start to work if there is a session and nobody does."""
+        """Start the worker if there is a session and no worker is running."""
         if self._sessions.current is None or self._bell.is_stopping:
             return
         if self._worker is None or not self._worker.is_alive():
@@ -52,14 +52,14 @@ class AsyncKeeper:
             self._worker = Worker(work, "raftkv-session")
 
     async def stop(self) -> None:
-        """End the work; what it asks at this moment is of no use any more."""
+        """Stop the worker, abandoning any request in flight."""
         self._bell.stop()
         if self._worker is not None:
             await self._worker.end()
 
 
 async def _keep(ask: Ask, sessions: Sessions, bell: Bell) -> None:
-    # Whoever started another one may have been interrupted before he knew of this one.
+    # An interrupted start can leave two workers running; the one that registers last wins.
     me = sessions.keeper = object()
     steps = duties(sessions, time.monotonic)
     step = next(steps)

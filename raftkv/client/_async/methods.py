@@ -1,10 +1,8 @@
-"""The methods of the asyncio client for single commands, one line each.
+"""The single-command methods of the asyncio client.
 
-Owns only the wiring: a builder of client.commands becomes a method with its
-arguments, its documentation and a result whose keys and values are `V`, bytes
-or text. A test holds this list and the one of pipelines equal to the builders.
-
-Pure: `run` is supplied by client._async.client.
+Each builder in client.commands becomes a method with the same parameters and docstring. Keys and
+values in results have type `V`, bytes or str. A test checks that this list and the pipeline's match
+the builders. client._async.client supplies `run`.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ V = TypeVar("V")
 def _method(
     build: Callable[P, Call[T]],
 ) -> Callable[Concatenate[AsyncMethods[Any], P], Coroutine[Any, Any, T]]:
-    """Return the method that sends what `build` makes."""
+    """Return a method that sends the call that `build` creates."""
 
     async def run(self: AsyncMethods[Any], *arguments: P.args, **options: P.kwargs) -> T:
         return await self.run(build(*arguments, **options))
@@ -39,7 +37,7 @@ def _method(
 def _value(
     build: Callable[P, Call[bytes | None]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V | None]]:
-    """As `_method`, for a value that may be missing."""
+    """Like `_method`, typed for an optional value."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V | None]] = method
     return typed
@@ -48,7 +46,7 @@ def _value(
 def _text(
     build: Callable[P, Call[bytes]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V]]:
-    """As `_method`, for a value that is always there."""
+    """Like `_method`, typed for a value."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V]] = method
     return typed
@@ -57,7 +55,7 @@ def _text(
 def _values(
     build: Callable[P, Call[list[bytes | None]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V | None]]]:
-    """As `_method`, for values that may be missing."""
+    """Like `_method`, typed for a list of optional values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V | None]]] = method
     return typed
@@ -66,7 +64,7 @@ def _values(
 def _texts(
     build: Callable[P, Call[list[bytes]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V]]]:
-    """As `_method`, for keys."""
+    """Like `_method`, typed for a list of keys or values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V]]] = method
     return typed
@@ -75,7 +73,7 @@ def _texts(
 def _page(
     build: Callable[P, Call[tuple[int, list[bytes]]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[V]]]]:
-    """As `_method`, for a cursor and keys."""
+    """Like `_method`, typed for a cursor and keys."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[V]]]] = (
         method
@@ -86,7 +84,7 @@ def _page(
 def _fields(
     build: Callable[P, Call[dict[bytes, bytes]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, dict[V, V]]]:
-    """As `_method`, for fields and values."""
+    """Like `_method`, typed for hash fields and values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, dict[V, V]]] = method
     return typed
@@ -95,7 +93,7 @@ def _fields(
 def _members(
     build: Callable[P, Call[set[bytes]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, set[V]]]:
-    """As `_method`, for members."""
+    """Like `_method`, typed for set members."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, set[V]]] = method
     return typed
@@ -104,7 +102,7 @@ def _members(
 def _scored(
     build: Callable[P, Call[list[tuple[bytes, float]]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[tuple[V, float]]]]:
-    """As `_method`, for members and scores."""
+    """Like `_method`, typed for members with scores."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[tuple[V, float]]]] = (
         method
@@ -115,7 +113,7 @@ def _scored(
 def _popped(
     build: Callable[P, Call[tuple[bytes, bytes] | None]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V] | None]]:
-    """As `_method`, for a key and an element of it that may be missing."""
+    """Like `_method`, typed for an optional (key, element)."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V] | None]] = (
         method
@@ -126,7 +124,7 @@ def _popped(
 def _popped_member(
     build: Callable[P, Call[tuple[bytes, bytes, float] | None]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V, float] | None]]:
-    """As `_method`, for a key and a member of it with its score that may be missing."""
+    """Like `_method`, typed for an optional (key, member, score)."""
     method: Any = _method(build)
     typed: Callable[
         Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V, float] | None]
@@ -137,7 +135,7 @@ def _popped_member(
 def _fields_page(
     build: Callable[P, Call[tuple[int, dict[bytes, bytes]]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, dict[V, V]]]]:
-    """As `_method`, for a cursor, fields and values."""
+    """Like `_method`, typed for a cursor and hash fields."""
     method: Any = _method(build)
     typed: Callable[
         Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, dict[V, V]]]
@@ -150,7 +148,7 @@ def _scored_page(
 ) -> Callable[
     Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[tuple[V, float]]]]
 ]:
-    """As `_method`, for a cursor, members and scores."""
+    """Like `_method`, typed for a cursor and members with scores."""
     method: Any = _method(build)
     typed: Callable[
         Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[tuple[V, float]]]]
@@ -159,7 +157,7 @@ def _scored_page(
 
 
 class AsyncMethods(Generic[V]):
-    """One method a command; keys and values come back as `V`."""
+    """One method per command; keys and values are returned as `V`."""
 
     @abstractmethod
     async def run(self, call: Call[T]) -> T:

@@ -1,12 +1,11 @@
-"""The connections of an asyncio client, and what its conversations have done over them.
+"""Connection pool of the asyncio client.
 
-Owns who may send at this moment and which connections are idle. What is sent where is
-decided by client.policy and the modules around it: a conversation yields an effect, and
-`converse` carries it out.
+Limits concurrent calls, keeps idle connections, and performs the effects that the conversations of
+client.retry_policy yield.
 
-Invariants: a connection serves one caller at a time and is kept for the next one only
-after its last reply was read; anything else closes it. So no caller, also not one that is
-cancelled or interrupted, leaves a reply to be read by another.
+Invariant: a connection serves one caller at a time. It is reused only after its last reply was
+read, and closed otherwise. So not even a cancelled or interrupted caller leaves a reply for another
+to read.
 """
 
 from __future__ import annotations
@@ -33,12 +32,12 @@ class _Closable(Protocol):
 
 
 class AsyncPool:
-    """Connections of a client and of the views made from it.
+    """The connections shared by a client and its views.
 
     Args:
-        connections_max: How many callers send at once.
+        connections_max: Maximum number of concurrent callers.
         keep_state: See `AsyncClient`.
-        tls: Whom to trust, for ports with TLS.
+        tls: TLS settings, or None for plaintext.
     """
 
     def __init__(self, connections_max: int, *, keep_state: bool, tls: Tls | None = None) -> None:
@@ -50,7 +49,7 @@ class AsyncPool:
         begin_anew_in_forks(self)
 
     def begin(self) -> None:
-        """Start without connections: those of a parent process are not for its child."""
+        """Start with no connections; a forked child must not use its parent's."""
         self._home: object = None
         self._places: Places[Bell] = Places(self._connections_max)
         self._idle: Idle[AsyncConnection] = Idle()
@@ -58,10 +57,10 @@ class AsyncPool:
         self._watches: Living[_Closable] = Living()
 
     def check_home(self) -> None:
-        """Check that connections opened before can be used here.
+        """Check that the pool is not used from a second event loop.
 
         Raises:
-            ConnectFailedError: They cannot; nothing was sent.
+            ConnectFailedError: It belongs to another loop; nothing was sent.
         """
         here = home()
         if self._home is None:
@@ -70,10 +69,10 @@ class AsyncPool:
             raise ConnectFailedError(retry_policy.ELSEWHERE)
 
     async def keep(self, watch: _Closable) -> None:
-        """Close a watch with the others.
+        """Register a watch to be closed with the pool.
 
         Raises:
-            ConnectFailedError: The client is closed, and so is the watch.
+            ConnectFailedError: The client is already closed; the watch is closed too.
         """
         self._watches.add(watch)
         if self.is_closed:
@@ -81,7 +80,7 @@ class AsyncPool:
             raise ConnectFailedError(retry_policy.CLOSED)
 
     async def close(self) -> None:
-        """End watches and connections."""
+        """Close all watches and connections."""
         self.is_closed = True
         for watch in self._watches.all():
             await watch.close()
@@ -89,7 +88,7 @@ class AsyncPool:
         await end_all(self._open.all())
 
     def send_and_close(self, address: str, payload: bytes) -> None:
-        """Send a request of which no answer is awaited, if there is an idle connection."""
+        """Send a request on an idle connection, if any, without waiting for the reply."""
         connection = self._idle.take(address)
         if connection is not None:
             connection.send_and_close(payload)
@@ -104,16 +103,16 @@ class AsyncPool:
         *,
         turn_s_max: float | None,
     ) -> list[object]:
-        """Carry out a conversation and return its replies.
+        """Run a conversation and return its replies.
 
         Args:
-            caller: Who has it; his inner calls take no further place.
-            route: Learns who the members are from new connections.
-            begin: Makes the conversation, once it is the caller's turn.
-            turn_s_max: Seconds to wait for that; None to go on at once.
+            caller: Identifies the caller, whose nested calls need no further permit.
+            route: Cluster topology, updated from each new connection.
+            begin: Creates the conversation once it is the caller's turn.
+            turn_s_max: Seconds to wait for a turn; None to bypass the limit.
 
         Raises:
-            ConnectFailedError: The client is closed, or the turn did not come.
+            ConnectFailedError: The client is closed, or the wait timed out.
         """
         if self.is_closed:
             raise ConnectFailedError(retry_policy.CLOSED)
@@ -138,7 +137,7 @@ class AsyncPool:
             left_s = end_s - time.monotonic()
             if left_s <= 0:
                 raise ConnectFailedError("no connection became free before the deadline")
-            # Whoever should ring may have been interrupted.
+            # Poll: the caller that should wake this one may have been interrupted.
             await bell.wait(min(left_s, 0.5))
 
     async def _carry_out(self, conversation: Conversation, route: Route) -> list[object]:
@@ -173,7 +172,7 @@ class AsyncPool:
                 effect.payload, effect.reply_count, reply_s_max=end_s - time.monotonic()
             )
             if retry_policy.may_reuse(effect, exchanged, keep_state=self._keep_state):
-                # Nothing can come between these two: `append` is not written in Python.
+                # No signal handler can run between these lines: `append` is a C function.
                 is_idle = True
                 idle.append(connection)
             return exchanged
@@ -183,7 +182,7 @@ class AsyncPool:
             self._close_late()
 
     def _close_late(self) -> None:
-        """Close what came back after the client was closed."""
+        """Close connections that were returned after the client was closed."""
         if self.is_closed:
             self._idle.close()
 

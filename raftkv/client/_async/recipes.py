@@ -1,7 +1,7 @@
-"""The recipes of the asyncio client, one class each; what they do is in the pure modules.
+"""Locks, semaphores, elections, barriers, counters and queues of the asyncio client.
 
-A recipe object is one holder: use one for each task that wants to hold something. What it
-knows of the client is `AsyncAsker`. Waiting goes by `client.conversations.poll`.
+The logic is in client.recipes. Each recipe object is one holder, so use one per task. Recipes
+reach the client through `AsyncAsker` and wait with `client.conversations.poll`.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ V = TypeVar("V")
 
 
 def _end_s(wait_s: float | None) -> float | None:
-    """Return when a wait that begins is over, or None for never."""
+    """Return the deadline of a wait that starts now, or None if it is unlimited."""
     return None if wait_s is None or wait_s == math.inf else boot_s() + wait_s
 
 
 class _Holder:
-    """Holds one of several keys, with a lease of its own or one that is shared.
+    """Holds one of several keys, under its own lease or a shared one.
 
     Attributes:
-        wait_s: Seconds to wait for other holders where no other number is given.
+        wait_s: Default number of seconds to wait for other holders.
     """
 
     wait_s: float | None = None
@@ -72,7 +72,7 @@ class _Holder:
 
     async def _take(self, value: bytes, wait_s: float | None) -> bool:
         if self.is_held:
-            raise RuntimeError("held already")
+            raise RuntimeError("already held")
         if self._claim is not None:
             await self._give_back()  # It was lost.
         if self._shared is not None:
@@ -83,8 +83,9 @@ class _Holder:
             while not await self._drive(claim.take(end_s=end_s, outside=OUTSIDE)):
                 if end_s is not None:
                     return False
-                # Nobody knows the fate of the last request. Under another lease nothing of it
-                # is taken for this one; under a shared lease it has to be recognised.
+                # The outcome of the last request is unknown. A new lease keeps a late copy from
+                # being mistaken for the next attempt. With a shared lease, the claim must stay the
+                # same so that it recognizes its own key.
                 if self._shared is None:
                     claim = self._new_claim(value)
             self._hold(claim)
@@ -96,7 +97,7 @@ class _Holder:
         return True
 
     def _abandon(self, claim: Claim) -> None:
-        """Give back beside the calls what an interrupted caller may hold without knowing it."""
+        """Release, in the background, a key that an interrupted caller may have acquired."""
         if self._shared is not None:
             self._shared._unwatch_claim(claim)
         self._claim = self._lease = None
@@ -115,12 +116,12 @@ class _Holder:
         lease._watch_claim(self._client, claim, partial(self._key_lost, claim, lease))
 
     def _key_lost(self, claim: Claim, lease: AsyncLease) -> None:
-        """End a lease of its own; a shared one goes on for its other keys."""
+        """End the holder's own lease; a shared lease continues for its other keys."""
         if claim.tenure is not None:
             claim.tenure.ended = True
         elif self._on_lost is not None and self._claim is claim:
             lease.tell(self, None)
-            # Apart from the renewals, which a slow or failing callback must not stop.
+            # Use a separate worker: a slow or failing callback must not stop the renewals.
             self._notice = Worker(partial(_notify, self._on_lost, lease), "raftkv lost key")
 
     def _new_claim(self, value: bytes) -> Claim:
@@ -134,7 +135,7 @@ class _Holder:
         )
 
     async def _give_back(self) -> bool:
-        """Let others have the key; False if it was lost before."""
+        """Release the key; return False if it was already lost."""
         claim, lease = self._claim, self._lease
         if claim is None or lease is None:
             raise RuntimeError("not held")
@@ -151,7 +152,7 @@ class _Holder:
         except RequestError:
             if lease is self._shared:
                 raise
-            # The cluster cannot be told, and the lease ends by itself.
+            # The release failed, but the lease will expire.
             return was_held and not claim.is_lost
         except RaftKvError:
             raise
@@ -163,24 +164,24 @@ class _Holder:
 
     @property
     def lease(self) -> AsyncLease | None:
-        """The lease that what is held depends on; None while nothing is held."""
+        """The lease that the held key is attached to, or None if no key is held."""
         return self._lease
 
     @property
     def is_held(self) -> bool:
-        """Whether it is held at this moment; a deleted key is noticed at the next renewal."""
+        """Whether the key is held now; a deleted key is noticed at the next renewal."""
         return self.remaining() > 0
 
     def remaining(self) -> float:
-        """Return for how many seconds from now it is certainly held; see `AsyncLease.remaining`."""
+        """Return how many more seconds the key is certainly held; see `AsyncLease.remaining`."""
         claim, lease = self._claim, self._lease
         return 0.0 if claim is None or lease is None or claim.is_lost else lease.remaining()
 
     def check(self) -> int:
-        """Return the fencing token, for a request to what is protected.
+        """Return the fencing token to send with requests to the protected resource.
 
         Raises:
-            LeaseLostError: It is not held any more, or never was.
+            LeaseLostError: The key is not held.
         """
         if self._claim is None or not self.remaining():
             raise LeaseLostError(f"{_shown(self._keys[0])} is not held")
@@ -191,14 +192,14 @@ class _Guard(_Holder):
     """A holder that `async with` acquires and releases."""
 
     async def acquire(self, *, wait_s: float | None = None) -> bool:
-        """Wait until something is held.
+        """Acquire the key, waiting for other holders if necessary.
 
         Args:
-            wait_s: Seconds to wait for other holders; 0 to try once, `math.inf` to wait for
-                ever, None for what was given when this object was made.
+            wait_s: Seconds to wait; 0 to try once, `math.inf` to wait forever, None for the value
+                given to the constructor.
 
         Returns:
-            False when others held it all the time, or nobody knows.
+            False if the wait timed out or the outcome is unknown.
 
         Raises:
             RequestError: A request was certainly not executed.
@@ -206,10 +207,10 @@ class _Guard(_Holder):
         return await self._take(b"", wait_s)
 
     async def release(self) -> None:
-        """Let others have what is held.
+        """Release the key.
 
         Raises:
-            LeaseLostError: It was lost before.
+            LeaseLostError: The key was already lost.
         """
         if not await self._give_back():
             raise LeaseLostError(f"{_shown(self._keys[0])} was lost")
@@ -238,28 +239,27 @@ class _Guard(_Holder):
 
 
 class AsyncLock(_Guard):
-    """A lock that one holder has at a time; made by `AsyncClient.lock`.
+    """A distributed lock; created by `AsyncClient.lock`.
 
-    With `async with` it is acquired and released. If it was lost meanwhile, leaving the
-    block raises `LeaseLostError`, unless something else is raised already.
+    `async with` acquires and releases it. If the lock was lost inside the block, leaving the block
+    raises `LeaseLostError`, unless another exception is in progress.
     """
 
     def __init__(
         self, client: AsyncAsker, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
         wait_s: float | None = None, lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
-        """Acquire nothing yet.
+        """Create the lock without acquiring it.
 
         Args:
-            client: Sends the requests.
-            name: The key that stands for the lock.
-            ttl_s: Seconds after which others may have it when this holder dies.
-            reentrant: The task that holds it may acquire it again, and releases it as
-                often.
-            wait_s: Seconds to wait for other holders; 0 to try once, None for ever.
-            lease: One to share with other recipes, instead of one of its own; `ttl_s` is
-                then that of the lease.
-            on_lost: Called in a background task when the lease or the key is lost while held.
+            client: Client that sends the requests.
+            name: Key of the lock.
+            ttl_s: Seconds after which the lock is released if its holder crashes.
+            reentrant: True to let the holding task acquire the lock again. Each acquire needs a
+                matching release.
+            wait_s: Seconds to wait for other holders; 0 to try once, None to wait forever.
+            lease: Existing lease to use instead of a new one; its TTL replaces `ttl_s`.
+            on_lost: Called in a background task if the lease or key is lost while held.
         """
         super().__init__(client, [name], ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
         self._reentrant = reentrant
@@ -267,18 +267,18 @@ class AsyncLock(_Guard):
         self._depth = 0
 
     async def acquire(self, *, wait_s: float | None = None) -> bool:
-        """Wait until the lock is held.
+        """Acquire the lock, waiting for other holders if necessary.
 
         Args:
-            wait_s: Seconds to wait for other holders; 0 to try once, `math.inf` to wait for
-                ever, None for what was given when the lock was made.
+            wait_s: Seconds to wait; 0 to try once, `math.inf` to wait forever, None for the value
+                given to the constructor.
 
         Returns:
-            False when others held it all the time, or nobody knows.
+            False if the wait timed out or the outcome is unknown.
 
         Raises:
             RequestError: A request was certainly not executed.
-            LeaseLostError: It is acquired again, and was lost before.
+            LeaseLostError: This is a reentrant acquire, and the lock has been lost.
         """
         if self._reentrant and self._owner == caller():
             self.check()
@@ -290,10 +290,10 @@ class AsyncLock(_Guard):
         return True
 
     async def release(self) -> None:
-        """Let others have the lock.
+        """Release the lock.
 
         Raises:
-            LeaseLostError: It was lost before.
+            LeaseLostError: The lock was already lost.
         """
         if self._depth > 1:
             self._depth -= 1
@@ -303,53 +303,53 @@ class AsyncLock(_Guard):
 
 
 class AsyncSemaphore(_Guard):
-    """Permits of which each has one holder at a time; made by `AsyncClient.semaphore`."""
+    """A distributed counting semaphore; created by `AsyncClient.semaphore`."""
 
     def __init__(
         self, client: AsyncAsker, name: str, permits: int, *, ttl_s: float = 10.0,
         wait_s: float | None = None, lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
-        """Acquire nothing yet; arguments as of `AsyncLock`.
+        """Create the semaphore without acquiring a permit.
 
         Args:
-            client: Sends the requests.
-            name: Permit number n is the key `name/n`.
-            permits: How many there are; the same for everybody.
-            ttl_s: As of `AsyncLock`.
-            wait_s: As of `AsyncLock`.
-            lease: As of `AsyncLock`.
-            on_lost: As of `AsyncLock`.
+            client: Client that sends the requests.
+            name: Key prefix; permit n is the key `name/n`.
+            permits: Number of permits. All clients must use the same number.
+            ttl_s: See `AsyncLock`.
+            wait_s: See `AsyncLock`.
+            lease: See `AsyncLock`.
+            on_lost: See `AsyncLock`.
         """
         if permits < 1:
-            raise ValueError("a semaphore has a permit or more")
+            raise ValueError(f"permits must be at least 1, got {permits}")
         keys = [f"{name}/{number}" for number in range(permits)]
         super().__init__(client, keys, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
 
 class AsyncElection(_Holder, Generic[V]):
-    """One leader among candidates, whom everybody can ask for; made by `AsyncClient.election`."""
+    """A candidate in a leader election; created by `AsyncClient.election`."""
 
     def __init__(
         self, client: AsyncAsker, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
         lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
-        """Stand for nothing yet; arguments as of `AsyncLock`."""
+        """Create the candidate without campaigning; see `AsyncLock` for the arguments."""
         super().__init__(client, [name], ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
     async def campaign(self, value: Argument, *, wait_s: float | None = None) -> bool:
-        """Wait until this candidate leads; as `AsyncLock.acquire`.
+        """Wait until this candidate is the leader; works like `AsyncLock.acquire`.
 
         Args:
-            value: What the leader says of itself, such as its address.
-            wait_s: Seconds to wait for other leaders to go; as of `AsyncLock.acquire`.
+            value: Value to publish as leader, such as an address.
+            wait_s: Seconds to wait; see `AsyncLock.acquire`.
         """
         return await self._take(encode_arguments((value,))[0], wait_s)
 
     async def proclaim(self, value: Argument) -> None:
-        """Say something else of the leader, who stays the same.
+        """Publish a new value without giving up leadership.
 
         Raises:
-            LeaseLostError: This candidate does not lead any more.
+            LeaseLostError: This candidate is not the leader.
         """
         self.check()
         assert self._claim is not None
@@ -357,19 +357,19 @@ class AsyncElection(_Holder, Generic[V]):
             raise LeaseLostError(f"{_shown(self._keys[0])} is not held")
 
     async def resign(self) -> bool:
-        """Let others lead; False if leadership was lost before."""
+        """Give up leadership; return False if it was already lost."""
         return await self._give_back()
 
     async def leader(self) -> Holding[V] | None:
-        """Return who leads: `value`, `token`; None while nobody does."""
+        """Return the leader's `value` and `token`, or None if there is no leader."""
         holding = await self._drive(read_holding(self._keys[0]))
         return None if holding is None else self._shown(holding)
 
     async def observe(self, *, wait_s: float | None = None) -> AsyncIterator[Holding[V]]:
-        """Yield each leader that is seen, and each thing a leader says.
+        """Yield each leader, and each new value of a leader, that polling observes.
 
         Args:
-            wait_s: End when nothing new was seen for so many seconds; None for never.
+            wait_s: Stop after this many seconds without a change; None to never stop.
         """
         known: Holding[bytes] | None = None
         while True:
@@ -387,14 +387,14 @@ class AsyncElection(_Holder, Generic[V]):
 
 
 class AsyncBarrier:
-    """A gate that one closes and others wait at; made by `AsyncClient.barrier`."""
+    """A barrier that blocks waiters while it is held; created by `AsyncClient.barrier`."""
 
     def __init__(self, client: AsyncAsker, name: Text) -> None:
         self._client = client
         self._name = name
 
     async def hold(self, lease: AsyncLease | None = None) -> None:
-        """Close the barrier; bound to a lease it opens when that ends."""
+        """Close the barrier. With a `lease`, it opens when the lease ends."""
         lease_id = None if lease is None else lease.id
         await self._client.run(build_set(self._name, b"", lease=lease_id))
 
@@ -403,33 +403,33 @@ class AsyncBarrier:
         await self._client.run(build_delete(self._name))
 
     async def wait(self, *, wait_s: float | None = None) -> bool:
-        """Wait until the barrier is open; False when the time is over before."""
+        """Wait until the barrier is open; return False on timeout."""
         steps = until_gone(self._name, end_s=_end_s(wait_s), outside=OUTSIDE)
         return await drive(self._client, steps)
 
 
 class AsyncCounter:
-    """A number that everybody adds to; made by `AsyncClient.counter`."""
+    """A shared integer counter; created by `AsyncClient.counter`."""
 
     def __init__(self, client: AsyncAsker, name: Text) -> None:
         self._client = client
         self._name = name
 
     async def add(self, amount: int = 1) -> int:
-        """Add to the number and return it.
+        """Add `amount` and return the new value.
 
         Raises:
-            IndefiniteError: Perhaps it was added.
+            IndefiniteError: The amount may or may not have been added.
         """
         return await self._client.run(build_incrby(self._name, amount))
 
     async def value(self) -> int:
-        """Return the number."""
+        """Return the current value."""
         return int(await self._client.run(build_get(self._name)) or 0)
 
 
 class AsyncQueue(Generic[V]):
-    """A queue of work; each item is done at least once. Made by `AsyncClient.queue`."""
+    """A work queue with at-least-once delivery; created by `AsyncClient.queue`."""
 
     def __init__(self, client: AsyncAsker, name: str) -> None:
         self._client = client
@@ -437,23 +437,23 @@ class AsyncQueue(Generic[V]):
         self._steps = QueueSteps(name, request_s_max=client.deadline_s, outside=OUTSIDE)
 
     async def put(self, value: Argument) -> None:
-        """Add an item at the end.
+        """Append an item.
 
         Raises:
-            IndefiniteError: Perhaps it was added.
+            IndefiniteError: The item may or may not have been added.
         """
         element = os.urandom(ID_BYTES) + encode_arguments((value,))[0]
         await self._client.run(build_rpush(self._name, element))
 
     async def take(self, lease: AsyncLease, *, wait_s: float | None = None) -> Taken[V] | None:
-        """Wait for an item that nobody works on.
+        """Wait for an unclaimed item and claim it.
 
         Args:
-            lease: Others take the item when it ends.
-            wait_s: Seconds to wait; 0 to look once, None for ever.
+            lease: Lease of the claim. When it ends, other workers can take the item.
+            wait_s: Seconds to wait; 0 to try once, None to wait forever.
 
         Returns:
-            The item, with `value` and the fencing `token`, or None.
+            The item, with its `value` and fencing `token`, or None on timeout.
         """
         lease.check()
         steps = self._steps.take(lease.id, new_mark(), end_s=_end_s(wait_s))
@@ -464,15 +464,15 @@ class AsyncQueue(Generic[V]):
         return shown
 
     async def done(self, taken: Taken[V]) -> bool:
-        """Remove an item for good; False if it was lost to others before."""
+        """Remove a finished item; return False if the claim was already lost."""
         return await drive(self._client, self._steps.done(taken))
 
     async def put_back(self, taken: Taken[V]) -> bool:
-        """Let others take an item; False if it was lost to them before."""
+        """Return an item to the queue; return False if the claim was already lost."""
         return await drive(self._client, self._steps.put_back(taken))
 
     async def size(self) -> int:
-        """Return how many items are not done."""
+        """Return the number of unfinished items, including claimed ones."""
         return await self._client.run(build_llen(self._name))
 
     # sync: def __len__(self) -> int:
@@ -480,14 +480,14 @@ class AsyncQueue(Generic[V]):
 
 
 class AsyncRecipes(Generic[V]):
-    """What the asyncio client offers on leases; a part of `AsyncClient`."""
+    """The lease and recipe methods of `AsyncClient`."""
 
     async def lease(self: AsyncAsker, ttl_s: float, *, on_lost: OnLost | None = None) -> AsyncLease:
-        """Grant a lease, and renew it in a task until it is closed or lost.
+        """Grant a lease and renew it in a background task until it is closed or lost.
 
         Args:
-            ttl_s: Seconds that it lives without being renewed, from 0.1.
-            on_lost: Called in that task when it is lost.
+            ttl_s: TTL in seconds, at least 0.1.
+            on_lost: Called in that task if the lease is lost.
         """
         return await AsyncLease.granted(self, ttl_s, on_lost)
 
@@ -495,7 +495,7 @@ class AsyncRecipes(Generic[V]):
         self: AsyncAsker, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
         wait_s: float | None = None, lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> AsyncLock:  # fmt: skip
-        """Return a lock, not yet acquired; arguments as of `AsyncLock`."""
+        """Return a lock that is not yet acquired; see `AsyncLock` for the arguments."""
         return AsyncLock(
             self, name, ttl_s=ttl_s, reentrant=reentrant, wait_s=wait_s, lease=lease,
             on_lost=on_lost,
@@ -505,7 +505,7 @@ class AsyncRecipes(Generic[V]):
         self: AsyncAsker, name: str, permits: int, *, ttl_s: float = 10.0,
         wait_s: float | None = None, lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> AsyncSemaphore:  # fmt: skip
-        """Return a semaphore, not yet acquired; arguments as of `AsyncSemaphore`."""
+        """Return a semaphore that is not yet acquired; see `AsyncSemaphore`."""
         return AsyncSemaphore(
             self, name, permits, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost
         )
@@ -514,24 +514,24 @@ class AsyncRecipes(Generic[V]):
         self: AsyncAsker, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
         lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> AsyncElection[V]:  # fmt: skip
-        """Return a candidate who does not stand yet; arguments as of `AsyncLock`."""
+        """Return a candidate for a leader election; see `AsyncLock` for the arguments."""
         return AsyncElection(self, name, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
     def barrier(self: AsyncAsker, name: Text) -> AsyncBarrier:
-        """Return a barrier, as open or closed as it is."""
+        """Return the barrier stored at the key `name`, without changing its state."""
         return AsyncBarrier(self, name)
 
     def counter(self: AsyncAsker, name: Text) -> AsyncCounter:
-        """Return a counter."""
+        """Return the counter stored at the key `name`."""
         return AsyncCounter(self, name)
 
     def queue(self: AsyncAsker, name: str) -> AsyncQueue[V]:
-        """Return a queue of work."""
+        """Return the work queue stored at the key `name`."""
         return AsyncQueue(self, name)
 
 
 async def _give_back(client: AsyncAsker, claim: Claim) -> None:
-    """Give back what may be held; if that fails it ends with its lease."""
+    """Release a key that may be held; on failure it expires with its lease."""
     with suppress(RaftKvError):
         await drive(client, claim.abandon(OUTSIDE))
 

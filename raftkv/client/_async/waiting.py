@@ -1,7 +1,7 @@
-"""How the asyncio client waits: what tasks have in place of the threads of the blocking one.
+"""Concurrency primitives of the asyncio client.
 
-The same names as in client._sync.waiting, which is written by hand as well; the modules
-that use them are written once.
+client._sync.waiting implements the same names with threads. Both modules are written by hand, so
+the modules that use them can be written once.
 """
 
 from __future__ import annotations
@@ -15,42 +15,42 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 S = TypeVar("S")
 
-# A task is interrupted only where it waits, and nothing is lost then.
+# A task is interrupted only at an await, where no data is lost.
 INTERRUPTIONS: tuple[type[BaseException], ...] = ()
 Event = asyncio.Event
 sleep = asyncio.sleep
 
 
 def caller() -> object:
-    """Return who calls: a task has one call under way at a time."""
+    """Identify the caller; a task has one call in progress at a time."""
     return asyncio.current_task()
 
 
 def home() -> object:
-    """Return where connections can be used that are opened now: in this loop only."""
+    """Return the scope in which new connections are usable: the running loop."""
     return asyncio.get_running_loop()
 
 
 async def for_each(function: Callable[[S], Awaitable[T]], items: Iterable[S]) -> list[T]:
-    """Return what a function returns for each item; all are under way at once."""
+    """Apply `function` to all items concurrently and return the results."""
     return list(await asyncio.gather(*map(function, items)))
 
 
 async def finished(value: object) -> None:
-    """Wait for what a function of the user returned, if it is asynchronous."""
+    """Await the result of a user callback, if it is awaitable."""
     if inspect.isawaitable(value):
         await value
 
 
 def begin_anew_in_forks(one: object) -> None:
-    """Do nothing: a child process has no loop that it could go on with."""
+    """Do nothing: an event loop does not survive a fork."""
 
 
 class Bell:
-    """Wakes somebody who waits, and tells him to end.
+    """Wakes a waiting task, and carries a stop flag.
 
     Attributes:
-        is_stopping: He shall end.
+        is_stopping: The waiter should exit.
     """
 
     def __init__(self) -> None:
@@ -58,15 +58,15 @@ class Bell:
         self._event = asyncio.Event()
 
     def ring(self) -> None:
-        """Let him look what there is to do."""
+        """Wake the waiter."""
         self._event.set()
 
     def stop(self) -> None:
-        """Let him end when he wakes; the garbage collector may call from any thread."""
+        """Make the waiter exit when it wakes; the garbage collector may call this in any thread."""
         self.is_stopping = True
 
     async def wait(self, seconds: float) -> None:
-        """Wait until it rings, or for so long."""
+        """Wait until `ring` is called, for at most `seconds`."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._event.wait()
@@ -74,26 +74,19 @@ class Bell:
 
 
 class Worker:
-    """Work that goes on beside the calls, in a task.
-
-    Args:
-        work: What to do.
-        name: Of the task.
-    """
+    """Runs `work` in a background task called `name`."""
 
     def __init__(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
         self._task = asyncio.create_task(work(), name=name)
 
     def is_alive(self) -> bool:
-        """Whether the work goes on."""
         return not self._task.done()
 
     def cancel(self) -> None:
-        """End it where it is."""
         self._task.cancel()
 
     async def end(self) -> None:
-        """End it and wait until it has ended."""
+        """Cancel the task and wait for it to finish."""
         self._task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await self._task

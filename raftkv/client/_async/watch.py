@@ -1,7 +1,7 @@
-"""A watch for asyncio: an asynchronous iterator over the changes, on a connection of its own.
+"""A watch for asyncio: an asynchronous iterator over changes, with its own connection.
 
-Owns the connection. What is asked, and when another node is, is decided by
-client.watching. One task at a time may use a watch; another one may close it.
+client.watching decides what to send and when to switch nodes. Only one task at a time may use a
+watch, but another may close it.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ V = TypeVar("V")
 
 
 class AsyncWatch(Generic[V]):
-    """The changes of a key or a prefix, in order; made by `AsyncClient.watch`.
+    """The changes of a key or prefix, in order; created by `AsyncClient.watch`.
 
-    Iterating waits for changes and ends when the watch is closed. Loss of a node or of
-    the leader is not noticed, but for a pause.
+    Iteration waits for changes and ends when the watch is closed. The loss of a node or of the
+    leader only causes a pause.
     """
 
     def __init__(self, watching: Watching[V], tls: Tls | None = None) -> None:
@@ -50,7 +50,7 @@ class AsyncWatch(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """Revision up to which all changes have been returned: go on from the next."""
+        """All changes up to this revision have been returned; resume from the next one."""
         return self._watching.revision or 0
 
     def __aiter__(self) -> Self:
@@ -67,15 +67,15 @@ class AsyncWatch(Generic[V]):
         """Return the next change.
 
         Args:
-            timeout_s: Seconds to wait for it; 0 for what has arrived already.
+            timeout_s: Seconds to wait; 0 to return only a change that has already arrived.
 
         Returns:
-            None when there was none in time, or the watch is closed.
+            The change, or None on timeout or if the watch is closed.
 
         Raises:
-            CompactedError: Changes were missed, because they are gone; the watch is over.
-            ConnectFailedError: No node could be reached for the deadline of the client.
-                Nothing is missed; the next call goes on.
+            CompactedError: Undelivered changes were compacted; the watch has ended.
+            ConnectFailedError: No node was reachable within the client's deadline. No change is
+                lost, and the next call resumes.
         """
         end_s = time.monotonic() + timeout_s
         while not self._is_closed:
@@ -87,7 +87,7 @@ class AsyncWatch(Generic[V]):
         return None
 
     async def close(self) -> None:
-        """End the watch."""
+        """Close the watch."""
         self._is_closed = True
         self._disconnect()
 
@@ -108,7 +108,7 @@ class AsyncWatch(Generic[V]):
             channel.close()
 
     async def _advance(self, end_s: float) -> bool:
-        """Connect, or wait for bytes; whether anything arrived."""
+        """Connect if necessary and wait for data; return whether any arrived."""
         try:
             channel = self._channel or await self._connect()
             return await self._receive(channel, end_s)
@@ -118,8 +118,8 @@ class AsyncWatch(Generic[V]):
                 await sleep(self._watching.failed(error, time.monotonic()))
             return False
         except INTERRUPTIONS:
-            # What was read may be lost: it is told again on another connection. This one is
-            # dropped before anything is called, because a call may be interrupted again.
+            # Data already read may be lost, so reconnect and receive it again. Drop the reference
+            # before calling anything, because that call may be interrupted too.
             torn, self._channel = self._channel, None
             if torn is not None:
                 torn.close()

@@ -1,1 +1,1 @@
-"""The blocking client: made from the asyncio one by `python -m tests.tools.sync_client`."""
+"""The blocking client, generated from the asyncio one by `python -m tests.tools.sync_client`."""

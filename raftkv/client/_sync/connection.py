@@ -1,13 +1,12 @@
 """Blocking connections to a node.
 
-`Channel` is a socket and what can be said of it in bytes; `Connection` speaks requests and
-replies on one. Neither retries or chooses a node: an exchange reports how it ended, and its
-connection is closed by its user when that was anything but complete.
+`Channel` is a byte stream; `Connection` exchanges requests and replies over one. Neither retries or
+chooses a node. The caller must close the connection after an incomplete exchange.
 
-Invariant: sending and receiving overlap, so that a long pipeline cannot block against a
-server that waits for its replies to be read.
+Invariant: sending and receiving overlap, so a long pipeline cannot deadlock with a server that
+waits for its replies to be read.
 
-Used by one thread at a time: client._sync.pool lends connections out.
+client._sync.pool lends each connection to one thread at a time.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
 _RECEIVE_BYTES = 256 * 1024
-# A name is asked for again after so long, though nobody may have told that it is known.
+# Poll interval for a pending DNS lookup, in case its notification is lost.
 _LOOK_S = 0.5
 
 
 class Channel:
-    """A connected socket; made by `open_channel`."""
+    """A connected socket; created by `open_channel`."""
 
     def __init__(self, connected: socket.socket) -> None:
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -43,18 +42,18 @@ class Channel:
         self._poll = select.poll()
 
     def __del__(self) -> None:
-        # An exception, which a signal handler may raise anywhere, can make away with its user.
+        # A signal handler can raise anywhere, so the owner may never call `close`.
         with contextlib.suppress(AttributeError):
             self._socket.close()
 
     def close(self) -> None:
-        """Close the socket, also under a thread that waits for it."""
+        """Close the socket, even while a thread is waiting on it."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
 
     def is_silent(self) -> bool:
-        """Whether it is still open and has nothing unread."""
+        """Whether the socket is still open and has no unread data."""
         try:
             self._socket.recv(1, socket.MSG_PEEK)
         except BlockingIOError:
@@ -64,34 +63,34 @@ class Channel:
         return False
 
     def send_some(self, data: memoryview | bytes) -> int:
-        """Send what goes at once and return how many bytes that were."""
+        """Send without blocking and return the number of bytes sent."""
         try:
             return self._socket.send(data)
         except BlockingIOError:
             return 0
 
     def send(self, data: bytes, *, longest_s: float) -> None:
-        """Send all.
+        """Send all of `data`.
 
         Raises:
-            OSError: The connection ended, or takes nothing any more.
+            OSError: The connection closed, or the send timed out.
         """
         end_s = time.monotonic() + longest_s
         unsent = memoryview(data)
         while unsent := unsent[self.send_some(unsent) :]:
             if not self.wait(end_s - time.monotonic(), select.POLLOUT):
-                raise TimeoutError("the node takes nothing")
+                raise TimeoutError("timed out sending to the node")
 
     def wait(self, seconds: float, events: int = select.POLLIN) -> bool:
-        """Wait until the socket can be used; False when the time is over."""
+        """Wait until the socket is ready; return False on timeout."""
         self._poll.register(self._socket, events)
         return bool(self._poll.poll(max(0.0, seconds) * 1000))
 
     def receive(self, *, longest_s: float = 0.0) -> bytes:
-        """Return what has arrived, or arrives in time; may be nothing.
+        """Return the bytes received within `longest_s`, possibly none.
 
         Raises:
-            OSError: The connection ended.
+            OSError: The connection closed.
         """
         if longest_s > 0 and not self.wait(longest_s):
             return b""
@@ -109,11 +108,11 @@ def open_channel(address: str, *, connect_s_max: float, tls: Tls | None = None) 
 
     Args:
         address: `host:port` of the node.
-        connect_s_max: Seconds until the connection must stand.
-        tls: Whom to trust, for a port with TLS.
+        connect_s_max: Connect timeout in seconds.
+        tls: TLS settings, or None for plaintext.
 
     Raises:
-        OSError: It cannot be reached, or is not trusted; nothing was sent.
+        OSError: The node is unreachable or not trusted; nothing was sent.
     """
     end_s = time.monotonic() + connect_s_max
     failure: OSError | None = None
@@ -124,7 +123,7 @@ def open_channel(address: str, *, connect_s_max: float, tls: Tls | None = None) 
             connected.connect(place.address)
             if tls is None:
                 return Channel(connected)
-            # Python's ssl takes longer to load than all else together.
+            # Imported lazily: ssl takes longer to load than the rest of the client.
             from raftkv.client.tls import encrypted
 
             return Channel(encrypted(connected, address, tls, end_s - time.monotonic()))
@@ -135,11 +134,11 @@ def open_channel(address: str, *, connect_s_max: float, tls: Tls | None = None) 
             connected.close()
             raise
     NAMES.doubt(address)
-    raise failure or TimeoutError("its name is still being looked up")
+    raise failure or TimeoutError("timed out resolving the host name")
 
 
 def _places(address: str, end_s: float) -> list[Place]:
-    """Return where an address leads; nothing if that is not known in time."""
+    """Resolve an address; return an empty list on timeout."""
     bell = Bell()
     while not (places := NAMES.places(address, bell.ring)):
         left_s = end_s - time.monotonic()
@@ -150,7 +149,7 @@ def _places(address: str, end_s: float) -> list[Place]:
 
 
 class Connection:
-    """A connection that speaks requests and replies; made by `open_connection`.
+    """A request-reply connection; created by `open_connection`.
 
     Attributes:
         address: `host:port` of the node.
@@ -162,20 +161,20 @@ class Connection:
         self._reader = ReplyReader()
 
     def close(self) -> None:
-        """Close at once; the server drops what it has not answered."""
+        """Close immediately; the server drops pending requests."""
         self._channel.close()
 
     def send_and_close(self, payload: bytes) -> None:
-        """Send a request of which no answer is awaited, as far as that goes at once."""
+        """Send as much of a request as fits without blocking, then close."""
         with contextlib.suppress(OSError):
             self._channel.send_some(payload)
         self.close()
 
     def is_usable(self) -> bool:
-        """Whether an idle connection is still open and has nothing unread.
+        """Whether an idle connection is still open and has no unread data.
 
-        A server closes its connections when it loses the leadership. Seeing that
-        before sending keeps the next write from an unknown outcome.
+        A server closes its connections when it loses leadership. A write sent on such a connection
+        would have an unknown outcome.
         """
         return self._channel.is_silent()
 
@@ -191,7 +190,7 @@ class Connection:
                 except OSError as error:
                     if len(unsent) == len(payload):
                         return Exchanged(Fate.UNREACHABLE, detail=unreachable(self.address, error))
-                    # The server may have said why before it closed.
+                    # The server may have sent an error before it closed.
                     unsent = unsent[:0]
             wanted = select.POLLIN | (select.POLLOUT if unsent else 0)
             try:
@@ -206,9 +205,9 @@ class Connection:
 
 
 def open_connection(address: str, *, connect_s_max: float, tls: Tls | None = None) -> Connection:
-    """Connect to a node; arguments and errors as of `open_channel`."""
+    """Connect to a node; see `open_channel` for arguments and errors."""
     return Connection(address, open_channel(address, connect_s_max=connect_s_max, tls=tls))
 
 
 def end_all(connections: Iterable[Connection]) -> None:
-    """Do nothing: a connection in use ends when its thread gives it back."""
+    """Do nothing: a connection in use is closed when its thread returns it."""

@@ -1,7 +1,7 @@
 # Made from client/_async/driver.py by `python -m tests.tools.sync_client`: change it there.
-"""What leases and recipes know of a client, and how it carries out their conversations.
+"""Runs the conversations of leases and recipes on a client.
 
-`Asker` is all that they ask of one, so that neither has to know the other.
+They depend only on the `Asker` protocol, not on the client class.
 """
 
 from __future__ import annotations
@@ -19,30 +19,30 @@ T = TypeVar("T")
 
 
 class Asker(Protocol):
-    """Who sends calls to the cluster: a `Client`."""
+    """The part of `Client` that leases and recipes use."""
 
     @property
     def decode(self) -> bool:
-        """Whether users get text instead of bytes."""
+        """Whether results are `str` instead of `bytes`."""
 
     @property
     def deadline_s(self) -> float:
-        """Seconds until a call ends."""
+        """Timeout of each call in seconds."""
 
     def run(self, call: Call[T]) -> T:
         """Send a call and return its result."""
 
     def within_at_most(self, deadline_s: float | None) -> Asker:
-        """Return the same with a deadline that is no later."""
+        """Return a view whose deadline is at most `deadline_s`."""
 
     def in_background(self) -> Asker:
-        """Return the same for calls that do not wait for others."""
+        """Return a view whose calls never queue for a connection."""
 
 
 def drive(client: Asker, steps: Steps[T], pause: Callable[[float], None] = sleep) -> T:
-    """Carry out a conversation; raises what it raises.
+    """Run a conversation to its end and return its result.
 
-    It gets keys and values as bytes, whatever the user of the client gets.
+    The conversation always receives keys and values as bytes, regardless of `decode`.
     """
     answer: object = None
     failure: RaftKvError | None = None

@@ -1,9 +1,9 @@
 # Made from client/_async/keeper.py by `python -m tests.tools.sync_client`: change it there.
-"""What keeps the session of a blocking client alive and ends what its callers gave up.
+"""Background thread that keeps the session alive and resolves abandoned writes.
 
-Works beside the calls while the client has a session, and ends with the client: by `stop`,
-or some time after the garbage collector, so neither the work nor what it holds refers to
-the client itself. What is to be done is said by client.session_duties.
+It runs while the client has a session, and ends on `stop` or some time after the client is garbage
+collected. It must therefore hold no reference to the client. The logic is in
+client.session_keepalive.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ Ask = Callable[[list[Request]], list[object]]
 
 
 class Keeper:
-    """Does the duties of one client's session.
+    """Runs the background work for one client's session.
 
     Args:
-        ask: Gets replies from the cluster.
-        sessions: Of the client.
+        ask: Sends requests and returns their replies.
+        sessions: The client's session state.
     """
 
     def __init__(self, ask: Ask, sessions: Sessions) -> None:
@@ -37,7 +37,7 @@ class Keeper:
         begin_anew_in_forks(self)
 
     def begin(self) -> None:
-        """Start without a session: two processes must not number their writes alike."""
+        """Drop the session: a forked child must not reuse its parent's write numbers."""
         self._bell = Bell()
         self._worker: Worker | None = None
         self._sessions.begin()
@@ -45,7 +45,7 @@ class Keeper:
         weakref.finalize(self, self._bell.stop)
 
     def start_if_needed(self) -> None:
-        """Start to work if there is a session and nobody does."""
+        """Start the worker if there is a session and no worker is running."""
         if self._sessions.current is None or self._bell.is_stopping:
             return
         if self._worker is None or not self._worker.is_alive():
@@ -53,14 +53,14 @@ class Keeper:
             self._worker = Worker(work, "raftkv-session")
 
     def stop(self) -> None:
-        """End the work; what it asks at this moment is of no use any more."""
+        """Stop the worker, abandoning any request in flight."""
         self._bell.stop()
         if self._worker is not None:
             self._worker.end()
 
 
 def _keep(ask: Ask, sessions: Sessions, bell: Bell) -> None:
-    # Whoever started another one may have been interrupted before he knew of this one.
+    # An interrupted start can leave two workers running; the one that registers last wins.
     me = sessions.keeper = object()
     steps = duties(sessions, time.monotonic)
     step = next(steps)

@@ -1,9 +1,9 @@
 # Made from client/_async/lease.py by `python -m tests.tools.sync_client`: change it there.
-"""A lease of the blocking client: renewed beside the calls, in a thread of its own.
+"""A lease of the blocking client, renewed by a background thread.
 
-Owns the thread and the event; what may be believed when is decided by client.leases.
-`remaining` looks at the clock itself, so that it is right also when the thread has not run
-for a while. After each renewal the thread also verifies the keys that recipes hold by the lease.
+client.leases decides how long the lease counts as valid. `remaining` reads the clock itself, so it
+is correct even if the thread has not run for a while. After each renewal the thread also verifies
+the keys that recipes hold under the lease.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Lease:
     """A lease that is renewed in the background until it is closed or lost.
 
     Attributes:
-        lost: Set when the lease is over without having been closed.
+        lost: Event that is set if the lease ends without being closed.
     """
 
     def __init__(
@@ -45,12 +45,12 @@ class Lease:
         tenure: Tenure,
         on_lost: Callable[[Lease], object] | None = None,
     ) -> None:
-        """Keep a lease that was just granted; `Client.lease` grants one.
+        """Start renewing a newly granted lease; use `Client.lease` to get one.
 
         Args:
-            client: Renews it.
-            tenure: As of the grant.
-            on_lost: Called once, in the thread of the lease, when it is lost.
+            client: Client that sends the renewals.
+            tenure: State of the lease at the grant.
+            on_lost: Called once, in the renewal thread, if the lease is lost.
         """
         self._client = client
         self._tenure = tenure
@@ -63,7 +63,7 @@ class Lease:
         try:
             self._worker = Worker(self._keep, f"raftkv lease {tenure.lease_id}")
         except BaseException:
-            # An interrupted caller has no lease that somebody would have to renew.
+            # An interrupted caller never receives the lease, so do not renew it.
             self._bell.stop()
             raise
 
@@ -74,7 +74,7 @@ class Lease:
         ttl_s: float,
         on_lost: Callable[[Lease], object] | None = None,
     ) -> Lease:
-        """Grant a lease and keep it; see `Client.lease`."""
+        """Grant a lease and start renewing it; see `Client.lease`."""
         steps = grant(
             new_lease_id(), ttl_to_ms(ttl_s),
             end_s=boot_s() + client.deadline_s, outside=OUTSIDE,
@@ -83,62 +83,60 @@ class Lease:
 
     @property
     def id(self) -> int:
-        """The number by which commands name the lease."""
+        """The lease id used in commands."""
         return self._tenure.lease_id
 
     @property
     def ttl_s(self) -> float:
-        """Seconds it lives without being renewed."""
+        """TTL of the lease in seconds."""
         return self._tenure.ttl_s
 
     def remaining(self) -> float:
-        """Return for how many seconds from now the lease certainly lives; 0 when it is over.
+        """Return how many more seconds the lease is guaranteed to last; 0 if it has ended.
 
-        Counted from the sending of the last renewal that succeeded, less a tenth of the
-        time to live for clocks that run at different rates.
+        Measured from when the last successful renewal was sent, minus a tenth of the TTL to allow
+        for clock drift.
         """
         return self._tenure.remaining_s(boot_s())
 
     def check(self) -> None:
-        """Do nothing while the lease lives.
+        """Check that the lease is still valid.
 
         Raises:
-            LeaseLostError: It is over.
+            LeaseLostError: The lease has ended.
         """
         if not self.remaining():
-            raise LeaseLostError(f"lease {self.id} is over")
+            raise LeaseLostError(f"lease {self.id} has ended")
 
     def attach(self, *keys: Text) -> int:
-        """Bind keys to the lease and return how many of them exist."""
+        """Attach keys to the lease and return how many of them exist."""
         return self._client.run(build_lease_attach(self.id, *keys))
 
     def tell(self, who: object, on_lost: Callable[[Lease], object] | None) -> None:
-        """Call a function when the lease is lost, one for each who asks; None for no more."""
+        """Register a lease-lost callback under the key `who`; None removes it."""
         if on_lost is None:
             self._told.pop(who, None)
         else:
             self._told[who] = on_lost
 
     def _watch_claim(self, client: Asker, claim: Claim, on_lost: Callable[[], object]) -> None:
-        """Verify a recipe's key after each renewal, and call a function once if it is lost."""
+        """Verify a recipe's key after each renewal; call `on_lost` once if it is lost."""
         self._held[claim] = _HeldKey(client, claim, on_lost)
 
     def _unwatch_claim(self, claim: Claim) -> None:
-        """Stop verifying a key."""
         self._held.pop(claim, None)
 
     def stop(self) -> None:
-        """Stop renewing: the lease ends within its time to live, unless it is revoked before."""
+        """Stop renewing, so that the lease expires within its TTL unless it is revoked first."""
         self._tenure.ended = True
         self._bell.stop()
         self._worker.cancel()
 
     def close(self) -> bool:
-        """Stop renewing and revoke the lease, with the keys bound to it.
+        """Stop renewing and revoke the lease, which deletes its keys.
 
         Returns:
-            False when the cluster could not be told: the lease ends by itself then,
-            within its time to live.
+            False if the revocation failed. The lease then expires within its TTL.
         """
         self.stop()
         steps = repeat(
@@ -160,7 +158,7 @@ class Lease:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Close; say so if the lease was lost on the way and nothing else went wrong."""
+        """Close the lease; raise if it was lost and no other exception is in progress."""
         was_lost = not self.remaining() and not self._bell.is_stopping
         self.close()
         if was_lost and kind is None:

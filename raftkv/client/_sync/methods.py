@@ -1,11 +1,9 @@
 # Made from client/_async/methods.py by `python -m tests.tools.sync_client`: change it there.
-"""The methods of the blocking client for single commands, one line each.
+"""The single-command methods of the blocking client.
 
-Owns only the wiring: a builder of client.commands becomes a method with its
-arguments, its documentation and a result whose keys and values are `V`, bytes
-or text. A test holds this list and the one of pipelines equal to the builders.
-
-Pure: `run` is supplied by client._sync.client.
+Each builder in client.commands becomes a method with the same parameters and docstring. Keys and
+values in results have type `V`, bytes or str. A test checks that this list and the pipeline's match
+the builders. client._sync.client supplies `run`.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ V = TypeVar("V")
 def _method(
     build: Callable[P, Call[T]],
 ) -> Callable[Concatenate[Methods[Any], P], T]:
-    """Return the method that sends what `build` makes."""
+    """Return a method that sends the call that `build` creates."""
 
     def run(self: Methods[Any], *arguments: P.args, **options: P.kwargs) -> T:
         return self.run(build(*arguments, **options))
@@ -38,7 +36,7 @@ def _method(
 def _value(
     build: Callable[P, Call[bytes | None]],
 ) -> Callable[Concatenate[Methods[V], P], V | None]:
-    """As `_method`, for a value that may be missing."""
+    """Like `_method`, typed for an optional value."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], V | None] = method
     return typed
@@ -47,7 +45,7 @@ def _value(
 def _text(
     build: Callable[P, Call[bytes]],
 ) -> Callable[Concatenate[Methods[V], P], V]:
-    """As `_method`, for a value that is always there."""
+    """Like `_method`, typed for a value."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], V] = method
     return typed
@@ -56,7 +54,7 @@ def _text(
 def _values(
     build: Callable[P, Call[list[bytes | None]]],
 ) -> Callable[Concatenate[Methods[V], P], list[V | None]]:
-    """As `_method`, for values that may be missing."""
+    """Like `_method`, typed for a list of optional values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], list[V | None]] = method
     return typed
@@ -65,7 +63,7 @@ def _values(
 def _texts(
     build: Callable[P, Call[list[bytes]]],
 ) -> Callable[Concatenate[Methods[V], P], list[V]]:
-    """As `_method`, for keys."""
+    """Like `_method`, typed for a list of keys or values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], list[V]] = method
     return typed
@@ -74,7 +72,7 @@ def _texts(
 def _page(
     build: Callable[P, Call[tuple[int, list[bytes]]]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[int, list[V]]]:
-    """As `_method`, for a cursor and keys."""
+    """Like `_method`, typed for a cursor and keys."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[int, list[V]]] = method
     return typed
@@ -83,7 +81,7 @@ def _page(
 def _fields(
     build: Callable[P, Call[dict[bytes, bytes]]],
 ) -> Callable[Concatenate[Methods[V], P], dict[V, V]]:
-    """As `_method`, for fields and values."""
+    """Like `_method`, typed for hash fields and values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], dict[V, V]] = method
     return typed
@@ -92,7 +90,7 @@ def _fields(
 def _members(
     build: Callable[P, Call[set[bytes]]],
 ) -> Callable[Concatenate[Methods[V], P], set[V]]:
-    """As `_method`, for members."""
+    """Like `_method`, typed for set members."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], set[V]] = method
     return typed
@@ -101,7 +99,7 @@ def _members(
 def _scored(
     build: Callable[P, Call[list[tuple[bytes, float]]]],
 ) -> Callable[Concatenate[Methods[V], P], list[tuple[V, float]]]:
-    """As `_method`, for members and scores."""
+    """Like `_method`, typed for members with scores."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], list[tuple[V, float]]] = method
     return typed
@@ -110,7 +108,7 @@ def _scored(
 def _popped(
     build: Callable[P, Call[tuple[bytes, bytes] | None]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[V, V] | None]:
-    """As `_method`, for a key and an element of it that may be missing."""
+    """Like `_method`, typed for an optional (key, element)."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[V, V] | None] = method
     return typed
@@ -119,7 +117,7 @@ def _popped(
 def _popped_member(
     build: Callable[P, Call[tuple[bytes, bytes, float] | None]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[V, V, float] | None]:
-    """As `_method`, for a key and a member of it with its score that may be missing."""
+    """Like `_method`, typed for an optional (key, member, score)."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[V, V, float] | None] = method
     return typed
@@ -128,7 +126,7 @@ def _popped_member(
 def _fields_page(
     build: Callable[P, Call[tuple[int, dict[bytes, bytes]]]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[int, dict[V, V]]]:
-    """As `_method`, for a cursor, fields and values."""
+    """Like `_method`, typed for a cursor and hash fields."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[int, dict[V, V]]] = method
     return typed
@@ -137,14 +135,14 @@ def _fields_page(
 def _scored_page(
     build: Callable[P, Call[tuple[int, list[tuple[bytes, float]]]]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[int, list[tuple[V, float]]]]:
-    """As `_method`, for a cursor, members and scores."""
+    """Like `_method`, typed for a cursor and members with scores."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[int, list[tuple[V, float]]]] = method
     return typed
 
 
 class Methods(Generic[V]):
-    """One method a command; keys and values come back as `V`."""
+    """One method per command; keys and values are returned as `V`."""
 
     @abstractmethod
     def run(self, call: Call[T]) -> T:

@@ -1,8 +1,8 @@
 # Made from client/_async/recipes.py by `python -m tests.tools.sync_client`: change it there.
-"""The recipes of the blocking client, one class each; what they do is in the pure modules.
+"""Locks, semaphores, elections, barriers, counters and queues of the blocking client.
 
-A recipe object is one holder: use one for each thread that wants to hold something. What it
-knows of the client is `Asker`. Waiting goes by `client.conversations.poll`.
+The logic is in client.recipes. Each recipe object is one holder, so use one per thread. Recipes
+reach the client through `Asker` and wait with `client.conversations.poll`.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ V = TypeVar("V")
 
 
 def _end_s(wait_s: float | None) -> float | None:
-    """Return when a wait that begins is over, or None for never."""
+    """Return the deadline of a wait that starts now, or None if it is unlimited."""
     return None if wait_s is None or wait_s == math.inf else boot_s() + wait_s
 
 
 class _Holder:
-    """Holds one of several keys, with a lease of its own or one that is shared.
+    """Holds one of several keys, under its own lease or a shared one.
 
     Attributes:
-        wait_s: Seconds to wait for other holders where no other number is given.
+        wait_s: Default number of seconds to wait for other holders.
     """
 
     wait_s: float | None = None
@@ -73,7 +73,7 @@ class _Holder:
 
     def _take(self, value: bytes, wait_s: float | None) -> bool:
         if self.is_held:
-            raise RuntimeError("held already")
+            raise RuntimeError("already held")
         if self._claim is not None:
             self._give_back()  # It was lost.
         if self._shared is not None:
@@ -84,8 +84,9 @@ class _Holder:
             while not self._drive(claim.take(end_s=end_s, outside=OUTSIDE)):
                 if end_s is not None:
                     return False
-                # Nobody knows the fate of the last request. Under another lease nothing of it
-                # is taken for this one; under a shared lease it has to be recognised.
+                # The outcome of the last request is unknown. A new lease keeps a late copy from
+                # being mistaken for the next attempt. With a shared lease, the claim must stay the
+                # same so that it recognizes its own key.
                 if self._shared is None:
                     claim = self._new_claim(value)
             self._hold(claim)
@@ -97,7 +98,7 @@ class _Holder:
         return True
 
     def _abandon(self, claim: Claim) -> None:
-        """Give back beside the calls what an interrupted caller may hold without knowing it."""
+        """Release, in the background, a key that an interrupted caller may have acquired."""
         if self._shared is not None:
             self._shared._unwatch_claim(claim)
         self._claim = self._lease = None
@@ -116,12 +117,12 @@ class _Holder:
         lease._watch_claim(self._client, claim, partial(self._key_lost, claim, lease))
 
     def _key_lost(self, claim: Claim, lease: Lease) -> None:
-        """End a lease of its own; a shared one goes on for its other keys."""
+        """End the holder's own lease; a shared lease continues for its other keys."""
         if claim.tenure is not None:
             claim.tenure.ended = True
         elif self._on_lost is not None and self._claim is claim:
             lease.tell(self, None)
-            # Apart from the renewals, which a slow or failing callback must not stop.
+            # Use a separate worker: a slow or failing callback must not stop the renewals.
             self._notice = Worker(partial(_notify, self._on_lost, lease), "raftkv lost key")
 
     def _new_claim(self, value: bytes) -> Claim:
@@ -135,7 +136,7 @@ class _Holder:
         )
 
     def _give_back(self) -> bool:
-        """Let others have the key; False if it was lost before."""
+        """Release the key; return False if it was already lost."""
         claim, lease = self._claim, self._lease
         if claim is None or lease is None:
             raise RuntimeError("not held")
@@ -152,7 +153,7 @@ class _Holder:
         except RequestError:
             if lease is self._shared:
                 raise
-            # The cluster cannot be told, and the lease ends by itself.
+            # The release failed, but the lease will expire.
             return was_held and not claim.is_lost
         except RaftKvError:
             raise
@@ -164,24 +165,24 @@ class _Holder:
 
     @property
     def lease(self) -> Lease | None:
-        """The lease that what is held depends on; None while nothing is held."""
+        """The lease that the held key is attached to, or None if no key is held."""
         return self._lease
 
     @property
     def is_held(self) -> bool:
-        """Whether it is held at this moment; a deleted key is noticed at the next renewal."""
+        """Whether the key is held now; a deleted key is noticed at the next renewal."""
         return self.remaining() > 0
 
     def remaining(self) -> float:
-        """Return for how many seconds from now it is certainly held; see `Lease.remaining`."""
+        """Return how many more seconds the key is certainly held; see `Lease.remaining`."""
         claim, lease = self._claim, self._lease
         return 0.0 if claim is None or lease is None or claim.is_lost else lease.remaining()
 
     def check(self) -> int:
-        """Return the fencing token, for a request to what is protected.
+        """Return the fencing token to send with requests to the protected resource.
 
         Raises:
-            LeaseLostError: It is not held any more, or never was.
+            LeaseLostError: The key is not held.
         """
         if self._claim is None or not self.remaining():
             raise LeaseLostError(f"{_shown(self._keys[0])} is not held")
@@ -192,14 +193,14 @@ class _Guard(_Holder):
     """A holder that `with` acquires and releases."""
 
     def acquire(self, *, wait_s: float | None = None) -> bool:
-        """Wait until something is held.
+        """Acquire the key, waiting for other holders if necessary.
 
         Args:
-            wait_s: Seconds to wait for other holders; 0 to try once, `math.inf` to wait for
-                ever, None for what was given when this object was made.
+            wait_s: Seconds to wait; 0 to try once, `math.inf` to wait forever, None for the value
+                given to the constructor.
 
         Returns:
-            False when others held it all the time, or nobody knows.
+            False if the wait timed out or the outcome is unknown.
 
         Raises:
             RequestError: A request was certainly not executed.
@@ -207,10 +208,10 @@ class _Guard(_Holder):
         return self._take(b"", wait_s)
 
     def release(self) -> None:
-        """Let others have what is held.
+        """Release the key.
 
         Raises:
-            LeaseLostError: It was lost before.
+            LeaseLostError: The key was already lost.
         """
         if not self._give_back():
             raise LeaseLostError(f"{_shown(self._keys[0])} was lost")
@@ -239,28 +240,27 @@ class _Guard(_Holder):
 
 
 class Lock(_Guard):
-    """A lock that one holder has at a time; made by `Client.lock`.
+    """A distributed lock; created by `Client.lock`.
 
-    With `with` it is acquired and released. If it was lost meanwhile, leaving the
-    block raises `LeaseLostError`, unless something else is raised already.
+    `with` acquires and releases it. If the lock was lost inside the block, leaving the block
+    raises `LeaseLostError`, unless another exception is in progress.
     """
 
     def __init__(
         self, client: Asker, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
         wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
-        """Acquire nothing yet.
+        """Create the lock without acquiring it.
 
         Args:
-            client: Sends the requests.
-            name: The key that stands for the lock.
-            ttl_s: Seconds after which others may have it when this holder dies.
-            reentrant: The thread that holds it may acquire it again, and releases it as
-                often.
-            wait_s: Seconds to wait for other holders; 0 to try once, None for ever.
-            lease: One to share with other recipes, instead of one of its own; `ttl_s` is
-                then that of the lease.
-            on_lost: Called in a background thread when the lease or the key is lost while held.
+            client: Client that sends the requests.
+            name: Key of the lock.
+            ttl_s: Seconds after which the lock is released if its holder crashes.
+            reentrant: True to let the holding thread acquire the lock again. Each acquire needs a
+                matching release.
+            wait_s: Seconds to wait for other holders; 0 to try once, None to wait forever.
+            lease: Existing lease to use instead of a new one; its TTL replaces `ttl_s`.
+            on_lost: Called in a background thread if the lease or key is lost while held.
         """
         super().__init__(client, [name], ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
         self._reentrant = reentrant
@@ -268,18 +268,18 @@ class Lock(_Guard):
         self._depth = 0
 
     def acquire(self, *, wait_s: float | None = None) -> bool:
-        """Wait until the lock is held.
+        """Acquire the lock, waiting for other holders if necessary.
 
         Args:
-            wait_s: Seconds to wait for other holders; 0 to try once, `math.inf` to wait for
-                ever, None for what was given when the lock was made.
+            wait_s: Seconds to wait; 0 to try once, `math.inf` to wait forever, None for the value
+                given to the constructor.
 
         Returns:
-            False when others held it all the time, or nobody knows.
+            False if the wait timed out or the outcome is unknown.
 
         Raises:
             RequestError: A request was certainly not executed.
-            LeaseLostError: It is acquired again, and was lost before.
+            LeaseLostError: This is a reentrant acquire, and the lock has been lost.
         """
         if self._reentrant and self._owner == caller():
             self.check()
@@ -291,10 +291,10 @@ class Lock(_Guard):
         return True
 
     def release(self) -> None:
-        """Let others have the lock.
+        """Release the lock.
 
         Raises:
-            LeaseLostError: It was lost before.
+            LeaseLostError: The lock was already lost.
         """
         if self._depth > 1:
             self._depth -= 1
@@ -304,53 +304,53 @@ class Lock(_Guard):
 
 
 class Semaphore(_Guard):
-    """Permits of which each has one holder at a time; made by `Client.semaphore`."""
+    """A distributed counting semaphore; created by `Client.semaphore`."""
 
     def __init__(
         self, client: Asker, name: str, permits: int, *, ttl_s: float = 10.0,
         wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
-        """Acquire nothing yet; arguments as of `Lock`.
+        """Create the semaphore without acquiring a permit.
 
         Args:
-            client: Sends the requests.
-            name: Permit number n is the key `name/n`.
-            permits: How many there are; the same for everybody.
-            ttl_s: As of `Lock`.
-            wait_s: As of `Lock`.
-            lease: As of `Lock`.
-            on_lost: As of `Lock`.
+            client: Client that sends the requests.
+            name: Key prefix; permit n is the key `name/n`.
+            permits: Number of permits. All clients must use the same number.
+            ttl_s: See `Lock`.
+            wait_s: See `Lock`.
+            lease: See `Lock`.
+            on_lost: See `Lock`.
         """
         if permits < 1:
-            raise ValueError("a semaphore has a permit or more")
+            raise ValueError(f"permits must be at least 1, got {permits}")
         keys = [f"{name}/{number}" for number in range(permits)]
         super().__init__(client, keys, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
 
 class Election(_Holder, Generic[V]):
-    """One leader among candidates, whom everybody can ask for; made by `Client.election`."""
+    """A candidate in a leader election; created by `Client.election`."""
 
     def __init__(
         self, client: Asker, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
         lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
-        """Stand for nothing yet; arguments as of `Lock`."""
+        """Create the candidate without campaigning; see `Lock` for the arguments."""
         super().__init__(client, [name], ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
     def campaign(self, value: Argument, *, wait_s: float | None = None) -> bool:
-        """Wait until this candidate leads; as `Lock.acquire`.
+        """Wait until this candidate is the leader; works like `Lock.acquire`.
 
         Args:
-            value: What the leader says of itself, such as its address.
-            wait_s: Seconds to wait for other leaders to go; as of `Lock.acquire`.
+            value: Value to publish as leader, such as an address.
+            wait_s: Seconds to wait; see `Lock.acquire`.
         """
         return self._take(encode_arguments((value,))[0], wait_s)
 
     def proclaim(self, value: Argument) -> None:
-        """Say something else of the leader, who stays the same.
+        """Publish a new value without giving up leadership.
 
         Raises:
-            LeaseLostError: This candidate does not lead any more.
+            LeaseLostError: This candidate is not the leader.
         """
         self.check()
         assert self._claim is not None
@@ -358,19 +358,19 @@ class Election(_Holder, Generic[V]):
             raise LeaseLostError(f"{_shown(self._keys[0])} is not held")
 
     def resign(self) -> bool:
-        """Let others lead; False if leadership was lost before."""
+        """Give up leadership; return False if it was already lost."""
         return self._give_back()
 
     def leader(self) -> Holding[V] | None:
-        """Return who leads: `value`, `token`; None while nobody does."""
+        """Return the leader's `value` and `token`, or None if there is no leader."""
         holding = self._drive(read_holding(self._keys[0]))
         return None if holding is None else self._shown(holding)
 
     def observe(self, *, wait_s: float | None = None) -> Iterator[Holding[V]]:
-        """Yield each leader that is seen, and each thing a leader says.
+        """Yield each leader, and each new value of a leader, that polling observes.
 
         Args:
-            wait_s: End when nothing new was seen for so many seconds; None for never.
+            wait_s: Stop after this many seconds without a change; None to never stop.
         """
         known: Holding[bytes] | None = None
         while True:
@@ -388,14 +388,14 @@ class Election(_Holder, Generic[V]):
 
 
 class Barrier:
-    """A gate that one closes and others wait at; made by `Client.barrier`."""
+    """A barrier that blocks waiters while it is held; created by `Client.barrier`."""
 
     def __init__(self, client: Asker, name: Text) -> None:
         self._client = client
         self._name = name
 
     def hold(self, lease: Lease | None = None) -> None:
-        """Close the barrier; bound to a lease it opens when that ends."""
+        """Close the barrier. With a `lease`, it opens when the lease ends."""
         lease_id = None if lease is None else lease.id
         self._client.run(build_set(self._name, b"", lease=lease_id))
 
@@ -404,33 +404,33 @@ class Barrier:
         self._client.run(build_delete(self._name))
 
     def wait(self, *, wait_s: float | None = None) -> bool:
-        """Wait until the barrier is open; False when the time is over before."""
+        """Wait until the barrier is open; return False on timeout."""
         steps = until_gone(self._name, end_s=_end_s(wait_s), outside=OUTSIDE)
         return drive(self._client, steps)
 
 
 class Counter:
-    """A number that everybody adds to; made by `Client.counter`."""
+    """A shared integer counter; created by `Client.counter`."""
 
     def __init__(self, client: Asker, name: Text) -> None:
         self._client = client
         self._name = name
 
     def add(self, amount: int = 1) -> int:
-        """Add to the number and return it.
+        """Add `amount` and return the new value.
 
         Raises:
-            IndefiniteError: Perhaps it was added.
+            IndefiniteError: The amount may or may not have been added.
         """
         return self._client.run(build_incrby(self._name, amount))
 
     def value(self) -> int:
-        """Return the number."""
+        """Return the current value."""
         return int(self._client.run(build_get(self._name)) or 0)
 
 
 class Queue(Generic[V]):
-    """A queue of work; each item is done at least once. Made by `Client.queue`."""
+    """A work queue with at-least-once delivery; created by `Client.queue`."""
 
     def __init__(self, client: Asker, name: str) -> None:
         self._client = client
@@ -438,23 +438,23 @@ class Queue(Generic[V]):
         self._steps = QueueSteps(name, request_s_max=client.deadline_s, outside=OUTSIDE)
 
     def put(self, value: Argument) -> None:
-        """Add an item at the end.
+        """Append an item.
 
         Raises:
-            IndefiniteError: Perhaps it was added.
+            IndefiniteError: The item may or may not have been added.
         """
         element = os.urandom(ID_BYTES) + encode_arguments((value,))[0]
         self._client.run(build_rpush(self._name, element))
 
     def take(self, lease: Lease, *, wait_s: float | None = None) -> Taken[V] | None:
-        """Wait for an item that nobody works on.
+        """Wait for an unclaimed item and claim it.
 
         Args:
-            lease: Others take the item when it ends.
-            wait_s: Seconds to wait; 0 to look once, None for ever.
+            lease: Lease of the claim. When it ends, other workers can take the item.
+            wait_s: Seconds to wait; 0 to try once, None to wait forever.
 
         Returns:
-            The item, with `value` and the fencing `token`, or None.
+            The item, with its `value` and fencing `token`, or None on timeout.
         """
         lease.check()
         steps = self._steps.take(lease.id, new_mark(), end_s=_end_s(wait_s))
@@ -465,15 +465,15 @@ class Queue(Generic[V]):
         return shown
 
     def done(self, taken: Taken[V]) -> bool:
-        """Remove an item for good; False if it was lost to others before."""
+        """Remove a finished item; return False if the claim was already lost."""
         return drive(self._client, self._steps.done(taken))
 
     def put_back(self, taken: Taken[V]) -> bool:
-        """Let others take an item; False if it was lost to them before."""
+        """Return an item to the queue; return False if the claim was already lost."""
         return drive(self._client, self._steps.put_back(taken))
 
     def size(self) -> int:
-        """Return how many items are not done."""
+        """Return the number of unfinished items, including claimed ones."""
         return self._client.run(build_llen(self._name))
 
     def __len__(self) -> int:
@@ -481,14 +481,14 @@ class Queue(Generic[V]):
 
 
 class Recipes(Generic[V]):
-    """What the blocking client offers on leases; a part of `Client`."""
+    """The lease and recipe methods of `Client`."""
 
     def lease(self: Asker, ttl_s: float, *, on_lost: OnLost | None = None) -> Lease:
-        """Grant a lease, and renew it in a thread until it is closed or lost.
+        """Grant a lease and renew it in a background thread until it is closed or lost.
 
         Args:
-            ttl_s: Seconds that it lives without being renewed, from 0.1.
-            on_lost: Called in that thread when it is lost.
+            ttl_s: TTL in seconds, at least 0.1.
+            on_lost: Called in that thread if the lease is lost.
         """
         return Lease.granted(self, ttl_s, on_lost)
 
@@ -496,7 +496,7 @@ class Recipes(Generic[V]):
         self: Asker, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
         wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> Lock:  # fmt: skip
-        """Return a lock, not yet acquired; arguments as of `Lock`."""
+        """Return a lock that is not yet acquired; see `Lock` for the arguments."""
         return Lock(
             self, name, ttl_s=ttl_s, reentrant=reentrant, wait_s=wait_s, lease=lease,
             on_lost=on_lost,
@@ -506,7 +506,7 @@ class Recipes(Generic[V]):
         self: Asker, name: str, permits: int, *, ttl_s: float = 10.0,
         wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> Semaphore:  # fmt: skip
-        """Return a semaphore, not yet acquired; arguments as of `Semaphore`."""
+        """Return a semaphore that is not yet acquired; see `Semaphore`."""
         return Semaphore(
             self, name, permits, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost
         )
@@ -515,24 +515,24 @@ class Recipes(Generic[V]):
         self: Asker, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
         lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> Election[V]:  # fmt: skip
-        """Return a candidate who does not stand yet; arguments as of `Lock`."""
+        """Return a candidate for a leader election; see `Lock` for the arguments."""
         return Election(self, name, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
     def barrier(self: Asker, name: Text) -> Barrier:
-        """Return a barrier, as open or closed as it is."""
+        """Return the barrier stored at the key `name`, without changing its state."""
         return Barrier(self, name)
 
     def counter(self: Asker, name: Text) -> Counter:
-        """Return a counter."""
+        """Return the counter stored at the key `name`."""
         return Counter(self, name)
 
     def queue(self: Asker, name: str) -> Queue[V]:
-        """Return a queue of work."""
+        """Return the work queue stored at the key `name`."""
         return Queue(self, name)
 
 
 def _give_back(client: Asker, claim: Claim) -> None:
-    """Give back what may be held; if that fails it ends with its lease."""
+    """Release a key that may be held; on failure it expires with its lease."""
     with suppress(RaftKvError):
         drive(client, claim.abandon(OUTSIDE))
 

@@ -1,11 +1,11 @@
-"""How the blocking client waits: what threads have in place of the tasks of the other one.
+"""Concurrency primitives of the blocking client.
 
-The same names as in client._async.waiting, which is written by hand as well.
+client._async.waiting implements the same names with tasks. Both modules are written by hand.
 
-A signal handler may run between any two steps of the main thread, call the same client,
-and raise. So nothing here holds a lock while Python code runs: what is shared is a queue
-or a dict, whose methods no handler can interrupt. Where a handler that raises could keep
-somebody from being woken, he looks again by himself after `LOOK_S`.
+A signal handler can run between any two steps of the main thread, call the same client, and raise.
+So no lock is held while Python code runs: shared state is a queue or a dict, whose methods a
+handler cannot interrupt. Where a raising handler could lose a wake-up, the waiter polls every
+`LOOK_S`.
 """
 
 from __future__ import annotations
@@ -25,23 +25,23 @@ T = TypeVar("T")
 S = TypeVar("S")
 
 LOOK_S: Final = 0.5
-# What a signal handler may raise between any two steps.
+# Exceptions that a signal handler can raise at any point.
 INTERRUPTIONS: Final[tuple[type[BaseException], ...]] = (BaseException,)
 sleep = time.sleep
 
 
 def caller() -> object:
-    """Return who calls: a thread has one call under way at a time, but for its signal handlers."""
+    """Identify the caller; apart from signal handlers, a thread makes one call at a time."""
     return threading.get_ident()
 
 
 def home() -> object:
-    """Return where connections can be used that are opened now: None, for everywhere."""
+    """Return the scope in which new connections are usable: None, meaning any thread."""
     return None
 
 
 def for_each(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
-    """Return what a function returns for each item; all are under way at once."""
+    """Apply `function` to all items concurrently and return the results."""
     asked = list(items)
     answers: SimpleQueue[tuple[int, T | BaseException]] = SimpleQueue()
 
@@ -63,11 +63,11 @@ def for_each(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
 
 
 def finished(value: object) -> None:
-    """Do nothing: a function of the user has ended when it returns."""
+    """Do nothing: a user callback is finished when it returns."""
 
 
 class Event(threading.Event):
-    """An event that a signal handler may set or wait for, whatever it has interrupted."""
+    """A `threading.Event` that is safe to set or wait for in a signal handler."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -75,23 +75,19 @@ class Event(threading.Event):
         self._waiting: SimpleQueue[None] = SimpleQueue()
 
     def is_set(self) -> bool:
-        """Whether it has happened."""
         return self._is_set
 
     def set(self) -> None:
-        """Say that it has happened, and wake all who wait."""
         self._is_set = True
         self._waiting.put(None)
 
     def clear(self) -> None:
-        """Wait for the next time."""
         self._is_set = False
         with suppress(Empty):
             while True:
                 self._waiting.get_nowait()
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it happens, or for so many seconds; whether it has happened."""
         end_s = None if timeout is None else time.monotonic() + timeout
         while not self._is_set:
             left_s = LOOK_S if end_s is None else min(LOOK_S, end_s - time.monotonic())
@@ -99,16 +95,16 @@ class Event(threading.Event):
                 break
             with suppress(Empty):
                 self._waiting.get(timeout=left_s)
-                # For the next one who waits.
+                # Pass the wake-up on to the next waiter.
                 self._waiting.put(None)
         return self._is_set
 
 
 class Bell:
-    """Wakes somebody who waits, and tells him to end.
+    """Wakes a waiting thread, and carries a stop flag.
 
     Attributes:
-        is_stopping: He shall end.
+        is_stopping: The waiter should exit.
     """
 
     def __init__(self) -> None:
@@ -116,16 +112,16 @@ class Bell:
         self._rings: SimpleQueue[None] = SimpleQueue()
 
     def ring(self) -> None:
-        """Let him look what there is to do."""
+        """Wake the waiter."""
         self._rings.put(None)
 
     def stop(self) -> None:
-        """Let him end."""
+        """Wake the waiter and make it exit."""
         self.is_stopping = True
         self._rings.put(None)
 
     def wait(self, seconds: float) -> None:
-        """Wait until it rings, or for so long."""
+        """Wait until `ring` is called, for at most `seconds`."""
         with suppress(Empty):
             self._rings.get(timeout=max(0.0, seconds))
             while True:
@@ -133,12 +129,7 @@ class Bell:
 
 
 class Worker:
-    """Work that goes on beside the calls, in a thread.
-
-    Args:
-        work: What to do.
-        name: Of the thread.
-    """
+    """Runs `work` in a background thread called `name`."""
 
     def __init__(self, work: Callable[[], None], name: str) -> None:
         self._work = work
@@ -152,11 +143,10 @@ class Worker:
             self._has_ended = True
 
     def is_alive(self) -> bool:
-        """Whether the work goes on."""
         return not self._has_ended
 
     def cancel(self) -> None:
-        """Do nothing: a thread ends by itself, once its bell says so."""
+        """Do nothing: the thread exits when its `Bell` is stopped."""
 
     def end(self) -> None:
-        """Do nothing: what it still asks is of no use any more."""
+        """Do nothing: a request still in flight is not worth waiting for."""

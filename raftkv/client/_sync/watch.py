@@ -1,8 +1,8 @@
 # Made from client/_async/watch.py by `python -m tests.tools.sync_client`: change it there.
-"""A watch for threads: an iterator over the changes, on a connection of its own.
+"""A watch for threads: an iterator over changes, with its own connection.
 
-Owns the connection. What is asked, and when another node is, is decided by
-client.watching. One thread at a time may use a watch; another one may close it.
+client.watching decides what to send and when to switch nodes. Only one thread at a time may use a
+watch, but another may close it.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ V = TypeVar("V")
 
 
 class Watch(Generic[V]):
-    """The changes of a key or a prefix, in order; made by `Client.watch`.
+    """The changes of a key or prefix, in order; created by `Client.watch`.
 
-    Iterating waits for changes and ends when the watch is closed. Loss of a node or of
-    the leader is not noticed, but for a pause.
+    Iteration waits for changes and ends when the watch is closed. The loss of a node or of the
+    leader only causes a pause.
     """
 
     def __init__(self, watching: Watching[V], tls: Tls | None = None) -> None:
@@ -51,7 +51,7 @@ class Watch(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """Revision up to which all changes have been returned: go on from the next."""
+        """All changes up to this revision have been returned; resume from the next one."""
         return self._watching.revision or 0
 
     def __iter__(self) -> Self:
@@ -68,15 +68,15 @@ class Watch(Generic[V]):
         """Return the next change.
 
         Args:
-            timeout_s: Seconds to wait for it; 0 for what has arrived already.
+            timeout_s: Seconds to wait; 0 to return only a change that has already arrived.
 
         Returns:
-            None when there was none in time, or the watch is closed.
+            The change, or None on timeout or if the watch is closed.
 
         Raises:
-            CompactedError: Changes were missed, because they are gone; the watch is over.
-            ConnectFailedError: No node could be reached for the deadline of the client.
-                Nothing is missed; the next call goes on.
+            CompactedError: Undelivered changes were compacted; the watch has ended.
+            ConnectFailedError: No node was reachable within the client's deadline. No change is
+                lost, and the next call resumes.
         """
         end_s = time.monotonic() + timeout_s
         while not self._is_closed:
@@ -88,7 +88,7 @@ class Watch(Generic[V]):
         return None
 
     def close(self) -> None:
-        """End the watch."""
+        """Close the watch."""
         self._is_closed = True
         self._disconnect()
 
@@ -109,7 +109,7 @@ class Watch(Generic[V]):
             channel.close()
 
     def _advance(self, end_s: float) -> bool:
-        """Connect, or wait for bytes; whether anything arrived."""
+        """Connect if necessary and wait for data; return whether any arrived."""
         try:
             channel = self._channel or self._connect()
             return self._receive(channel, end_s)
@@ -119,8 +119,8 @@ class Watch(Generic[V]):
                 sleep(self._watching.failed(error, time.monotonic()))
             return False
         except INTERRUPTIONS:
-            # What was read may be lost: it is told again on another connection. This one is
-            # dropped before anything is called, because a call may be interrupted again.
+            # Data already read may be lost, so reconnect and receive it again. Drop the reference
+            # before calling anything, because that call may be interrupted too.
             torn, self._channel = self._channel, None
             if torn is not None:
                 torn.close()

@@ -1,5 +1,4 @@
-"""Locks, elections, semaphores, barriers, counters and queues on leases and revisions.
+"""I/O-free logic of locks, elections, semaphores, barriers and queues.
 
-`claims`, `conditions` and `queues` compute. `client._async.recipes` has one class for each
-recipe, which carries that out.
+`client._async.recipes` wraps it in one class per recipe.
 """

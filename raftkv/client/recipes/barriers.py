@@ -1,4 +1,4 @@
-"""Waiting until a key says something else: what barriers and observers do. Pure."""
+"""Polling for a key to change, as barriers and election observers do."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raftkv.client.recipes.locks import Holding, read_holding
 
 
 def until_gone(key: Text, *, end_s: float | None, outside: Outside) -> Steps[bool]:
-    """Wait until a key does not exist; False when the time is over before."""
+    """Wait until a key does not exist; return False on timeout."""
 
     def look() -> Steps[bool | None]:
         exists = yield Ask(build_exists(key))
@@ -20,7 +20,7 @@ def until_gone(key: Text, *, end_s: float | None, outside: Outside) -> Steps[boo
 def until_held_anew(
     key: Text, known: Holding[bytes] | None, *, end_s: float | None, outside: Outside
 ) -> Steps[Holding[bytes] | None]:
-    """Wait until a key is held, and not as it is known already; None when the time is over."""
+    """Wait until a key has a holder or value other than `known`; return None on timeout."""
 
     def look() -> Steps[Holding[bytes] | None]:
         holding = yield from read_holding(key)

@@ -1,14 +1,14 @@
-"""Holding a key that nobody else holds: what locks, elections and semaphores share.
+"""Exclusive ownership of a key, the basis of locks, elections and semaphores.
 
-A key is held by who creates it, in one transaction with the lease it is bound to, and
-is free again when that lease ends. The create revision of the key is the fencing
-token: it grows with each holder, whatever became of the ones before.
+The client that creates the key holds it. One transaction creates the key and attaches it to a
+lease, and the key is freed when that lease ends. The key's create revision is the fencing token,
+which increases with each holder.
 
-Every claim writes a value of its own, so that a request whose answer was lost can be
-sent again: the second one then finds the key held by this very claim.
+Each claim writes a unique value, so a request whose reply was lost can be retried: the retry finds
+the claim's own value.
 
-Any client may delete or overwrite the key, so a live lease does not prove that it is held.
-A claim changes or deletes the key only while it holds the claim's own value. Pure.
+Any client can delete or overwrite the key, so a valid lease does not prove ownership. A claim
+changes or deletes the key only while it contains the claim's own value. No I/O.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from raftkv.client.protocol import Argument, encode_arguments
 from raftkv.client.replies import to_bytes, to_integer
 from raftkv.errors import CommandError, IndefiniteError, RequestError
 
-# Behind a failure, the time for one request that may shorten the wait of others.
-_FAREWELL_S: Final = 1.0
+# Timeout for the best-effort release after a failure, which spares other clients a wait.
+_CLEANUP_S: Final = 1.0
 _KEYS_PER_READ: Final = 1000
 
 
@@ -37,11 +37,11 @@ V = TypeVar("V")
 
 
 class Holding(NamedTuple, Generic[V]):
-    """What a key says about who holds it.
+    """The current holder of a key.
 
     Attributes:
-        value: Of the key.
-        token: Its create revision.
+        value: Value of the key.
+        token: Its create revision, which is the fencing token.
         revision: Its modify revision.
     """
 
@@ -50,17 +50,17 @@ class Holding(NamedTuple, Generic[V]):
     revision: int
 
 
-# Before the value of a key that says something: no two claims write the same.
+# Length of the unique marker that precedes the holder's value.
 MARK_BYTES: Final = 32
 
 
 def unmarked(holding: Holding[bytes]) -> Holding[bytes]:
-    """Return what the holder says."""
+    """Strip the marker from the value."""
     return holding._replace(value=holding.value[MARK_BYTES:])
 
 
 def to_holding(reply: Any) -> Holding[bytes] | None:
-    """Take the reply of KV GET."""
+    """Convert a KV GET reply."""
     if not reply:
         return None
     pairs = _fields_of(reply)
@@ -76,7 +76,7 @@ def _fields_of(reply: Any) -> dict[bytes, Any]:
 
 
 def read_holding(key: Text) -> Steps[Holding[bytes] | None]:
-    """Look who holds a key."""
+    """Return the holder of a key, or None."""
     holding: Holding[bytes] | None = yield Ask(make_call(to_holding, "KV", "GET", key))
     return holding
 
@@ -85,9 +85,9 @@ class Claim:
     """One holder's claim to one of several keys.
 
     Attributes:
-        key: That is held.
-        token: Its create revision; grows with each holder of the key.
-        tenure: Of the lease, if the claim has one of its own.
+        key: The key that is held.
+        token: Its create revision, which increases with each holder.
+        tenure: Lease state, if the claim has its own lease.
         is_lost: The key was found deleted or overwritten.
     """
 
@@ -95,15 +95,15 @@ class Claim:
         self, keys: Sequence[Text], value: bytes, lease_id: int, *, own_ttl_ms: int | None,
         request_s_max: float,
     ) -> None:  # fmt: skip
-        """Claim nothing yet.
+        """Create the claim without acquiring a key.
 
         Args:
-            keys: Any one of them will do.
-            value: Like that of no other claim.
-            lease_id: To bind the key to.
-            own_ttl_ms: Of the lease, if it is to be granted together with the key;
-                None if it is the caller's.
-            request_s_max: Seconds until the outcome of a request has to be known.
+            keys: Candidate keys, of which one is acquired.
+            value: A value unique to this claim.
+            lease_id: Lease to attach the key to.
+            own_ttl_ms: TTL of a lease to grant together with the key; None if the caller supplies
+                the lease.
+            request_s_max: Seconds to retry a request whose outcome is unknown.
         """
         self._keys = keys
         self._value = value
@@ -119,15 +119,15 @@ class Claim:
         self._is_given_back = False
 
     def take(self, *, end_s: float | None, outside: Outside) -> Steps[bool]:
-        """Wait until a key is held, or the time is over.
+        """Wait until a key is acquired or the deadline passes.
 
         Args:
-            end_s: When to give up if others hold all keys, on the clock; None for never.
-            outside: Clock and chance.
+            end_s: Deadline on the clock; None to wait forever.
+            outside: Clock and random generator.
 
         Returns:
-            False when none is held. Where nobody knows whether the last request was
-            executed, a key may be held by nobody until the lease ends by itself.
+            False if no key was acquired. If the last request's outcome is unknown, a key may stay
+            blocked until the lease expires.
 
         Raises:
             RequestError: A request was certainly not executed.
@@ -144,17 +144,17 @@ class Claim:
             return False
 
     def abandon(self, outside: Outside) -> Steps[None]:
-        """Give back a key that may be held, though nobody knows; in vain it ends by itself."""
+        """Try to release a key that may be held; on failure it expires with its lease."""
         with suppress(RequestError):
             if self.token:
-                yield from self.give_back(end_s=outside.clock() + _FAREWELL_S, outside=outside)
+                yield from self.give_back(end_s=outside.clock() + _CLEANUP_S, outside=outside)
             elif self._own_ttl_ms is None:
-                yield Ask(build_delex(self.key, ifeq=self._value), _FAREWELL_S)
+                yield Ask(build_delex(self.key, ifeq=self._value), _CLEANUP_S)
             else:
-                yield Ask(build_lease_revoke(self._lease_id), _FAREWELL_S)
+                yield Ask(build_lease_revoke(self._lease_id), _CLEANUP_S)
 
     def _choose(self, outside: Outside) -> Steps[Text | None]:
-        """Return a key to try, or None while others hold all."""
+        """Return a key to try, or None if all are taken."""
         if len(self._keys) == 1:
             return self._keys[0]
         revisions: list[int] = yield Ask(make_call(_to_integers, "KV", "REVISIONS", *self._keys))
@@ -162,7 +162,7 @@ class Claim:
         return free[int(outside.chance() * len(free)) % len(free)] if free else None
 
     def _try(self, key: Text, outside: Outside) -> Steps[bool | None]:
-        """Create a key; None if somebody else holds it."""
+        """Try to create a key; return None if another claim holds it."""
         write: list[Argument] = ["KV", "SET", key, self._value, "LEASE", self._lease_id]
         taking: list[list[Argument]] = [write]
         if self._own_ttl_ms is not None:
@@ -170,7 +170,7 @@ class Claim:
         self.key = key
         call = decide([(key, "CREATE", "=", 0)], taking, [["KV", "GET", key]])
         sent_s = outside.clock()
-        # Sent again it finds its own value, if the first one was executed.
+        # Safe to retry: if the first attempt was executed, the retry finds its own value.
         decided = yield from repeat(call, end_s=sent_s + self._request_s_max, outside=outside)
         token = decided.revision
         if not decided.holds:
@@ -180,15 +180,15 @@ class Claim:
             token = holding.token
         self.token = self._revision = token
         if self._own_ttl_ms is not None:
-            # Of several requests the first one may have granted it.
+            # Measure from the first attempt, which may have granted the lease.
             self.tenure = Tenure(self._lease_id, self._own_ttl_ms / 1000, sent_s)
         return True
 
     def give_back(self, *, end_s: float, outside: Outside) -> Steps[bool]:
-        """Delete the key if it holds this claim's value, and revoke a lease of its own.
+        """Delete the key if it has this claim's value, and revoke the claim's own lease.
 
         Returns:
-            False if it held another value, or none.
+            False if the key was deleted or overwritten.
         """
         self._is_given_back = True
         commands: list[Words] = [["DEL", self.key]]
@@ -213,7 +213,7 @@ class Claim:
         return False
 
     def change(self, value: Argument, *, outside: Outside) -> Steps[bool]:
-        """Write another value, if the key still holds this claim's; it keeps the lease."""
+        """Replace the value if the key is still held, keeping its lease."""
         (text,) = encode_arguments((value,))
         write: Words = ["SET", self.key, self._mark_of(text) + text, "KEEPTTL"]
         decided = yield from self._if_held([write], run)
@@ -228,10 +228,9 @@ class Claim:
         """Set `is_lost` if the key was deleted or overwritten.
 
         Args:
-            revision: The key's modify revision if it was just read; an unchanged one saves
-                the request.
-            end_s: When to give up, on the clock.
-            outside: Clock and chance.
+            revision: The key's modify revision, if just read. If unchanged, no request is sent.
+            end_s: Deadline on the clock.
+            outside: Clock and random generator.
         """
         if revision != self._revision:
             decided = yield from self._if_held([], partial(repeat, end_s=end_s, outside=outside))
@@ -243,7 +242,7 @@ class Claim:
     ) -> Steps[Decided]:
         """Execute commands if the key holds this claim's value; otherwise read the key."""
         while True:
-            # Not by value: that comparison fails with an error on a key of another type.
+            # Compare the revision, because comparing the value fails on a key of another type.
             unchanged = (self.key, "MODIFY", "=", self._revision)
             decided = yield from send(decide([unchanged], commands, [["KV", "GET", self.key]]))
             if decided.holds or not decided.replies[0]:
@@ -254,7 +253,7 @@ class Claim:
             self._revision = to_integer(found[b"modify_revision"])
 
     def _mark_of(self, text: bytes) -> bytes:
-        """Return a mark by which this claim recognises a value without remembering it."""
+        """Return a marker that lets this claim recognize a value without storing it."""
         digest = hashlib.blake2b(self._value[:MARK_BYTES] + text, digest_size=MARK_BYTES // 2)
         return digest.hexdigest().encode()
 
@@ -265,43 +264,39 @@ class Claim:
 
     def _lose(self, decided: Decided, *, end_s: float, outside: Outside) -> Steps[None]:
         self.is_lost = True
-        # Giving the key back tries again.
+        # `give_back` retries this.
         with suppress(RequestError):
             yield from self._detach_foreign_value(decided, end_s=end_s, outside=outside)
 
     def _detach_foreign_value(
         self, decided: Decided, *, end_s: float, outside: Outside
     ) -> Steps[None]:
-        """Keep the lease from deleting what APPEND or SET with KEEPTTL has left bound to it."""
+        """Detach a key modified by APPEND or SET KEEPTTL, so that the lease does not delete it."""
         send = partial(repeat, end_s=end_s, outside=outside)
         found = _fields_of(decided.replies[0] or {})
         if found.get(b"create_revision") != self.token:
             return
         self.is_lost = True
         try:
-            facts = yield from send(build_lease_ttl(self._lease_id, keys=True))
+            lease_info = yield from send(build_lease_ttl(self._lease_id, keys=True))
         except CommandError as error:
             if error.code != "NOPERM":
                 raise
-            # Only a user who may read all keys may list those of a lease.
-            facts = yield from send(build_lease_ttl(self._lease_id))
+            # Listing a lease's keys requires permission to read all keys.
+            lease_info = yield from send(build_lease_ttl(self._lease_id))
         (key,) = encode_arguments((self.key,))
-        if facts and facts["key_count"] and key in facts.get("keys", [key]):
+        if lease_info and lease_info["key_count"] and key in lease_info.get("keys", [key]):
             same_key = (self.key, "CREATE", "=", self.token)
             yield from send(decide([same_key], [["KV", "LEASE", "DETACH", self.key]]))
 
 
 def verify_claims(claims: Sequence[Claim], *, end_s: float, outside: Outside) -> Steps[None]:
-    """Find the claims whose keys were deleted or overwritten; one read where none was.
-
-    Raises:
-        RequestError: As of any call.
-    """
+    """Mark the claims whose keys were deleted or overwritten; normally this is one read."""
     for start in range(0, len(claims), _KEYS_PER_READ):
         some = claims[start : start + _KEYS_PER_READ]
         call = make_call(_to_integers, "KV", "REVISIONS", *(claim.key for claim in some))
         revisions: Sequence[int | None] = [None] * len(some)
-        # A user may be allowed to take locks, and not to send this command.
+        # A user that may take locks may still lack permission for KV REVISIONS.
         with suppress(CommandError):
             revisions = yield from repeat(call, end_s=end_s, outside=outside)
         for claim, revision in zip(some, revisions, strict=True):

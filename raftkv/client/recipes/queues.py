@@ -1,12 +1,11 @@
-"""A queue whose items are each held by one worker at a time, and worked on at least once.
+"""A work queue with at-least-once delivery and one worker per item at a time.
 
-Items are the elements of a list, each behind an id of its own. A worker takes one by
-holding the key named after the id, bound to its lease; done, it removes the item and
-the key together. A worker that dies loses the key with its lease, and somebody else
-takes the item: nothing has to be put back. So an item may be worked on again; that it
-is done is said by one worker, who held it until then.
+Items are list elements, each prefixed with a unique id. A worker claims an item by creating a key
+named after the id, attached to its lease. When done, it removes the item and the key atomically. If
+the worker crashes, the key expires with its lease and another worker can claim the item. An item
+may therefore be processed more than once, but only the current claimant can complete it.
 
-The order is that of putting, as far as items are free. Pure.
+Unclaimed items are taken in FIFO order. No I/O.
 """
 
 from __future__ import annotations
@@ -31,20 +30,20 @@ from raftkv.client.recipes.locks import read_holding
 from raftkv.client.retry_policy import Pause
 from raftkv.errors import IndefiniteError, RequestError
 
-# So many items from the front are looked at; more workers than that wait.
-_LOOKED_AT: Final = 64
+# Only this many items at the head are considered, so further workers have to wait.
+_CANDIDATES_MAX: Final = 64
 ID_BYTES: Final = 16
 V = TypeVar("V")
 
 
 class Taken(NamedTuple, Generic[V]):
-    """An item in a worker's hands.
+    """An item claimed by a worker.
 
     Attributes:
-        value: What was put.
-        element: As the list has it.
-        claim_key: Key that is held meanwhile.
-        token: Its create revision: a fencing token.
+        value: The value passed to `put`.
+        element: The list element, including its id.
+        claim_key: The key that marks the item as claimed.
+        token: Create revision of that key, usable as a fencing token.
     """
 
     value: V
@@ -54,16 +53,15 @@ class Taken(NamedTuple, Generic[V]):
 
 
 class QueueSteps:
-    """The conversations about one queue."""
+    """The conversations that operate on one queue.
+
+    Args:
+        name: Key of the queue's list.
+        request_s_max: Seconds to retry a request whose outcome is unknown.
+        outside: Clock and random generator.
+    """
 
     def __init__(self, name: str, *, request_s_max: float, outside: Outside) -> None:
-        """Talk about a queue.
-
-        Args:
-            name: Key of its list.
-            request_s_max: Seconds until the outcome of a request has to be known.
-            outside: Clock and chance.
-        """
         self._list_key = name
         self._claim_prefix = name.encode() + b"/claim/"
         self._request_s_max = request_s_max
@@ -72,19 +70,19 @@ class QueueSteps:
     def take(
         self, lease_id: int, mark: bytes, *, end_s: float | None
     ) -> Steps[Taken[bytes] | None]:
-        """Wait for an item that nobody holds, and hold it.
+        """Wait for an unclaimed item and claim it.
 
         Args:
-            lease_id: Of the worker.
-            mark: Like that of no other call.
-            end_s: When to give up, on the clock; None for never.
+            lease_id: The worker's lease.
+            mark: A value unique to this call.
+            end_s: Deadline on the clock; None to wait forever.
 
         Raises:
-            RequestError: As of any call; what may be held is free when the lease ends.
+            RequestError: A request failed. Any claim it made is released when the lease ends.
         """
 
         def look() -> Steps[Taken[bytes] | None]:
-            elements: list[bytes] = yield Ask(build_lrange(self._list_key, 0, _LOOKED_AT - 1))
+            elements: list[bytes] = yield Ask(build_lrange(self._list_key, 0, _CANDIDATES_MAX - 1))
             free = yield from self._free(elements)
             for element in free:
                 taken = yield from self._try(element, lease_id, mark)
@@ -95,7 +93,7 @@ class QueueSteps:
         return (yield from poll(look, end_s=end_s, outside=self._outside))
 
     def _free(self, elements: Sequence[bytes]) -> Steps[list[bytes]]:
-        """Return the elements that nobody holds."""
+        """Return the unclaimed elements."""
         if not elements:
             return []
         keys = [self._claim_key(element) for element in elements]
@@ -110,12 +108,12 @@ class QueueSteps:
         decided = yield from self._repeat(call)
         position, held_by = decided.replies
         if position is None:
-            # Somebody has done it since it was looked at.
+            # Another worker finished the item after it was listed.
             yield Ask(build_delex(claim_key, ifeq=mark))
         elif decided.holds:
             return Taken(element[ID_BYTES:], element, claim_key, decided.revision)
         elif held_by == mark:
-            # An earlier request was executed, and its answer lost.
+            # An earlier attempt succeeded, but its reply was lost.
             holding = yield from read_holding(claim_key)
             if holding is not None:
                 return Taken(element[ID_BYTES:], element, claim_key, holding.token)
@@ -125,10 +123,7 @@ class QueueSteps:
         """Remove an item, if this worker still holds it.
 
         Returns:
-            False when it was lost before: somebody else works on it, or has done it.
-
-        Raises:
-            RequestError: As of any call.
+            False if the claim was lost; another worker may have taken or finished the item.
         """
         find: list[Argument] = ["LPOS", self._list_key, taken.element]
         call = decide(
@@ -142,7 +137,7 @@ class QueueSteps:
         while True:
             try:
                 decided = yield Ask(call, max(0.0, end_s - self._outside.clock()))
-                # Behind a lost answer, what is gone was removed by the request before.
+                # After a lost reply, assume that the earlier attempt removed a missing item.
                 return bool(decided.holds or (pauses and decided.replies[0] is None))
             except RequestError as error:
                 unknown = still_unknown(unknown, error)
@@ -152,7 +147,7 @@ class QueueSteps:
             yield Pause(poll_pause_s(pauses, self._outside.chance()))
 
     def put_back(self, taken: Taken[Any]) -> Steps[bool]:
-        """Let others take an item, if this worker still holds it."""
+        """Release the claim on an item, if this worker still holds it."""
         compares = [(taken.claim_key, "MODIFY", "=", taken.token)]
         decided = yield from self._repeat(decide(compares, [["DEL", taken.claim_key]]))
         return bool(decided.holds)

@@ -43,7 +43,7 @@ def test_without_a_majority(cluster: Cluster, connect: Callable[..., Any], survi
             call()
         assert time.monotonic() - began_s < DEADLINE_S / 2
         assert isinstance(caught.value, NoLeaderError)
-        for text in ("nobody leads", "2 of 3 nodes are down", *down, f"answered by {kept.client}"):
+        for text in ("no leader; ", "2 of 3 nodes are down", *down, f"served by {kept.client}"):
             assert text in str(caught.value)
     stale = client.reading("stale")
     began_s = time.monotonic()

@@ -129,8 +129,8 @@ def test_a_leader_that_only_others_reach_is_named(cluster: FakeCluster, connect:
     for call in (lambda: client.get("a"), lambda: client.set("a", "1")):
         with pytest.raises(ConnectFailedError) as caught:
             call()
-        assert f"{cluster.addresses[2]} leads, and does not answer" in str(caught.value)
-        assert f"may still be answered by {', '.join(cluster.addresses[:2])}" in str(caught.value)
+        assert f"the leader {cluster.addresses[2]} does not answer" in str(caught.value)
+        assert f"may still be served by {', '.join(cluster.addresses[:2])}" in str(caught.value)
 
 
 @pytest.mark.usefixtures("paused_time")

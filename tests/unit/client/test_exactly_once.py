@@ -172,7 +172,7 @@ def test_without_a_number_a_lost_write_is_raised(cluster: FakeCluster, connect: 
     with pytest.raises(ConnectionLostError) as caught:
         client.incr("n")
     assert caught.value.session is None
-    with pytest.raises(ValueError, match="session"):
+    with pytest.raises(ValueError, match="exactly-once write"):
         client.outcome(caught.value)
     assert cluster.sessions.asked == []
 

@@ -141,7 +141,7 @@ def test_tls_is_for_all_nodes_or_for_none() -> None:
     assert protocol.parse_addresses("rediss://a:1/0") == ("a:1",)
     assert protocol.asks_for_tls("rediss://a:1, b:2")
     assert not protocol.asks_for_tls(["redis://a:1", "b:2"])
-    with pytest.raises(ValueError, match="some addresses are with TLS"):
+    with pytest.raises(ValueError, match="must not mix rediss"):
         protocol.asks_for_tls("rediss://a:1,redis://b:2")
 
 
@@ -167,8 +167,8 @@ def test_addresses_that_are_none(bad: str) -> None:
 @pytest.mark.parametrize(
     ("url", "problem"),
     [
-        ("redis://:secret@a:1/3", "redis://a:1 asks for database 3"),
-        ("redis://a:1/3", "redis://a:1/3 asks for database 3"),
+        ("redis://:secret@a:1/3", "redis://a:1 must not select database 3"),
+        ("redis://a:1/3", "redis://a:1/3 must not select database 3"),
         ("http://a:1", "http://a:1 is neither host:port nor redis://host:port"),
         ("redis://a", "'a' is not host:port"),
     ],

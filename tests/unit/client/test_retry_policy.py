@@ -306,7 +306,7 @@ def test_a_majority_is_waited_for_as_long_as_was_said(command: tuple[bytes, ...]
     assert talk.exchange.payload == encode_request((b"RAFT", b"STATUS"))
     (error,) = talk.reply({b"raft_leader_id": b""}).results or ()
     assert isinstance(error, NoLeaderError)
-    for text in ("nobody leads", "2 of 3 nodes are down", B, C, f"may still be answered by {A}"):
+    for text in ("no leader; ", "2 of 3 nodes are down", B, C, f"may still be served by {A}"):
         assert text in str(error)
     # The next call knows.
     talk = Talk(command, route=route)

@@ -50,7 +50,7 @@ def test_it_asks_for_what_is_wanted() -> None:
     [{"key": "k", "prefix": "p"}, {"key": None, "prefix": None}, {"from_revision": 0}],
 )
 def test_what_cannot_be_wanted(wish: dict[str, Any]) -> None:
-    with pytest.raises(ValueError, match=r"a watch has|a revision is"):
+    with pytest.raises(ValueError, match=r"exactly one of|must be at least 1"):
         watching(**wish)
 
 
