@@ -18,13 +18,22 @@ TEST_ID = re.compile(r"`(tests/[\w/]+\.py)::(?:\w+::)?(\w+)`")
 DESELECTED = re.compile(r"\bmark\.(long|bench)\b")
 
 
+def source_of_mark(decorator: ast.expr) -> str:
+    """Return a decorator's source, or nothing if it lists a case that the default run keeps."""
+    match decorator:
+        case ast.Call(args=[_, ast.List(elts=cases)]):
+            if not all(DESELECTED.search(ast.unparse(case)) for case in cases):
+                return ""
+    return ast.unparse(decorator)
+
+
 def marks_by_test(body: list[ast.stmt], marks: str = "") -> Iterator[tuple[str, str]]:
     """Yield each test's name, and the source of the marks that apply to all of its cases."""
     for node in body:
         if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "pytestmark":
             marks += ast.unparse(node.value)
     for node in body:
-        own = " ".join([marks, *map(ast.unparse, getattr(node, "decorator_list", []))])
+        own = " ".join([marks, *map(source_of_mark, getattr(node, "decorator_list", []))])
         if isinstance(node, ast.ClassDef):
             yield from marks_by_test(node.body, own)
         elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
