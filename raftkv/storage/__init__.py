@@ -1,1 +1,1 @@
-"""What a node keeps on its disk: WAL, snapshots, identity, and the real disk below them."""
+"""Durable storage: the WAL, snapshots, the identity file and file system access."""

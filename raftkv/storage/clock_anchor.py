@@ -1,10 +1,10 @@
-"""What time it was in the log when this machine's clocks were last read: the file `clock`.
+"""The `clock` file, which records log time together with this machine's clock readings.
 
-A node that starts again goes on from there, and so needs no wall clock to know how much
-time has passed. The file is a help and no promise: it is not synced, and one that is
-missing, torn or of another version counts as none.
+A restarted node continues from this anchor, so it can tell how much time has passed without relying
+on the wall clock. The file is only a hint: it is not synced, and it is ignored if it is missing,
+torn or of another version.
 
-Layout: docs/reference/formats.md. Who calls: replica.time_keeper.
+Layout: docs/reference/formats.md.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ VERSION = 1
 
 _TEMPORARY_NAME = "clock.new"
 _FIXED = struct.Struct("<HxxQQQ")
-# Limit: of the name of a boot.
+# Maximum length of a boot id.
 _BOOT_BYTES_MAX = 64
 
 
 class Anchor(NamedTuple):
-    """Three clocks at one moment.
+    """Simultaneous readings of three clocks.
 
     Attributes:
-        log_time_ms: As this node took it to be.
-        boot_ms: Of the boot clock.
-        wall_ms: Of the wall clock.
-        boot: Names the time since the machine was started; empty where that has no name.
+        log_time_ms: This node's estimate of log time.
+        boot_ms: Time since boot.
+        wall_ms: Wall clock time.
+        boot: Id of the machine's current boot; empty if the system has none.
     """
 
     log_time_ms: int
@@ -42,7 +42,7 @@ class Anchor(NamedTuple):
 
 
 def load_anchor(disk: Disk) -> Anchor | None:
-    """Read the last anchor; None where there is none that can be used."""
+    """Read the last anchor; return None if it is missing or unusable."""
     try:
         file = disk.open(ANCHOR_NAME)
     except OSError:
@@ -62,10 +62,10 @@ def load_anchor(disk: Disk) -> Anchor | None:
 
 
 def save_anchor(disk: Disk, anchor: Anchor) -> None:
-    """Replace the anchor, without a sync. Blocks.
+    """Replace the anchor without syncing. Blocks.
 
     Raises:
-        DiskFullError: The old one may be gone.
+        DiskFullError: The old anchor may be lost.
         DiskFailedError: The node must stop.
     """
     *times, boot = anchor

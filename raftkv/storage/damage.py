@@ -1,14 +1,8 @@
-"""The one way to say that durable data changed or is missing.
+"""Errors and operator advice for corrupt or missing durable data.
 
-Owns the advice printed with every damage, so that the operator reads the same
-words whichever file is concerned. Holds no state.
-
-The advice leans on the cluster: a node with an empty directory is refilled by
-the others and does not vote before a committed configuration names its new
-disk, so deleting is safe while a majority of the other nodes is healthy, and
-only then.
-
-Who calls: `storage.wal*`, `storage.snapshot*`, `storage.identity`.
+The advice is the same for every file. A node with an empty directory gets its data from the other
+nodes, and does not vote until a committed configuration names its new disk. Removing a directory is
+therefore safe if, and only if, a majority of the other nodes is healthy.
 """
 
 from __future__ import annotations
@@ -18,32 +12,33 @@ from raftkv.seams import Disk
 
 
 def repair_advice(directory: str) -> str:
-    """Return what an operator can do about damaged data in `directory`."""
+    """Return recovery instructions for damaged data in `directory`."""
     return (
-        "This node must not run with this data. While a majority of the other nodes is healthy, "
-        f"and for one node at a time: move {directory} away and start the node again, and the "
-        "cluster refills it. Otherwise leave everything as it is: this directory may hold what no "
-        "other has. " + _export_advice(directory)
+        "This node must not run with this data. If a majority of the other nodes is healthy, "
+        f"move {directory} away and start the node again; the cluster will restore its data. Do "
+        "this for one node at a time. Otherwise change nothing: this directory may hold the only "
+        "copy of some writes. " + _export_advice(directory)
     )
 
 
 def contradiction_advice(directory: str) -> str:
-    """Return what an operator can do for a node that the cluster contradicts."""
+    """Return recovery instructions for a node whose committed log conflicts with the cluster's."""
     return (
-        "One of the nodes has lost what it had acknowledged: its data directory may have been put "
-        "back from an old copy. This node has changed nothing, and may be the only one that has "
-        f"the writes after that. Delete nothing yet. {_export_advice(directory)} Compare it with "
-        "the cluster, import what is missing there, and only then move the directory away and "
+        "A node has lost writes that it had acknowledged, perhaps because its data directory was "
+        "restored from an old copy. This node has changed nothing, and may hold the only copy of "
+        f"those writes. Delete nothing yet. {_export_advice(directory)} Compare the export with "
+        "the cluster, import what is missing, and only then move the directory away and "
         "start this node again."
     )
 
 
 def _export_advice(directory: str) -> str:
-    return f"Copy it, and save its keys with `raftkv export --data-dir {directory} FILE`."
+    export = f"raftkv export --data-dir {directory} FILE"
+    return f"Copy the directory, and save its keys with `{export}`."
 
 
 def upgrade_advice() -> str:
-    """Return what an operator can do about data of a later version."""
+    """Return instructions for data written by a later version."""
     return (
         "A later version of raftkv wrote this file. Start the node with that version or a "
         "later one; the data is not damaged."
@@ -55,9 +50,9 @@ def damaged(disk: Disk, name: str, position: int, detail: str) -> DamagedDataErr
 
     Args:
         disk: The data directory.
-        name: Name of the file in it.
-        position: Byte position of the first frame or field that cannot be trusted.
-        detail: What is wrong there, as a phrase.
+        name: File name within it.
+        position: Byte offset of the first frame or field that cannot be trusted.
+        detail: A phrase that describes the damage.
     """
     return DamagedDataError(disk.path(name), position, detail, repair_advice(disk.path("")))
 

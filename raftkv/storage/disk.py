@@ -1,16 +1,13 @@
-"""The data directory of one node on a real file system (POSIX).
+"""A node's data directory on a POSIX file system.
 
-Owns descriptors, the exclusive lock on the directory, and the mapping from
-errors of the operating system to ours: no space is `DiskFullError`, everything
-else that a write, sync or directory change reports is `DiskFailedError`, which
-stops the node. Knows nothing of what the files mean.
+Manages file descriptors and the exclusive directory lock, and translates OS errors. Lack of space
+becomes `DiskFullError`. Any other failure of a write, sync or directory change becomes
+`DiskFailedError`, which stops the node.
 
-Invariants: names are relative and stay inside the directory; a write is
-complete or raises; nothing is durable before `sync` or `sync_directory`
-returned.
+Invariants: names are relative and stay inside the directory; a write completes or raises; nothing
+is durable until `sync` or `sync_directory` has returned.
 
-Who calls: `storage.wal`, `storage.snapshots`, `storage.identity`. Files may be
-synced and read by worker threads while the owning thread writes to them.
+Worker threads may read and sync a file while the owning thread writes to it.
 """
 
 from __future__ import annotations
@@ -34,31 +31,31 @@ from raftkv.storage.encryption_keys import NO_KEYS
 LOCK_NAME = "lock"
 _ZEROS = bytes(1024 * 1024)
 _NO_SPACE = frozenset((errno.ENOSPC, errno.EDQUOT))
-# From file systems that can take space by writing only.
-_CANNOT_TAKE = frozenset((errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP))
+# Errors from file systems that do not support fallocate.
+_NO_FALLOCATE = frozenset((errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP))
 
 
 def _translate(error: OSError, action: str, path: str) -> StorageError:
-    """Turn an error of the operating system into ours."""
     text = f"{action} {path}: {error.strerror or error}"
     return DiskFullError(text) if error.errno in _NO_SPACE else DiskFailedError(text)
 
 
 def _sync_failed(error: OSError, path: str) -> DiskFailedError:
-    """Say what a failed sync means; never that the disk is only full."""
+    """Translate a sync error. It is never a mere `DiskFullError`, even for ENOSPC."""
     text = f"cannot sync {path}: {error.strerror or error}"
     if error.errno not in _NO_SPACE:
         return DiskFailedError(text)
     return NoSpaceAtSyncError(
-        f"{text}; this file system took the data and had no space for it afterwards, as those "
-        "with copy on write or on a network may: free some, and put node.data_dir on another one"
+        f"{text}; the file system accepted the data and then ran out of space, as copy-on-write "
+        "and network file systems can. Free some space, and move node.data_dir to another "
+        "file system"
     )
 
 
 def _sync_data(descriptor: int) -> None:
     """Make the file's bytes, and the metadata needed to read them, durable."""
     if sys.platform == "darwin":
-        # Why not fsync: on macOS it leaves the bytes in the drive's cache.
+        # On macOS, fsync leaves the data in the drive's cache.
         fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
     else:
         os.fdatasync(descriptor)
@@ -77,7 +74,7 @@ class RealFile:
         """Write all of `data` at `position` without making it durable.
 
         Raises:
-            DiskFullError: There is no space; the file may hold a part.
+            DiskFullError: The disk is full; the write may be partial.
             DiskFailedError: The write failed; the node must stop.
         """
         try:
@@ -114,17 +111,16 @@ class RealFile:
             raise _translate(error, "cannot read", self._path) from error
 
     def size(self) -> int:
-        """Length of the file in bytes."""
         try:
             return os.fstat(self._descriptor).st_size
         except OSError as error:
             raise _translate(error, "cannot stat", self._path) from error
 
     def allocate(self, size: int) -> None:
-        """Fill the file with written zeros up to `size` bytes.
+        """Extend the file to `size` bytes by writing zeros.
 
-        Why not fallocate: it reserves unwritten extents, and turning them into
-        written ones costs every later fdatasync a journal commit.
+        fallocate would reserve unwritten extents, and converting those would cost every later
+        fdatasync a journal commit.
 
         Raises:
             DiskFullError: There is no space; the file may have grown.
@@ -136,7 +132,7 @@ class RealFile:
             position += step
 
     def take(self, size: int) -> None:
-        """Take the space of a file of `size` bytes without writing it.
+        """Reserve disk space for `size` bytes, without writing them if possible.
 
         Raises:
             DiskFullError: There is no space; the file may have grown.
@@ -147,12 +143,11 @@ class RealFile:
         try:
             os.posix_fallocate(self._descriptor, 0, size)
         except OSError as error:
-            if error.errno not in _CANNOT_TAKE:
+            if error.errno not in _NO_FALLOCATE:
                 raise _translate(error, "cannot extend", self._path) from error
             self.allocate(size)
 
     def truncate(self, size: int) -> None:
-        """Cut the file to `size` bytes."""
         try:
             os.ftruncate(self._descriptor, size)
         except OSError as error:
@@ -162,9 +157,9 @@ class RealFile:
         """Make all earlier writes durable. May run on a worker.
 
         Raises:
-            NoSpaceAtSyncError: The cause is missing space.
-            DiskFailedError: Any other: after a failed sync nobody can say which
-                bytes are on the disk (ADR 0010).
+            NoSpaceAtSyncError: The sync failed for lack of space.
+            DiskFailedError: Any other failure. After a failed sync it is unknown which bytes are on
+                disk (ADR 0010).
         """
         try:
             _sync_data(self._descriptor)
@@ -172,10 +167,10 @@ class RealFile:
             raise _sync_failed(error, self._path) from error
 
     def close(self) -> None:
-        """Release the descriptor; does not sync. Closing twice is fine."""
+        """Close the descriptor without syncing. Idempotent."""
         if self._descriptor >= 0:
-            # Network file systems tell here what became of writes that nobody synced. What
-            # counts was synced before, and the rest is given up.
+            # Network file systems report errors of unsynced writes on close. Everything that
+            # matters was synced earlier, so those errors can be ignored.
             with contextlib.suppress(OSError):
                 os.close(self._descriptor)
             self._descriptor = -1
@@ -185,14 +180,14 @@ class RealDisk:
     """A data directory; implements `seams.Disk`.
 
     Args:
-        directory: Created, with mode 0700, where it is missing.
+        directory: Created with mode 0700 if missing.
 
     Attributes:
-        keys: What files are encrypted with; to be set before any is read.
+        keys: Encryption keys. Must be set before any file is read.
 
     Raises:
-        DiskFullError: The directory is missing and cannot be created for space.
-        DiskFailedError: The directory cannot be created or is not one.
+        DiskFullError: There is no space to create the directory.
+        DiskFailedError: The directory cannot be created, or the path is not a directory.
     """
 
     def __init__(self, directory: str) -> None:
@@ -207,7 +202,7 @@ class RealDisk:
             raise _translate(error, "cannot create", self._directory) from error
 
     def path(self, name: str) -> str:
-        """Full path of a name; the empty name is the data directory itself."""
+        """Return the full path of `name`; the empty name is the data directory itself."""
         if not name:
             return self._directory
         if name.startswith("/") or ".." in name.split("/"):
@@ -215,10 +210,10 @@ class RealDisk:
         return os.path.join(self._directory, name)
 
     def lock(self) -> None:
-        """Take the exclusive lock on the directory, held until `unlock` or exit.
+        """Lock the directory exclusively until `unlock` or process exit.
 
         Raises:
-            DirectoryInUseError: Another process holds it; names its pid if known.
+            DirectoryInUseError: Another process holds the lock. The message has its pid, if known.
             DiskFailedError: The lock file cannot be opened.
         """
         path = self.path(LOCK_NAME)
@@ -236,7 +231,7 @@ class RealDisk:
             process = f"process {holder}" if holder else "another process"
             raise DirectoryInUseError(f"{self._directory} is in use by {process}") from error
         try:
-            # Only a hint for people: a full disk must not keep the node from starting.
+            # The pid is only informational: a full disk must not prevent startup.
             os.ftruncate(descriptor, 0)
             os.pwrite(descriptor, b"%d\n" % os.getpid(), 0)
         except OSError:
@@ -244,17 +239,17 @@ class RealDisk:
         self._lock_descriptor = descriptor
 
     def unlock(self) -> None:
-        """Release the lock; fine if it is not held."""
+        """Release the lock, if it is held."""
         if self._lock_descriptor >= 0:
             os.close(self._lock_descriptor)
             self._lock_descriptor = -1
 
     def open(self, name: str, *, create: bool = False) -> RealFile:
-        """Open for reading and writing; `create` makes a new, empty file (mode 0600).
+        """Open a file for reading and writing; `create` makes a new, empty one with mode 0600.
 
         Raises:
-            FileNotFoundError: `create` is false and there is none.
-            FileExistsError: `create` is true and there is one.
+            FileNotFoundError: `create` is false and the file does not exist.
+            FileExistsError: `create` is true and the file exists.
         """
         path = self.path(name)
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
@@ -266,11 +261,10 @@ class RealDisk:
             raise _translate(error, "cannot open", path) from error
 
     def exists(self, name: str) -> bool:
-        """Whether a file or directory of that name is there."""
         return os.path.lexists(self.path(name))
 
     def names(self, directory: str) -> list[str]:
-        """Sorted names of the files in a directory; empty where there is none."""
+        """Return the sorted file names in a directory; empty if it does not exist."""
         path = self.path(directory)
         try:
             with os.scandir(path) as found:
@@ -281,7 +275,7 @@ class RealDisk:
             raise _translate(error, "cannot list", path) from error
 
     def make_directory(self, name: str) -> None:
-        """Create a directory and make it durable; fine if it exists."""
+        """Durably create a directory, unless it exists."""
         path = self.path(name)
         try:
             os.mkdir(path, 0o700)
@@ -300,7 +294,7 @@ class RealDisk:
             raise _translate(error, "cannot rename to", path) from error
 
     def remove(self, name: str) -> None:
-        """Delete a file, fine if it is gone; durable after `sync_directory`."""
+        """Delete a file if it exists; durable after `sync_directory`."""
         path = self.path(name)
         try:
             os.unlink(path)
@@ -313,12 +307,12 @@ class RealDisk:
         """Make creations, renames and removals durable. May run on a worker.
 
         Raises:
-            DiskFailedError: Never to be retried; the node must stop.
+            DiskFailedError: Must not be retried; the node must stop.
         """
         self._sync_path(self.path(directory))
 
     def free_bytes(self) -> int:
-        """Space that an unprivileged process could still take, in bytes."""
+        """Free space available to an unprivileged process, in bytes."""
         try:
             found = os.statvfs(self._directory)
         except OSError as error:

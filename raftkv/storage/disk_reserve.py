@@ -1,14 +1,11 @@
-"""Space that is kept for the next snapshot, because that is what frees log on a full disk.
+"""Disk space reserved for the next snapshot, which a node with a full disk needs to compact.
 
-Owns the file `snapshots/reserve`. Its blocks are taken and hold nothing. A snapshot that
-finds too little space is written into this very file, so that neither the log nor another
-process can take the space in between.
+The reserve is the preallocated file `snapshots/reserve`. If free space is too low, a snapshot is
+written into this file itself, so that neither the log nor another process can claim the space in
+between.
 
-Invariant: the file grows only while far more than it takes is free, and never fills a
-disk; what a snapshot has used of it is taken again first of all. Whoever starts finds it
-as it was, or not at all.
-
-Who calls: `storage.snapshots`, and `replica.log.disk_reserve` on a worker.
+Invariants: the file grows only while much more space is free, so it never fills the disk; space
+that a snapshot used is reclaimed first; after a restart the file is either unchanged or absent.
 """
 
 from __future__ import annotations
@@ -17,21 +14,21 @@ from raftkv.errors import DiskFullError
 from raftkv.seams import Disk
 
 RESERVE_NAME = "snapshots/reserve"
-# Of what is free, the reserve takes one part in so many at most.
+# The reserve uses at most 1/FREE_SHARE of the free space.
 FREE_SHARE = 4
-# Limit: what is taken at once, because the worker has other things to do.
+# Maximum growth per call, so that the worker stays available for other jobs.
 STEP_BYTES = 64 * 1024 * 1024
 
 
 class DiskReserve:
-    """The reserve of one data directory."""
+    """The reserve file of one data directory."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._lent_bytes = 0
 
     def size(self) -> int:
-        """How much is kept, in bytes."""
+        """Return the size of the reserve in bytes."""
         if not self._disk.exists(RESERVE_NAME):
             return 0
         file = self._disk.open(RESERVE_NAME)
@@ -41,25 +38,25 @@ class DiskReserve:
             file.close()
 
     def adjust(self, wanted_bytes: int, left_bytes: int) -> bool:
-        """Bring the reserve nearer to a size. Blocks; run it on a worker.
+        """Move the reserve one step towards a target size. Blocks; run it on a worker.
 
         Args:
-            wanted_bytes: What it should be.
-            left_bytes: Free space that the log needs anyway, and is not counted as free.
+            wanted_bytes: The target size.
+            left_bytes: Space to leave for the log, which does not count as free.
 
         Returns:
-            Whether there is more to be done at once.
+            Whether to call again right away.
 
         Raises:
             DiskFailedError: The node must stop.
         """
         if not wanted_bytes:
-            self.give_up()
+            self.release()
             return False
         size = self.size()
         free = self._disk.free_bytes() + size - left_bytes
         goal = min(wanted_bytes, max(size, free // FREE_SHARE))
-        # A little more or less is not worth a change of the file.
+        # A small difference is not worth resizing the file.
         if goal <= 0 or size * 7 // 8 <= goal <= size * 9 // 8:
             return False
         if goal < size:
@@ -71,22 +68,22 @@ class DiskReserve:
         return self._extend(size, step) and step < goal
 
     def _extend(self, size: int, goal: int) -> bool:
-        """Let the file grow; returns whether there was space."""
+        """Grow the file to `goal` bytes; return whether there was enough space."""
         if not size:
-            self.give_up()
+            self.release()
         file = self._disk.open(RESERVE_NAME, create=not size)
         try:
             file.take(goal)
         except DiskFullError:
-            # Somebody was faster, or has a quota.
+            # Another writer took the space first, or a quota applies.
             file.truncate(size)
             return False
         finally:
             file.close()
         return True
 
-    def hand_over(self, name: str) -> bool:
-        """Let the reserve have another name, for a file that is written into its space."""
+    def lend_as(self, name: str) -> bool:
+        """Rename the reserve to `name` for a snapshot to overwrite; False if there is none."""
         size = self.size()
         if not size:
             return False
@@ -94,17 +91,17 @@ class DiskReserve:
         self._disk.rename(RESERVE_NAME, name)
         return True
 
-    def keep_rest(self) -> None:
-        """Take at once what a snapshot has left of the reserve, before anybody else does."""
+    def reclaim_unused(self) -> None:
+        """Immediately reserve the lent space that the snapshot did not use."""
         goal = min(self._lent_bytes, self._disk.free_bytes())
         if goal > 0:
             self._extend(0, goal)
 
     def restore(self, left_bytes: int) -> None:
-        """Take again what a snapshot was given, now that it has freed something. Blocks.
+        """Reserve the lent space again after the snapshot has freed some. Blocks.
 
         Args:
-            left_bytes: Free space that the log needs first.
+            left_bytes: Space to leave for the log.
 
         Raises:
             DiskFailedError: The node must stop.
@@ -116,11 +113,11 @@ class DiskReserve:
             self._extend(size, goal)
 
     def take_back(self, name: str) -> None:
-        """Keep the space of a file that is not wanted any more."""
+        """Turn an abandoned file into the reserve, keeping its space."""
         self._disk.rename(name, RESERVE_NAME)
         self._lent_bytes = 0
 
-    def give_up(self) -> None:
-        """Let everybody have the space."""
+    def release(self) -> None:
+        """Delete the reserve, freeing its space."""
         if self._disk.exists(RESERVE_NAME):
             self._disk.remove(RESERVE_NAME)

@@ -1,17 +1,14 @@
-"""Keys of the data at rest: the file that holds them, and what encrypts with them.
+"""Encryption at rest: the key file, per-file key derivation and AES-GCM ciphers.
 
-Owns the format of that file, and how the key of
-one file of data is made. A key never encrypts anything itself: each file of data has
-a random salt, and with it a key of its own. Each piece of a file has a random nonce,
-because the same position may be written again after a crash. What a file says of its
-key in the clear is its label: the id of the key, and the salt. So a missing key can be
-told from damage before anything is decrypted.
+A data key never encrypts anything directly. Each data file has a random salt, from which its own
+key is derived. Each block has a random nonce, because the same position may be rewritten after a
+crash. A file stores its label (key id and salt) unencrypted, so a missing key can be distinguished
+from damage before anything is decrypted.
 
-Invariants: the id of a key is made from the key, so that a line with a wrong letter is
-refused; no key gets into a message or a log.
+Invariants: a key's id is derived from the key, so a mistyped line is rejected; keys never appear in
+messages or logs.
 
-Layout: docs/reference/formats.md. Who calls: node and cli read and write the file;
-storage.wal, storage.wal_recovery and storage.sealed_file encrypt.
+Layout: docs/reference/formats.md.
 """
 
 from __future__ import annotations
@@ -34,23 +31,23 @@ ID_BYTES: Final = 8
 SALT_BYTES: Final = 16
 LABEL_BYTES: Final = ID_BYTES + SALT_BYTES
 NONCE_BYTES: Final = 12
-# What a piece grows by: its nonce, and the tag that proves it whole.
-SEAL_BYTES: Final = NONCE_BYTES + 16
-# Stands in the place of the first key where new files are to be plain.
+# Bytes added to each encrypted block: the nonce and the authentication tag.
+ENCRYPTION_OVERHEAD_BYTES: Final = NONCE_BYTES + 16
+# Replaces the first key in the key file when new files are to be unencrypted.
 PLAIN: Final = "plain"
 
 _SETTING = "security.data_key_file"
 _HEAD = """\
-# Keys of a raftkv node's data at rest: an id and a key a line, the newest first.
-# Without them nobody can read that data. Keep a copy in another place than the data.
+# Encryption keys for a raftkv node's data: one id and key per line, newest first.
+# The data cannot be read without them. Keep a backup, separate from the data.
 """
 
 
 class DataKey(NamedTuple):
-    """One key.
+    """A data key.
 
     Attributes:
-        id: Bytes that name it, made from it.
+        id: Public identifier, derived from the secret.
         secret: 32 random bytes.
     """
 
@@ -58,21 +55,21 @@ class DataKey(NamedTuple):
     secret: bytes
 
     def __repr__(self) -> str:
-        """Tell the id only, also in a traceback."""
+        """Show only the id, so that the secret cannot appear in a traceback."""
         return f"DataKey({self.id.hex()})"
 
 
 def make_key(secret: bytes) -> DataKey:
-    """Return the key that is made of 32 random bytes."""
+    """Build a key from 32 random bytes, deriving its id."""
     name = hashlib.blake2b(b"data key of raftkv", key=secret, digest_size=ID_BYTES).digest()
     return DataKey(name, secret)
 
 
 class Cipher:
-    """Encrypts the pieces of one file. May be used by several threads.
+    """Encrypts and decrypts the blocks of one file. Thread-safe.
 
     Attributes:
-        label: What the file says of its key.
+        label: Key id and salt, which the file stores unencrypted.
     """
 
     __slots__ = ("_aead", "_random_bytes", "label")
@@ -82,38 +79,41 @@ class Cipher:
         self._random_bytes = random_bytes
         self.label = label
 
-    def seal(self, data: bytes | bytearray | memoryview, place: bytes) -> bytes:
-        """Encrypt a piece, which can be opened with the same `place` only.
+    def seal(self, data: bytes | bytearray | memoryview, associated_data: bytes) -> bytes:
+        """Encrypt a block with a fresh nonce.
 
         Args:
-            data: The piece.
-            place: Where in the file it belongs; not encrypted, and not a part of the result.
+            data: The plaintext.
+            associated_data: Identifies the block's position in the file. It is authenticated, but
+                not included in the result.
         """
         nonce = self._random_bytes(NONCE_BYTES)
-        return nonce + self._aead.encrypt(nonce, data, place)
+        return nonce + self._aead.encrypt(nonce, data, associated_data)
 
-    def unseal(self, sealed: bytes | memoryview, place: bytes) -> bytes:
-        """Decrypt what `seal` returned.
+    def unseal(self, encrypted: bytes | memoryview, associated_data: bytes) -> bytes:
+        """Decrypt and authenticate the output of `seal`.
 
         Raises:
-            ValueError: It is not that, or was made for another place or file.
+            ValueError: It was modified, or encrypted for another position or file.
         """
         from cryptography.exceptions import InvalidTag
 
         try:
-            return self._aead.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], place)
+            return self._aead.decrypt(
+                encrypted[:NONCE_BYTES], encrypted[NONCE_BYTES:], associated_data
+            )
         except (InvalidTag, ValueError) as error:
-            raise ValueError(f"key {key_id(self.label)} does not open it") from error
+            raise ValueError(f"key {key_id(self.label)} cannot decrypt it") from error
 
 
 class DataKeys:
-    """All keys that a node has; implements `seams.DataKeys`.
+    """A node's key ring; implements `seams.DataKeys`.
 
     Args:
-        keys: The newest first.
-        path: Of their file, for messages.
-        writes_plain: New files are not encrypted.
-        random_bytes: For salts and nonces; never to return the same again.
+        keys: The keys, newest first.
+        path: Path of the key file, for messages.
+        writes_plain: Whether new files are unencrypted.
+        random_bytes: Source of salts and nonces, which must never repeat.
     """
 
     def __init__(
@@ -131,24 +131,24 @@ class DataKeys:
 
     @property
     def newest_id(self) -> str:
-        """Id of the key of new files, or `plain`."""
+        """Id of the key used for new files, or `plain`."""
         return PLAIN if self._newest is None else self._newest.id.hex()
 
     def new_cipher(self) -> Cipher | None:
-        """Return what encrypts a new file; None where it is to be plain."""
+        """Return the cipher for a new file, or None if new files are unencrypted."""
         if self._newest is None:
             return None
         return self._cipher(self._newest, self._newest.id + self._random_bytes(SALT_BYTES))
 
     def cipher_of(self, label: bytes, path: str) -> Cipher | None:
-        """Return what encrypts a file that is there.
+        """Return the cipher for an existing file.
 
         Args:
-            label: What the file says of its key; empty where it is plain.
-            path: Of the file, for messages.
+            label: The file's key label; empty if it is unencrypted.
+            path: The file's path, for messages.
 
         Raises:
-            ConfigError: Its key is not here. Names the key.
+            ConfigError: The key is missing. The message has its id.
         """
         if not label:
             return None
@@ -158,20 +158,20 @@ class DataKeys:
         wanted = f"key {key_id(label)}, which {path} is encrypted with"
         if self._path:
             raise ConfigError([f"{_SETTING}: {self._path} has no {wanted}"])
-        raise ConfigError([f"{_SETTING}: has to name the file with {wanted}"])
+        raise ConfigError([f"{_SETTING}: must name the file with {wanted}"])
 
     def has(self, label: bytes) -> bool:
         """Whether a file with this label can be read."""
         return not label or label[:ID_BYTES] in self._keys
 
     def is_newest(self, label: bytes) -> bool:
-        """Whether a file with this label is encrypted as new ones are."""
+        """Whether a file with this label uses the same key as new files, or both use none."""
         return label[:ID_BYTES] == (b"" if self._newest is None else self._newest.id)
 
     def hide(self, name: str) -> str:
-        """Return a name of 32 hex digits that tells nothing of the one given.
+        """Return a keyed hash of `name` as 32 hex digits, or `name` if encryption is off.
 
-        A digest of the data would let people who guess the data prove their guess.
+        A plain digest of the data in a file name would let an attacker confirm a guess.
         """
         if self._newest is None:
             return name
@@ -179,35 +179,32 @@ class DataKeys:
         return hashlib.blake2b(name.encode(), key=secret, digest_size=16).hexdigest()
 
     def _cipher(self, key: DataKey, label: bytes) -> Cipher:
-        # Not before it is needed: most nodes never do.
+        # Imported lazily, since most nodes do not encrypt.
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
         from cryptography.hazmat.primitives.hashes import SHA256
         from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
         salt = label[ID_BYTES:]
-        own = HKDF(SHA256(), KEY_BYTES, salt, b"file of raftkv").derive(key.secret)
-        return Cipher(AESGCM(own), label, self._random_bytes)
+        file_key = HKDF(SHA256(), KEY_BYTES, salt, b"file of raftkv").derive(key.secret)
+        return Cipher(AESGCM(file_key), label, self._random_bytes)
 
 
 NO_KEYS: Final = DataKeys()
 
 
 def key_id(label: bytes) -> str:
-    """Return the id of the key that a label names, as people write it; `plain` without one."""
+    """Return the key id in a label as hex, or `plain` for an empty label."""
     return label[:ID_BYTES].hex() or PLAIN
 
 
-# ----------------------------------------------------------------- the file of keys
+# ------------------------------------------------------------------------- key file
 
 
 def load_data_keys(path: str) -> DataKeys:
-    """Read the file of keys.
-
-    Args:
-        path: As in the config; empty means that there is none.
+    """Read the key file. An empty `path` means no encryption.
 
     Raises:
-        ConfigError: The file is missing, damaged, cannot be read, or others may read it.
+        ConfigError: The file is missing, damaged, unreadable, or accessible to others.
     """
     if not path:
         return NO_KEYS
@@ -216,13 +213,13 @@ def load_data_keys(path: str) -> DataKeys:
 
 
 def add_data_key(path: str) -> str:
-    """Put a new key before all others; makes the file if there is none. Durable on return.
+    """Durably add a new key as the newest, creating the key file if needed.
 
     Returns:
         The id of the new key.
 
     Raises:
-        ConfigError: The file that is there cannot be used, or none can be written.
+        ConfigError: The existing file is invalid, or the file cannot be written.
     """
     key = make_key(secrets.token_bytes(KEY_BYTES))
     _replace(path, [f"{key.id.hex()} {key.secret.hex()}", *_lines_of_keys(path)])
@@ -230,13 +227,13 @@ def add_data_key(path: str) -> str:
 
 
 def write_plain(path: str) -> None:
-    """Let new files of data be plain; the keys stay, for the old ones. Durable on return.
+    """Durably turn off encryption for new files, keeping the keys for existing ones.
 
     Raises:
-        ConfigError: There is no file of keys that can be used, or it cannot be written.
+        ConfigError: The key file is missing, invalid, or cannot be written.
     """
     if not os.path.lexists(path):
-        raise _refused(path, "does not exist")
+        raise _key_file_error(path, "does not exist")
     _replace(path, [PLAIN, *_lines_of_keys(path)])
 
 
@@ -248,11 +245,11 @@ def _lines_of_keys(path: str) -> list[str]:
 
 
 def _replace(path: str, lines: Sequence[str]) -> None:
-    """Write the whole file, for its old owner; a crash leaves the old or the new one."""
+    """Replace the key file atomically, keeping its owner."""
     try:
         replace_file(path, (_HEAD + "".join(f"{line}\n" for line in lines)).encode())
     except OSError as error:
-        raise _refused(path, f"cannot be written: {error.strerror or error}") from error
+        raise _key_file_error(path, f"cannot be written: {error.strerror or error}") from error
 
 
 def _read(path: str) -> str:
@@ -260,34 +257,34 @@ def _read(path: str) -> str:
 
 
 def parse_keys(path: str, text: str) -> tuple[list[DataKey], bool]:
-    """Return the keys of a file, and whether new files are to be plain.
+    """Return the keys in a key file, and whether new files are to be unencrypted.
 
     Raises:
-        ConfigError: Something else stands there; tells no key.
+        ConfigError: The content is invalid. The message contains no secret.
     """
     keys: list[DataKey] = []
     writes_plain = False
     for number, line in enumerate(text.splitlines(), start=1):
-        words = line.split()
-        if not words or words[0].startswith("#"):
+        fields = line.split()
+        if not fields or fields[0].startswith("#"):
             continue
-        if words == [PLAIN] and not keys and not writes_plain:
+        if fields == [PLAIN] and not keys and not writes_plain:
             writes_plain = True
             continue
-        key = _parse_key(words)
+        key = _parse_key(fields)
         if key is None:
-            raise _refused(path, f"is damaged in line {number}: no id with the key it was made of")
+            raise _key_file_error(path, f"is damaged in line {number}: id and key do not match")
         if key in keys:
-            raise _refused(path, f"has key {key.id.hex()} twice")
+            raise _key_file_error(path, f"has key {key.id.hex()} twice")
         keys.append(key)
     if not keys:
-        raise _refused(path, "holds no key")
+        raise _key_file_error(path, "contains no key")
     return keys, writes_plain
 
 
-def _parse_key(words: Sequence[str]) -> DataKey | None:
+def _parse_key(fields: Sequence[str]) -> DataKey | None:
     try:
-        name, secret = (bytes.fromhex(word) for word in words)
+        name, secret = (bytes.fromhex(field) for field in fields)
     except ValueError:
         return None
     if len(secret) != KEY_BYTES:
@@ -296,5 +293,5 @@ def _parse_key(words: Sequence[str]) -> DataKey | None:
     return key if key.id == name else None
 
 
-def _refused(path: str, why: str) -> ConfigError:
+def _key_file_error(path: str, why: str) -> ConfigError:
     return ConfigError([f"{_SETTING}: {path} {why}"])

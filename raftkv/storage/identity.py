@@ -1,15 +1,12 @@
-"""Who a data directory belongs to: cluster, node and disk.
+"""The `identity` file, which ties a data directory to a cluster, a node and a disk id.
 
-Owns the file `identity`: one checksummed frame, replaced atomically. It is
-written and synced before the node votes for the first time, so a directory
-without it has never voted.
+The file is one checksummed frame, replaced atomically. It is synced before the node's first vote,
+so a directory without it has never voted.
 
-The disk id names the directory, not the node: a node whose directory was wiped
-comes back with another disk id, which the cluster must admit before its votes
-and acknowledgements count.
+The disk id identifies the directory, not the node. A node whose directory was wiped returns with a
+new disk id, which the cluster must admit before its votes and acknowledgements count.
 
-Layout: docs/reference/formats.md. Who calls: the composition root at start,
-and the replica when the cluster id becomes known or the node is admitted.
+Layout: docs/reference/formats.md.
 """
 
 from __future__ import annotations
@@ -21,13 +18,13 @@ from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header, encode_fra
 from raftkv.errors import IdentityRefusedError
 from raftkv.seams import Disk
 from raftkv.storage.damage import damaged, too_new
-from raftkv.storage.incremental_sync import sync_unpromised
+from raftkv.storage.incremental_sync import sync_disposable
 from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
 
 IDENTITY_NAME = "identity"
 KIND_IDENTITY = 64
 VERSION = 2
-# Written unless entries are skipped, which a version that does not know it must not ignore.
+# Written unless entries are skipped. Older releases reject version 2, so they cannot ignore skips.
 _VERSION_WITHOUT_SKIPS = 1
 
 _TEMPORARY_NAME = "identity.new"
@@ -41,15 +38,15 @@ _SIZE_MAX = HEADER_SIZE + _FIXED.size + 3 * 255 + SKIPPED_ENTRIES_MAX * _SKIPPED
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """What the file `identity` says.
+    """The content of the `identity` file.
 
     Attributes:
-        cluster_id: 32 hex digits, or empty while the cluster is being founded.
+        cluster_id: 32 hex digits, or empty during cluster bootstrap.
         node_id: Name of the node that owns this directory.
-        disk_id: 32 hex digits, random, made with the directory.
-        admitted: The cluster counts this disk's votes and acknowledgements.
-        wal_created: The WAL exists; if it is missing later, data was lost.
-        skipped: Entries that are not applied, in order (`raftkv wal skip`).
+        disk_id: 32 random hex digits, generated with the directory.
+        admitted: Whether the cluster counts this disk's votes and acknowledgements.
+        wal_created: Whether the WAL was created. If so, a missing WAL means data loss.
+        skipped: Sorted entries that must not be applied (`raftkv wal skip`).
     """
 
     cluster_id: str
@@ -61,14 +58,10 @@ class Identity:
 
 
 def load_identity(disk: Disk, *, node_id: str) -> Identity | None:
-    """Read the identity of a data directory.
-
-    Args:
-        disk: The data directory.
-        node_id: Name of the node that is being started.
+    """Read the identity, and check that the directory belongs to `node_id`.
 
     Returns:
-        None when the directory has none: it is new.
+        None if the directory is new and has no identity.
 
     Raises:
         DamagedDataError: The file is damaged or of a later version.
@@ -83,7 +76,7 @@ def load_identity(disk: Disk, *, node_id: str) -> Identity | None:
 
 
 def read_identity(disk: Disk) -> Identity | None:
-    """Read the identity of a data directory, whosever it is; None when it has none.
+    """Read the identity without checking its owner; return None if there is none.
 
     Raises:
         DamagedDataError: The file is damaged or of a later version.
@@ -100,9 +93,7 @@ def read_identity(disk: Disk) -> Identity | None:
 
 
 def save_identity(disk: Disk, identity: Identity) -> None:
-    """Replace the identity; it is durable on return.
-
-    A crash leaves the old or the new one, never a mixture.
+    """Replace the identity atomically and durably.
 
     Raises:
         DiskFullError: The old identity is still in place.
@@ -113,7 +104,7 @@ def save_identity(disk: Disk, identity: Identity) -> None:
     file = disk.open(_TEMPORARY_NAME, create=True)
     try:
         file.write(_encode(identity), 0)
-        sync_unpromised(file)
+        sync_disposable(file)
     finally:
         file.close()
     disk.rename(_TEMPORARY_NAME, IDENTITY_NAME)
@@ -143,16 +134,16 @@ def _decode(disk: Disk, data: bytes) -> Identity:
     try:
         return _decode_body(body)
     except (struct.error, ValueError) as error:
-        detail = f"the identity does not add up: {error}"
+        detail = f"the identity is malformed: {error}"
         raise damaged(disk, IDENTITY_NAME, HEADER_SIZE, detail) from error
 
 
 def _decode_body(body: bytes) -> Identity:
-    """Read what a verified frame holds; struct.error or ValueError if it does not add up."""
+    """Decode a verified frame body; raise `struct.error` or `ValueError` if it is malformed."""
     version, flags, *lengths, count = _FIXED.unpack_from(body)
     skipped_bytes = count * _SKIPPED.size if version > _VERSION_WITHOUT_SKIPS else 0
     if len(body) != _FIXED.size + sum(lengths) + skipped_bytes:
-        raise ValueError("its lengths differ")
+        raise ValueError("field lengths do not match the frame size")
     texts = []
     position = _FIXED.size
     for length in lengths:

@@ -1,11 +1,9 @@
-"""Files that become large, synced while they grow.
+"""Incremental syncing of large files while they are written.
 
-Left to the end, their bytes go to the disk all at once, and the syncs of the log, for
-which clients wait, queue behind them: 16 MiB of a new segment hold up a sync for 20 ms
-where a tenth of that is usual, in steps of one for 5. All steps together take longer
-than one sync of all: worth it on a worker, not where the log itself waits.
-
-Users: storage.identity, storage.snapshots, storage.wal_segments. Blocks; to be run on a worker.
+Syncing a large file only at the end flushes all of it at once, and the WAL syncs that clients wait
+for queue up after it. A new 16 MiB segment delays a typical 2 ms sync to 20 ms; in steps of 1 MiB,
+to 5 ms. The steps take longer in total than one sync, so they pay off on a worker, but not where
+the log itself is waiting.
 """
 
 from __future__ import annotations
@@ -13,17 +11,17 @@ from __future__ import annotations
 from raftkv.errors import DiskFullError, NoSpaceAtSyncError
 from raftkv.seams import DiskFile
 
-# Limit: what a file that grows leaves to the next sync.
+# Maximum unsynced data in a growing file.
 UNSYNCED_BYTES_MAX = 1024 * 1024
 
 
-def sync_unpromised(file: DiskFile) -> None:
-    """Sync a file about which nobody has been told anything yet; blocks.
+def sync_disposable(file: DiskFile) -> None:
+    """Sync a file that nothing depends on yet, so that lack of space is not fatal. Blocks.
 
-    Who gets an error must trust no byte of it: delete the file, or write all of it again.
+    After an error the content cannot be trusted: delete the file, or rewrite all of it.
 
     Raises:
-        DiskFullError: The file system had no space for what it took before.
+        DiskFullError: The file system had no space for data that it had accepted.
         DiskFailedError: The node must stop.
     """
     try:
@@ -32,28 +30,28 @@ def sync_unpromised(file: DiskFile) -> None:
         raise DiskFullError(str(error)) from error
 
 
-class SpreadSyncs:
-    """Syncs a file while it is written, so that little is left for the sync at its end."""
+class IncrementalSync:
+    """Syncs a file periodically while it is written, so that the final sync is short."""
 
     def __init__(self, file: DiskFile) -> None:
         self._file = file
         self._unsynced_bytes = 0
 
     def note_written(self, size: int) -> None:
-        """Sync if enough was written; blocks.
+        """Count `size` written bytes, and sync if enough have accumulated. Blocks.
 
         Raises:
-            DiskFullError: See `sync_unpromised`.
+            DiskFullError: See `sync_disposable`.
             DiskFailedError: The node must stop.
         """
         self._unsynced_bytes += size
         if self._unsynced_bytes >= UNSYNCED_BYTES_MAX:
             self._unsynced_bytes = 0
-            sync_unpromised(self._file)
+            sync_disposable(self._file)
 
 
-def take_space(file: DiskFile, wanted: int) -> None:
-    """Make an empty file one of so many bytes, zeros, durably; blocks.
+def allocate_in_steps(file: DiskFile, wanted: int) -> None:
+    """Durably fill an empty file with `wanted` zero bytes, syncing in steps. Blocks.
 
     Raises:
         DiskFullError: There is too little space; the file may have grown.
@@ -63,4 +61,4 @@ def take_space(file: DiskFile, wanted: int) -> None:
     while size < wanted:
         size = min(size + UNSYNCED_BYTES_MAX, wanted)
         file.allocate(size)
-        sync_unpromised(file)
+        sync_disposable(file)

@@ -1,10 +1,8 @@
-"""Which keys the files of a data directory need, read from what they say in the clear.
+"""Reports which encryption keys the files of a data directory need.
 
-For whoever wants to take an old key away, or to know whether anything is plain. Changes
-nothing, and needs no key and no lock: the node may be running. What is not told of is gone
-for good, also after a power cut.
-
-Who calls: node at start, and cli.data_keys. Blocks.
+Operators use this before retiring a key, or to find unencrypted files. It reads only the
+unencrypted labels, modifies nothing, and needs no key or lock, so the node may be running. A
+deleted file that the report omits cannot reappear, even after a power loss.
 """
 
 from __future__ import annotations
@@ -23,22 +21,22 @@ from raftkv.storage.wal_format import (
     parse_segment_name,
 )
 
-# Key of a segment whose header is damaged, torn, or of a later version.
+# Reported for a segment whose header is damaged, torn, or of a later version.
 UNKNOWN = "unknown"
 
 
 def keys_in_use(disk: Disk) -> dict[str, list[str]]:
-    """Return the files by the id of their key, `plain` for those that are not encrypted.
+    """Return file names grouped by key id, with `plain` for unencrypted files. Blocks.
 
     Raises:
-        DiskFailedError: Nobody can say what is gone.
+        DiskFailedError: A read or sync failed, so deletions may not be durable.
     """
     found: dict[str, list[str]] = {}
     directories = [one for one in (DIRECTORY, SNAPSHOTS) if disk.names(one)]
     for short in disk.names(DIRECTORY):
         if parse_segment_name(short) is not None:
             name = f"{DIRECTORY}/{short}"
-            # Those that a snapshot covers may go at any moment.
+            # Compaction may delete a segment at any moment.
             with contextlib.suppress(FileNotFoundError):
                 found.setdefault(_key_of_segment(disk, name), []).append(name)
     for short in disk.names(SNAPSHOTS):
@@ -47,7 +45,7 @@ def keys_in_use(disk: Disk) -> dict[str, list[str]]:
             label = read_label(disk, name)
             if label is not None:
                 found.setdefault(key_id(label), []).append(name)
-    # Files that were deleted just now could come back.
+    # Make recent deletions durable, or a power loss could bring those files back.
     for directory in directories:
         disk.sync_directory(directory)
     return found

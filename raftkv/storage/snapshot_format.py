@@ -1,13 +1,10 @@
-"""Bytes of a snapshot file, and walking them with every checksum verified.
+"""The snapshot file format: encoding, decoding and verification.
 
-Pure but for the file handed in. Owns the layout that `docs/reference/formats.md`
-describes byte by byte: a header frame with what the snapshot stands for, chunk
-frames with compressed pieces of the image, a footer frame with the digest of
-everything before it. Golden files in `tests/golden/` hold every version to it.
+A file consists of a header frame with the metadata, chunk frames with compressed pieces of the
+snapshot data, and a footer frame with a digest of everything before it. docs/reference/formats.md
+has the byte layout, and tests/golden/ pins each version.
 
-Invariant: a piece comes out as it went in, with the same boundaries.
-
-Who calls: `storage.snapshots`.
+Invariant: pieces are read back with the content and boundaries with which they were written.
 """
 
 from __future__ import annotations
@@ -33,14 +30,14 @@ VERSION = 1
 KIND_HEADER = 48
 KIND_CHUNK = 49
 KIND_FOOTER = 50
-# Of an encrypted file, around all others: see `storage.encrypted_file`.
+# Wraps all other frames in an encrypted file; see `storage.encrypted_file`.
 KIND_BLOCK = 51
 
 HASH_SIZE = 16
 DIGEST_SIZE = 32
-# Level 1 halves typical images, at 5 times the speed of zlib's default level.
+# Level 1 halves typical snapshots, at five times the speed of zlib's default level.
 _COMPRESSION_LEVEL = 1
-# Limit: a chunk unpacks to at most this; a writer closes one long before.
+# Maximum uncompressed size of a chunk. Writers use much smaller chunks.
 CHUNK_BYTES_MAX = 1 << 30
 HEADER_BODY_BYTES_MAX = 1 << 20
 
@@ -57,11 +54,11 @@ _FLAG_VOTER = 1
 
 
 class SnapshotFormatError(Exception):
-    """The bytes are not an intact snapshot.
+    """The file is not a valid snapshot.
 
     Attributes:
-        position: Where in the file.
-        detail: What is wrong there.
+        position: Byte offset of the problem.
+        detail: Description of the problem.
     """
 
     def __init__(self, position: int, detail: str) -> None:
@@ -71,10 +68,10 @@ class SnapshotFormatError(Exception):
 
 
 class UnknownVersionError(Exception):
-    """A snapshot of a later version.
+    """The snapshot has a later format version.
 
     Attributes:
-        version: The one found.
+        version: The version in the file.
     """
 
     def __init__(self, version: int) -> None:
@@ -84,19 +81,19 @@ class UnknownVersionError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Footer:
-    """Last frame of a snapshot.
+    """The last frame of a snapshot file.
 
     Attributes:
         chunks: Number of chunk frames.
-        pieces: Number of pieces in them.
-        image_bytes: Sum of the sizes of the pieces.
-        image_hash: Digest over the image, 16 bytes.
-        digest: BLAKE2b over every byte of the file before the footer, 32 bytes.
+        pieces: Total number of pieces in the chunks.
+        data_bytes: Total size of the pieces.
+        image_hash: Digest of the snapshot data, 16 bytes.
+        digest: BLAKE2b of every byte before the footer, 32 bytes.
     """
 
     chunks: int
     pieces: int
-    image_bytes: int
+    data_bytes: int
     image_hash: bytes
     digest: bytes
 
@@ -105,9 +102,9 @@ class Footer:
 
 
 def encode_header(meta: SnapshotMeta) -> bytes:
-    """Return the first frame of a file; the image hash is left to the footer."""
+    """Encode the header frame. `meta.image_hash` is stored in the footer instead."""
     if len(meta.state_hash) != HASH_SIZE:
-        raise ValueError(f"state hash of {len(meta.state_hash)} bytes, not {HASH_SIZE}")
+        raise ValueError(f"state hash must be {HASH_SIZE} bytes, not {len(meta.state_hash)}")
     configuration = meta.configuration
     fixed = _HEADER.pack(
         VERSION,
@@ -130,11 +127,11 @@ def encode_header(meta: SnapshotMeta) -> bytes:
 
 
 def decode_header(body: bytes) -> SnapshotMeta:
-    """Read the body of the first frame; the image hash is empty.
+    """Decode the body of the header frame, leaving `image_hash` empty.
 
     Raises:
-        SnapshotFormatError: The body does not add up.
-        UnknownVersionError: It is of a later version.
+        SnapshotFormatError: The body is malformed.
+        UnknownVersionError: The file has a later format version.
     """
     version = int.from_bytes(body[:2], "little")
     if version > VERSION:
@@ -161,9 +158,9 @@ def decode_header(body: bytes) -> SnapshotMeta:
                 )
             )
     except (struct.error, IndexError, UnicodeDecodeError) as error:
-        raise SnapshotFormatError(HEADER_SIZE, "the header does not add up") from error
+        raise SnapshotFormatError(HEADER_SIZE, "the header is malformed") from error
     if position != len(body):
-        raise SnapshotFormatError(HEADER_SIZE + position, "the header is longer than it says")
+        raise SnapshotFormatError(HEADER_SIZE + position, "the header has trailing bytes")
     return SnapshotMeta(
         index=Index(fields[2]),
         term=Term(fields[3]),
@@ -178,98 +175,97 @@ def decode_header(body: bytes) -> SnapshotMeta:
 
 
 def encode_chunk(ordinal: int, pieces: list[bytes]) -> bytes:
-    """Return one frame with some pieces, compressed."""
+    """Compress `pieces` into one chunk frame."""
     parts = []
     for piece in pieces:
         parts.append(_PIECE.pack(len(piece)))
         parts.append(piece)
     unpacked = b"".join(parts)
     if len(unpacked) > CHUNK_BYTES_MAX:
-        raise ValueError(f"a chunk of {len(unpacked)} bytes, above {CHUNK_BYTES_MAX}")
+        raise ValueError(f"a chunk of {len(unpacked)} bytes exceeds {CHUNK_BYTES_MAX}")
     packed = deflate.compress(unpacked, _COMPRESSION_LEVEL)
     head = _CHUNK.pack(ordinal, len(unpacked))
     return b"".join((encode_frame_header(KIND_CHUNK, (head, packed)), head, packed))
 
 
 def decode_chunk(body: bytes, ordinal: int, position: int) -> list[bytes]:
-    """Unpack the body of a chunk frame that is at `position` of the file.
+    """Decompress the body of the chunk frame at file offset `position`.
 
     Raises:
-        SnapshotFormatError: It is not the chunk expected, or does not unpack.
+        SnapshotFormatError: The chunk is out of order or malformed.
     """
     if len(body) < _CHUNK.size:
         raise SnapshotFormatError(position, "the chunk is too short")
     found, size = _CHUNK.unpack_from(body)
     if found != ordinal:
-        raise SnapshotFormatError(position, f"chunk {found} stands where {ordinal} belongs")
+        raise SnapshotFormatError(position, f"expected chunk {ordinal}, found {found}")
     if size > CHUNK_BYTES_MAX:
-        raise SnapshotFormatError(position, f"the chunk claims {size} bytes")
+        raise SnapshotFormatError(position, f"the chunk is too large: {size} bytes")
     unpacker = deflate.decompressobj()
     try:
-        # Never unpack more than the chunk claims, whatever the bytes say.
+        # Bound the output by the declared size, whatever the compressed data contains.
         unpacked = unpacker.decompress(memoryview(body)[_CHUNK.size :], size + 1)
     except deflate.error as error:  # type: ignore[misc]  # isal's stubs call it an instance
-        raise SnapshotFormatError(position, f"the chunk does not unpack: {error}") from error
+        raise SnapshotFormatError(position, f"cannot decompress the chunk: {error}") from error
     if len(unpacked) != size or not unpacker.eof or unpacker.unused_data:
-        raise SnapshotFormatError(position, "the chunk unpacks to another size")
+        raise SnapshotFormatError(position, "the chunk decompresses to the wrong size")
     pieces = []
     start = 0
     while start < size:
         if start + _PIECE.size > size:
-            raise SnapshotFormatError(position, "the pieces of the chunk do not add up")
+            raise SnapshotFormatError(position, "invalid piece length in the chunk")
         (length,) = _PIECE.unpack_from(unpacked, start)
         start += _PIECE.size + length
         if start > size:
-            raise SnapshotFormatError(position, "the pieces of the chunk do not add up")
+            raise SnapshotFormatError(position, "invalid piece length in the chunk")
         pieces.append(unpacked[start - length : start])
     return pieces
 
 
 def encode_footer(footer: Footer) -> bytes:
-    """Return the last frame of a file."""
     if len(footer.image_hash) != HASH_SIZE:
-        raise ValueError(f"image hash of {len(footer.image_hash)} bytes, not {HASH_SIZE}")
+        raise ValueError(f"data hash must be {HASH_SIZE} bytes, not {len(footer.image_hash)}")
     body = _FOOTER.pack(
-        footer.chunks, footer.pieces, footer.image_bytes, footer.image_hash, footer.digest
+        footer.chunks, footer.pieces, footer.data_bytes, footer.image_hash, footer.digest
     )
     return encode_frame(KIND_FOOTER, body)
 
 
 def decode_footer(body: bytes, position: int) -> Footer:
-    """Read the body of the last frame, which is at `position` of the file.
+    """Decode the body of the footer frame at file offset `position`.
 
     Raises:
-        SnapshotFormatError: The body does not add up.
+        SnapshotFormatError: The body is malformed.
     """
     if len(body) != _FOOTER.size:
-        raise SnapshotFormatError(position, "the footer does not add up")
-    chunks, pieces, image_bytes, image_hash, digest = _FOOTER.unpack(body)
+        raise SnapshotFormatError(position, "the footer is malformed")
+    chunks, pieces, data_bytes, image_hash, digest = _FOOTER.unpack(body)
     return Footer(
         chunks=chunks,
         pieces=pieces,
-        image_bytes=image_bytes,
+        data_bytes=data_bytes,
         image_hash=image_hash,
         digest=digest,
     )
 
 
 def content_id(footer_frame: bytes) -> str:
-    """Name of a whole file's content: 32 hex digits.
+    """Return 32 hex digits that identify the content of a whole file.
 
-    The footer holds the digest of everything before it, so its own digest
-    speaks for the file without another pass over it.
+    The footer contains the digest of everything before it, so hashing the footer covers the file
+    without another pass.
     """
     return hashlib.blake2b(footer_frame, digest_size=16).hexdigest()
 
 
-# ------------------------------------------------------------------ walking
+# ------------------------------------------------------------------ reading
 
 
 def read_frame(file: DiskFile, position: int, size: int) -> tuple[FrameHeader, bytes, bytes]:
     """Read and verify the frame at `position` of a file of `size` bytes.
 
     Returns:
-        Its header decoded, its header's bytes, and its body.
+        The decoded header, the raw header and the body.
 
     Raises:
         SnapshotFormatError: There is no intact frame.
@@ -277,9 +273,9 @@ def read_frame(file: DiskFile, position: int, size: int) -> tuple[FrameHeader, b
     head = file.read(position, HEADER_SIZE)
     header = decode_frame_header(head)
     if header is None:
-        raise SnapshotFormatError(position, "no frame starts here")
+        raise SnapshotFormatError(position, "invalid frame header")
     if position + HEADER_SIZE + header.length > size:
-        raise SnapshotFormatError(position, "the frame reaches beyond the end of the file")
+        raise SnapshotFormatError(position, "the frame extends past the end of the file")
     body = file.read(position + HEADER_SIZE, header.length)
     if not verify_frame(header, body):
         raise SnapshotFormatError(position, "the frame is damaged")
@@ -287,11 +283,11 @@ def read_frame(file: DiskFile, position: int, size: int) -> tuple[FrameHeader, b
 
 
 def read_header(file: DiskFile, size: int) -> SnapshotMeta:
-    """Read the first frame of a file; the image hash is empty.
+    """Read the header frame, leaving `image_hash` empty.
 
     Raises:
-        SnapshotFormatError: It is damaged.
-        UnknownVersionError: It is of a later version.
+        SnapshotFormatError: The header is damaged.
+        UnknownVersionError: The file has a later format version.
     """
     header, _, body = read_frame(file, 0, size)
     if header.kind != KIND_HEADER:
@@ -300,10 +296,10 @@ def read_header(file: DiskFile, size: int) -> SnapshotMeta:
 
 
 def read_footer(file: DiskFile, size: int) -> tuple[Footer, bytes]:
-    """Read the last frame of a file; returns it with its bytes.
+    """Return the decoded footer and its raw frame.
 
     Raises:
-        SnapshotFormatError: It is damaged or missing.
+        SnapshotFormatError: The footer is damaged or missing.
     """
     position = size - FOOTER_SIZE
     if position < HEADER_SIZE:
@@ -315,18 +311,18 @@ def read_footer(file: DiskFile, size: int) -> tuple[Footer, bytes]:
 
 
 def walk(file: DiskFile, size: int) -> Iterator[list[bytes]]:
-    """Yield the pieces of each chunk, in order, verifying everything.
+    """Yield the pieces of each chunk in order, verifying every checksum.
 
-    The last checks come after the last chunk: a caller that has not seen the
-    generator end has not seen an intact snapshot.
+    The final checks run after the last chunk, so the snapshot is known to be intact only once the
+    generator is exhausted.
 
     Raises:
-        SnapshotFormatError: Something is damaged or missing.
-        UnknownVersionError: It is of a later version.
+        SnapshotFormatError: Part of the file is damaged or missing.
+        UnknownVersionError: The file has a later format version.
     """
     digest = hashlib.blake2b(digest_size=DIGEST_SIZE)
     position = 0
-    chunks = pieces = image_bytes = 0
+    chunks = pieces = data_bytes = 0
     while True:
         header, head, body = read_frame(file, position, size)
         if position == 0:
@@ -337,12 +333,12 @@ def walk(file: DiskFile, size: int) -> Iterator[list[bytes]]:
             found = decode_chunk(body, chunks, position)
             chunks += 1
             pieces += len(found)
-            image_bytes += sum(len(piece) for piece in found)
+            data_bytes += sum(len(piece) for piece in found)
             yield found
         elif header.kind == KIND_FOOTER:
             break
         else:
-            raise SnapshotFormatError(position, f"a frame of kind {header.kind}")
+            raise SnapshotFormatError(position, f"unexpected frame kind {header.kind}")
         digest.update(head)
         digest.update(body)
         position += HEADER_SIZE + header.length
@@ -350,13 +346,13 @@ def walk(file: DiskFile, size: int) -> Iterator[list[bytes]]:
     if position + FOOTER_SIZE != size:
         raise SnapshotFormatError(position + FOOTER_SIZE, "bytes follow the footer")
     if footer.digest != digest.digest():
-        raise SnapshotFormatError(position, "the digest of the whole file differs")
-    if (footer.chunks, footer.pieces, footer.image_bytes) != (chunks, pieces, image_bytes):
-        raise SnapshotFormatError(position, "the footer counts other chunks than there are")
+        raise SnapshotFormatError(position, "the file digest does not match")
+    if (footer.chunks, footer.pieces, footer.data_bytes) != (chunks, pieces, data_bytes):
+        raise SnapshotFormatError(position, "the footer's counts do not match the chunks")
 
 
 def intact_bytes(file: DiskFile, size: int) -> int:
-    """Position behind the last intact frame of a file that may be incomplete."""
+    """Return the offset after the last intact frame of a possibly incomplete file."""
     position = 0
     while position < size:
         try:

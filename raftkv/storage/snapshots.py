@@ -1,16 +1,13 @@
-"""Snapshot files: writing, reading, sending and receiving them.
+"""Writing, reading, sending and receiving snapshot files.
 
-Owns the directory `snapshots/`: complete files named by index and term, at most
-one file being written and at most one being received. Knows nothing of what the
-pieces of an image mean, nor when a snapshot is due.
+The `snapshots/` directory holds complete files named by index and term, at most one file being
+written, and at most one being received. The snapshot data is opaque here.
 
-Invariants: a file has a snapshot's name only when it is complete, verified by
-reading it back, and durable; a previous snapshot is removed by `prune` only,
-after that; what a crash leaves behind is cleaned when the store is opened,
-except a file being received, which is resumed.
+Invariants: a file gets a snapshot's name only when it is complete, durable and verified by reading
+it back; only `prune` removes an older snapshot, and only after that; opening the store removes the
+leftovers of a crash, except a partly received file, which is resumed.
 
-Who calls: the replica. Everything that touches file contents blocks and is made
-to run on a worker, one call at a time for each object.
+Methods that access file contents block. Run them on a worker, one call at a time per object.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ from raftkv.seams import Disk, DiskFile
 from raftkv.storage.damage import damaged, too_new
 from raftkv.storage.disk_reserve import RESERVE_NAME, DiskReserve
 from raftkv.storage.encrypted_file import VERSION, begin_file, open_file, read_label
-from raftkv.storage.incremental_sync import SpreadSyncs, sync_unpromised
+from raftkv.storage.incremental_sync import IncrementalSync, sync_disposable
 from raftkv.storage.snapshot_format import (
     DIGEST_SIZE,
     FOOTER_SIZE,
@@ -57,15 +54,15 @@ def snapshot_name(meta: SnapshotMeta) -> str:
 
 
 class SnapshotStore:
-    """All snapshots of one node.
+    """The snapshot files of one node.
 
     Args:
         disk: The data directory, locked by this process.
-        chunk_bytes: Size of a chunk before compression, in bytes.
-        keeps_reserve: Keep the space that was kept, or was being written into.
+        chunk_bytes: Size of a chunk before compression.
+        keeps_reserve: Keep an existing disk reserve, or turn an unfinished snapshot into one.
 
     Attributes:
-        reserve: Space for a snapshot that finds no other.
+        reserve: Space for a snapshot when the disk is otherwise full.
 
     Raises:
         DiskFailedError: The directory cannot be cleaned.
@@ -80,7 +77,7 @@ class SnapshotStore:
         disk.make_directory(DIRECTORY)
         self._remove_outdated()
         if not keeps_reserve:
-            self.reserve.give_up()
+            self.reserve.release()
         if disk.exists(_WRITING_NAME):
             if keeps_reserve and not self.reserve.size():
                 self.reserve.take_back(_WRITING_NAME)
@@ -92,7 +89,7 @@ class SnapshotStore:
                 disk.remove(name)
 
     def _remove_outdated(self) -> None:
-        """Keep no rests that are encrypted with another key than new files, or not at all."""
+        """Delete leftover files that are not encrypted with the current key setting."""
         keys = self._disk.keys
         for name in (_WRITING_NAME, RESERVE_NAME, *self._parts()):
             label = read_label(self._disk, name) if self._disk.exists(name) else None
@@ -100,7 +97,7 @@ class SnapshotStore:
                 self._disk.remove(name)
 
     def _is_current(self, name: str) -> bool:
-        """Whether a file was begun as a new one would be."""
+        """Whether a file has a valid header and matches the current key setting."""
         label = read_label(self._disk, name)
         return label is not None and self._disk.keys.is_newest(label)
 
@@ -116,20 +113,20 @@ class SnapshotStore:
         return [f"{DIRECTORY}/{name}" for name in found if _SNAPSHOT_PATTERN.fullmatch(name)]
 
     def newest(self) -> SnapshotMeta | None:
-        """What the newest snapshot stands for, from its first and last frame.
+        """Return the metadata of the newest snapshot, or None if there is none.
 
         Raises:
-            DamagedDataError: One of them is damaged, or of a later version.
+            DamagedDataError: Its header or footer is damaged, or of a later version.
         """
         names = self.names()
         return self.meta(names[-1]) if names else None
 
     def meta(self, name: str) -> SnapshotMeta:
-        """What a snapshot stands for, from its first and last frame.
+        """Return a snapshot's metadata, read from its header and footer.
 
         Raises:
             DamagedDataError: One of them is damaged, or of a later version.
-            FileNotFoundError: There is none of that name.
+            FileNotFoundError: The snapshot does not exist.
         """
         file = open_file(self._disk, name)
         try:
@@ -139,11 +136,11 @@ class SnapshotStore:
         return meta
 
     def reader(self, snapshot: SnapshotMeta | str) -> SnapshotReader:
-        """Open a snapshot, by its meta or its name, for loading its image.
+        """Open a snapshot, given by metadata or name, to load its data.
 
         Raises:
-            DamagedDataError: Its first or last frame is damaged.
-            FileNotFoundError: There is none of that name.
+            DamagedDataError: Its header or footer is damaged.
+            FileNotFoundError: The snapshot does not exist.
         """
         name = snapshot if isinstance(snapshot, str) else snapshot_name(snapshot)
         file = open_file(self._disk, name)
@@ -155,13 +152,13 @@ class SnapshotStore:
         return SnapshotReader(self._disk, name, file, meta)
 
     def open_raw(self, snapshot: SnapshotMeta | str) -> RawSnapshot:
-        """Open a snapshot for sending its bytes to another node.
+        """Open a snapshot to send it to another node.
 
-        The bytes stay readable when the snapshot is pruned meanwhile.
+        It stays readable even if it is pruned in the meantime.
 
         Raises:
-            DamagedDataError: Its first or last frame is damaged.
-            FileNotFoundError: There is none of that name.
+            DamagedDataError: Its header or footer is damaged.
+            FileNotFoundError: The snapshot does not exist.
         """
         name = snapshot if isinstance(snapshot, str) else snapshot_name(snapshot)
         file = open_file(self._disk, name)
@@ -173,8 +170,8 @@ class SnapshotStore:
         return RawSnapshot(file, meta, content_id(footer_frame))
 
     def _read_ends(self, name: str, file: DiskFile) -> tuple[SnapshotMeta, bytes]:
-        """Read the first and the last frame; returns the meta and the footer's bytes."""
-        with _Damage(self._disk, name):
+        """Read the header and footer; return the metadata and the raw footer frame."""
+        with _ReportDamage(self._disk, name):
             meta, footer_frame = _read_ends(file)
             if snapshot_name(meta) != name:
                 raise SnapshotFormatError(0, f"this is {snapshot_name(meta)} under another name")
@@ -183,13 +180,11 @@ class SnapshotStore:
     # ------------------------------------------------------------- writing
 
     def writer(self, meta: SnapshotMeta, *, expected_bytes: int = 0) -> SnapshotWriter:
-        """Start writing a snapshot; blocks shortly.
-
-        A file that was being written before is given up.
+        """Start writing a snapshot, discarding any unfinished one. Blocks briefly.
 
         Args:
-            meta: All but the image hash, which `SnapshotWriter.finish` brings.
-            expected_bytes: Refuse to start where the disk has less space.
+            meta: The metadata. `image_hash` is supplied later, to `SnapshotWriter.finish`.
+            expected_bytes: Minimum free space required to start.
 
         Raises:
             DiskFullError: There is too little space.
@@ -197,24 +192,24 @@ class SnapshotStore:
         """
         if self._disk.exists(_WRITING_NAME):
             self._disk.remove(_WRITING_NAME)
-        _need_space(self._disk, expected_bytes)
+        _require_space(self._disk, expected_bytes)
         reserve = self.reserve if self._disk.free_bytes() < self.reserve.size() else None
         return SnapshotWriter(self._disk, meta, self._chunk_bytes, reserve)
 
     # ----------------------------------------------------------- receiving
 
     def receiver(self, content: str, size: int) -> SnapshotReceiver:
-        """Start or go on receiving a snapshot from another node; blocks.
+        """Start or resume receiving a snapshot from another node. Blocks.
 
-        Anything received of another content is given up.
+        A partial file with another content id is discarded.
 
         Args:
-            content: Content id of the file, as the sender's `RawSnapshot` has it.
-            size: Its size in bytes.
+            content: The sender's `RawSnapshot.content_id`.
+            size: File size in bytes.
 
         Raises:
-            ProtocolError: The content id or the size cannot be one.
-            DiskFullError: There is too little space for the rest.
+            ProtocolError: The content id or the size is invalid.
+            DiskFullError: There is too little space for the remainder.
             DiskFailedError: The node must stop.
         """
         check_announced(content, size)
@@ -228,31 +223,31 @@ class SnapshotStore:
             file = begin_file(self._disk, name)
         try:
             found = file.size()
-            # After a crash the end may be zeros or missing: count whole frames only.
+            # After a crash the tail may be zeros or missing, so keep only complete frames.
             offset = intact_bytes(file, min(found, size))
             if found > offset:
                 file.truncate(offset)
             if size - offset > self._disk.free_bytes() and self.reserve.size():
-                self.reserve.give_up()
-                _need_space(self._disk, size - offset)
-                # All at once, before the log takes it.
+                self.reserve.release()
+                _require_space(self._disk, size - offset)
+                # Claim all the freed space now, before the log does.
                 file.take(size)
-            _need_space(self._disk, size - max(offset, file.size()))
-            _write_again(file, offset)
+            _require_space(self._disk, size - max(offset, file.size()))
+            _rewrite(file, offset)
         except BaseException:
             file.close()
             raise
         return SnapshotReceiver(self._disk, name, file, content, size, offset)
 
     def prune(self, *, keep: int = 2, pinned: Collection[str] = ()) -> list[str]:
-        """Remove the oldest snapshots; durable on return. Blocks.
+        """Durably remove the oldest snapshots. Blocks.
 
         Args:
-            keep: How many of the newest stay.
-            pinned: Names that stay as well.
+            keep: Number of newest snapshots to keep.
+            pinned: Names of further snapshots to keep.
 
         Returns:
-            Names removed.
+            The names of the removed snapshots.
         """
         names = self.names()
         removed = [name for name in names[: max(0, len(names) - keep)] if name not in pinned]
@@ -263,21 +258,21 @@ class SnapshotStore:
         return removed
 
 
-def _write_again(file: DiskFile, end: int) -> None:
-    """Write once more what an earlier process has left of a file.
+def _rewrite(file: DiskFile, end: int) -> None:
+    """Rewrite the part of a file that an earlier process wrote.
 
-    Why: one that ended because a sync failed leaves pages which can be read, are not
-    on the disk, and count as clean; no later sync would save them.
+    If that process died from a failed sync, it left pages that are readable and marked clean, but
+    not on disk. No later sync would write them.
     """
     for position in range(0, end, CHUNK_BYTES):
         file.write(file.read(position, min(CHUNK_BYTES, end - position)), position)
 
 
 class SnapshotReader:
-    """Pieces of one snapshot's image, every checksum verified before they come out.
+    """Iterates over the pieces of a snapshot, verifying each chunk before yielding from it.
 
     Attributes:
-        meta: What the snapshot stands for.
+        meta: The snapshot's metadata.
     """
 
     def __init__(self, disk: Disk, name: str, file: DiskFile, meta: SnapshotMeta) -> None:
@@ -287,30 +282,29 @@ class SnapshotReader:
         self.meta = meta
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yield the pieces in order; blocks while it reads.
+        """Yield the pieces in order. Blocks while reading.
 
-        Nothing loaded may be used before the iteration has ended by itself: the
-        digest of the whole file is checked last.
+        Do not use the loaded data until the iterator is exhausted: the digest of the whole file is
+        checked last.
 
         Raises:
-            DamagedDataError: Names the file and the position of the damaged frame.
+            DamagedDataError: Has the file name and the offset of the damaged frame.
         """
-        with _Damage(self._disk, self._name):
+        with _ReportDamage(self._disk, self._name):
             for pieces in walk(self._file, self._file.size()):
                 yield from pieces
 
     def close(self) -> None:
-        """Release the file."""
         self._file.close()
 
 
 class RawSnapshot:
-    """The bytes of one snapshot file, for sending.
+    """A snapshot file opened for sending.
 
     Attributes:
-        meta: What the snapshot stands for.
-        content_id: 32 hex digits that name the content of the file.
-        size: In bytes.
+        meta: The snapshot's metadata.
+        content_id: 32 hex digits that identify the file's content.
+        size: File size in bytes.
     """
 
     def __init__(self, file: DiskFile, meta: SnapshotMeta, content: str) -> None:
@@ -324,12 +318,11 @@ class RawSnapshot:
         return self._file.read(offset, min(size, max(0, self.size - offset)))
 
     def close(self) -> None:
-        """Release the file."""
         self._file.close()
 
 
 class SnapshotWriter:
-    """Writes one snapshot to a temporary file; made by `SnapshotStore.writer`."""
+    """Writes one snapshot to a temporary file; created by `SnapshotStore.writer`."""
 
     def __init__(
         self, disk: Disk, meta: SnapshotMeta, chunk_bytes: int, reserve: DiskReserve | None = None
@@ -337,23 +330,23 @@ class SnapshotWriter:
         self._disk = disk
         self._meta = meta
         self._chunk_bytes = chunk_bytes
-        # Whose space the file has taken over.
-        self._reserve = reserve if reserve and reserve.hand_over(_WRITING_NAME) else None
+        # Set if this file is being written into the reserve's space.
+        self._reserve = reserve if reserve and reserve.lend_as(_WRITING_NAME) else None
         self._file = begin_file(disk, _WRITING_NAME, create=self._reserve is None)
-        self._syncs = SpreadSyncs(self._file)
+        self._syncs = IncrementalSync(self._file)
         self._open = True
         self._digest = hashlib.blake2b(digest_size=DIGEST_SIZE)
         self._position = 0
         self._pending: list[bytes] = []
         self._pending_bytes = 0
-        self._chunks = self._pieces = self._image_bytes = 0
+        self._chunks = self._pieces = self._data_bytes = 0
         self._put(encode_header(meta))
 
     def write(self, piece: bytes) -> None:
-        """Add one piece of the image. Blocks while it compresses and writes.
+        """Add one piece of snapshot data. Blocks while it compresses and writes.
 
         Raises:
-            DiskFullError: There is no space; the file is gone.
+            DiskFullError: There is no space; the file is discarded.
             DiskFailedError: The node must stop.
         """
         if self._pending and self._pending_bytes + len(piece) > self._chunk_bytes:
@@ -362,21 +355,21 @@ class SnapshotWriter:
         self._pending_bytes += len(piece)
 
     def finish(self, meta: SnapshotMeta) -> Iterator[SnapshotMeta | None]:
-        """Complete the file, verify it by reading it back, and give it its name, in steps.
+        """Complete the file, verify it by reading it back, and rename it, in blocking steps.
 
-        It is durable when the last step is done. Each step blocks.
+        The snapshot is durable after the last step.
 
         Args:
-            meta: As given to `SnapshotStore.writer`, with the image hash.
+            meta: As given to `SnapshotStore.writer`, plus `image_hash`.
 
         Yields:
-            None, and the meta as read back for the last step.
+            None for each step but the last, which yields the metadata as read back.
 
         Raises:
-            DiskFullError: There is no space; the file is gone.
+            DiskFullError: There is no space; the file is discarded.
             DiskFailedError: The node must stop.
-            DamagedDataError: The disk returns other bytes than were written.
-            ValueError: `meta` stands for another snapshot.
+            DamagedDataError: The data read back differs from what was written.
+            ValueError: `meta` describes another snapshot.
         """
         if dataclasses.replace(meta, image_hash=self._meta.image_hash) != self._meta:
             raise ValueError("the snapshot was started for another state")
@@ -385,21 +378,21 @@ class SnapshotWriter:
         footer = Footer(
             chunks=self._chunks,
             pieces=self._pieces,
-            image_bytes=self._image_bytes,
+            data_bytes=self._data_bytes,
             image_hash=meta.image_hash,
             digest=self._digest.digest(),
         )
         self._put(encode_footer(footer))
         if self._reserve is not None:
             self._file.truncate(self._position)
-            self._reserve.keep_rest()
+            self._reserve.reclaim_unused()
         try:
-            sync_unpromised(self._file)
+            sync_disposable(self._file)
         except DiskFullError:
             self.abort()
             raise
         yield None
-        with _Damage(self._disk, _WRITING_NAME):
+        with _ReportDamage(self._disk, _WRITING_NAME):
             for _ in walk(self._file, self._file.size()):
                 yield None
             found, _ = _read_ends(self._file)
@@ -410,7 +403,7 @@ class SnapshotWriter:
         yield found
 
     def abort(self) -> None:
-        """Give the file up; fine after `finish` and when called twice."""
+        """Discard the file. Does nothing after `finish` or an earlier `abort`."""
         if self._open:
             self._open = False
             self._file.close()
@@ -424,7 +417,7 @@ class SnapshotWriter:
         self._put(encode_chunk(self._chunks, pieces))
         self._chunks += 1
         self._pieces += len(pieces)
-        self._image_bytes += self._pending_bytes
+        self._data_bytes += self._pending_bytes
         self._pending = []
         self._pending_bytes = 0
 
@@ -440,22 +433,22 @@ class SnapshotWriter:
 
 
 def check_announced(content: str, size: int) -> None:
-    """Judge what another node says that it is going to send.
+    """Validate the content id and size of a snapshot that a peer offers.
 
     Raises:
-        ProtocolError: The content id or the size cannot be one.
+        ProtocolError: The content id or the size is invalid.
     """
     if not _CONTENT_ID_PATTERN.fullmatch(content) or size < FOOTER_SIZE:
-        raise ProtocolError(f"no snapshot has content id {content!r} and {size} bytes")
+        raise ProtocolError(f"invalid snapshot offer: content id {content!r}, {size} bytes")
 
 
 class SnapshotReceiver:
-    """Takes the bytes of one snapshot; made by `SnapshotStore.receiver`.
+    """Stores a snapshot sent by a peer; created by `SnapshotStore.receiver`.
 
     Attributes:
-        content_id: Names the content that is being received.
-        size: Of the whole file, in bytes.
-        offset: Everything before it is there; the sender goes on from here.
+        content_id: Identifies the content being received.
+        size: Size of the complete file in bytes.
+        offset: Number of bytes received; the sender resumes here.
     """
 
     def __init__(
@@ -464,24 +457,24 @@ class SnapshotReceiver:
         self._disk = disk
         self._name = name
         self._file = file
-        self._syncs = SpreadSyncs(file)
+        self._syncs = IncrementalSync(file)
         self._open = True
         self.content_id = content
         self.size = size
         self.offset = offset
 
     def write(self, offset: int, data: bytes) -> None:
-        """Take the bytes at `offset`; what is there already is passed over. Blocks.
+        """Write `data` at `offset`, skipping bytes that were already received. Blocks.
 
         Raises:
-            ProtocolError: They leave a hole, or reach beyond the size announced.
-            DiskFullError: There is no space; what was taken stays for later.
+            ProtocolError: The data would leave a hole, or extend past the announced size.
+            DiskFullError: There is no space; the partial file is kept.
             DiskFailedError: The node must stop.
         """
         if offset > self.offset or offset < 0 or offset + len(data) > self.size:
             raise ProtocolError(
-                f"snapshot bytes {offset} to {offset + len(data)} of {self.size} "
-                f"when {self.offset} is next"
+                f"received snapshot bytes {offset} to {offset + len(data)} of {self.size}, "
+                f"but the next offset is {self.offset}"
             )
         fresh = memoryview(data)[self.offset - offset :]
         if fresh:
@@ -490,25 +483,25 @@ class SnapshotReceiver:
             self.offset += len(fresh)
 
     def finish(self) -> SnapshotMeta:
-        """Verify the whole file and give it its name; it is durable on return. Blocks.
+        """Verify the whole file and durably give it its final name. Blocks.
 
         Raises:
-            ProtocolError: Bytes are missing, or what came is not an intact
-                snapshot of that content; then all of it is given up.
-            DiskFullError: There is no space; what was taken stays for later.
+            ProtocolError: Bytes are missing, or the file is not an intact snapshot with the
+                announced content id. In the latter case it is discarded.
+            DiskFullError: There is no space; the partial file is kept.
             DiskFailedError: The node must stop.
         """
         if self.offset != self.size:
             raise ProtocolError(f"snapshot ends at {self.offset} of {self.size} bytes")
         try:
-            sync_unpromised(self._file)
+            sync_disposable(self._file)
         except DiskFullError:
             self.close()
             raise
         try:
             meta = _verify(self._file)
             if _read_content_id(self._file) != self.content_id:
-                raise SnapshotFormatError(self.size - FOOTER_SIZE, "another content")
+                raise SnapshotFormatError(self.size - FOOTER_SIZE, "wrong content id")
         except (SnapshotFormatError, UnknownVersionError) as error:
             self.abort()
             raise ProtocolError(f"the snapshot received is not intact: {error}") from error
@@ -518,20 +511,20 @@ class SnapshotReceiver:
         return meta
 
     def close(self) -> None:
-        """Stop for now; `SnapshotStore.receiver` goes on with what is there."""
+        """Close the partial file; `SnapshotStore.receiver` can resume it."""
         if self._open:
             self._open = False
             self._file.close()
 
     def abort(self) -> None:
-        """Give up what was received; fine after `finish` and when called twice."""
+        """Discard the partial file. Does nothing after `finish` or an earlier `abort`."""
         if self._open:
             self.close()
             self._disk.remove(self._name)
 
 
-class _Damage:
-    """Turns errors of the format into the error that stops the node."""
+class _ReportDamage:
+    """Context manager that converts format errors into `DamagedDataError`."""
 
     def __init__(self, disk: Disk, name: str) -> None:
         self._disk = disk
@@ -571,7 +564,7 @@ def _read_content_id(file: DiskFile) -> str:
     return content_id(footer_frame)
 
 
-def _need_space(disk: Disk, size: int) -> None:
+def _require_space(disk: Disk, size: int) -> None:
     free = disk.free_bytes()
     if size > free:
         raise DiskFullError(f"a snapshot of {size} bytes needs more than the {free} free bytes")

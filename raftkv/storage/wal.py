@@ -1,18 +1,16 @@
-"""The WAL: files that make term, vote and log durable.
+"""The write-ahead log (WAL), which makes term, vote and log entries durable.
 
-Owns the segments in `wal/`: appending one batch a step, starting segments,
-saying which write sequence numbers are durable, removing what a snapshot
-covers. Does not decide when to sync or to compact; does not know what an entry
-means.
+`Wal` manages the segment files in `wal/`. It appends one frame per engine step, starts new
+segments, tracks which write sequence numbers are durable, and removes segments that a snapshot
+covers. The caller decides when to sync and compact.
 
-Invariants: one write a step; a write sequence number covers everything before
-it; a segment is only used when its whole length is on the disk, so appending to
-it takes no space; removal goes from the oldest segment on; after a failed write
-or sync the object refuses to go on.
+Invariants: each step is one write; a durable write sequence number implies all earlier ones; a
+segment is used only once its full length is on disk, so appending needs no new space; segments are
+removed oldest first; after a failed write or sync, the object rejects further writes.
 
-Who calls: the one thread that owns the replica. `prepare_segment`,
-`SyncJob.run`, `ReadJob.run` and `remove_segments` may run on a worker
-meanwhile; they share no changing state with the rest.
+Only the replica's thread may call `Wal`. The exceptions are `prepare_segment`, `SyncJob.run`,
+`ReadJob.run` and `remove_segments`, which share no mutable state with the rest and may run on a
+worker.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ from raftkv.engine.ready import LogEntry, RecoveredLog, SnapshotRecord, WalRecor
 from raftkv.errors import DiskFailedError, DiskFullError, NoSpaceAtSyncError
 from raftkv.seams import Disk, DiskFile, Observer
 from raftkv.storage.damage import damaged
-from raftkv.storage.encryption_keys import SEAL_BYTES
+from raftkv.storage.encryption_keys import ENCRYPTION_OVERHEAD_BYTES
 from raftkv.storage.wal_format import (
     BATCH_HEAD,
     DIRECTORY,
@@ -46,7 +44,7 @@ from raftkv.storage.wal_reader import ReadJob
 from raftkv.storage.wal_recovery import Recovery
 from raftkv.storage.wal_segments import (
     ClosingMark,
-    Prepared,
+    PreparedSegment,
     Recovered,
     Segment,
     SyncJob,
@@ -55,25 +53,25 @@ from raftkv.storage.wal_segments import (
     make_segment,
     prepare,
     start_digest,
-    write_taken,
+    write_preallocated,
 )
 from raftkv.types import Index, Term, WriteSequence
 
-# Bytes of each segment that entries leave free for hard state, configuration
-# and marks, so that a node whose disk is full can still vote and step down.
+# Space in each segment that entries may not use. It is kept for hard state, configurations and sync
+# marks, so that a node with a full disk can still vote and step down.
 RESERVE_BYTES = 64 * 1024
-# Limit: a segment holds at least a header, a few small batches and marks.
+# A segment must fit a header, a few small batches and sync marks.
 SEGMENT_BYTES_MIN = 4096
-# Bytes of a frame besides its records, and of a record besides its payload.
+# Overhead of a frame beyond its records, and of a record beyond its payload.
 FRAME_OVERHEAD_BYTES = MARK_SIZE
 RECORD_OVERHEAD_BYTES = RECORD_OVERHEAD
 
 
 class Wal:
-    """The write-ahead log of one node; made by `recover`.
+    """The write-ahead log of one node; created by `recover`.
 
     Attributes:
-        segment_bytes: What the next segment takes of the disk.
+        segment_bytes: Size of new segments.
     """
 
     def __init__(
@@ -102,7 +100,7 @@ class Wal:
         self._file = disk.open(segment_name(last.number))
         self._position = last.end
         self._marked_end = last.end
-        self._prepared: Prepared | None = None
+        self._prepared: PreparedSegment | None = None
         self._unsynced: dict[int, DiskFile] = {}
         self._unmarked: list[tuple[Segment, DiskFile]] = []
         self._directory_changed = False
@@ -122,30 +120,27 @@ class Wal:
         must_exist: bool = False,
         memory_bytes_max: int = sys.maxsize,
     ) -> tuple[Wal, RecoveredLog]:
-        """Read the WAL, drop a torn tail, and be ready to append.
+        """Read the WAL, drop a torn tail, and open it for appending.
 
-        Everything recovered is durable on return. Creates the first segment in
-        a new directory.
+        Everything recovered is durable on return. In a new directory, creates the first segment.
 
         Args:
             disk: The data directory, locked by this process.
-            segment_bytes: Size of new segments in bytes; at least
-                `SEGMENT_BYTES_MIN`.
-            observer: Hears `wal_tail_dropped` (file, position, bytes, segments,
-                detail) when an unsynced tail was dropped.
-            cluster_id: Segments of another cluster are refused; empty while it
-                is not known.
-            disk_id: Segments of another data directory are refused.
-            must_exist: The identity says that there was a WAL.
-            memory_bytes_max: Of the entries that are committed for certain only
-                the newest are returned, up to this; the others can be read.
+            segment_bytes: Size of new segments; at least `SEGMENT_BYTES_MIN`.
+            observer: Receives `wal_tail_dropped` (file, position, bytes, segments, detail) if an
+                unsynced tail is dropped.
+            cluster_id: Segments of another cluster are rejected. Empty if not known yet.
+            disk_id: Segments of another data directory are rejected.
+            must_exist: Whether the identity file records that a WAL was created.
+            memory_bytes_max: Limit on the returned entries that are known to be committed. Older
+                ones stay on disk and can be read later.
 
         Raises:
-            DamagedDataError: Something that had been durable is damaged,
-                missing or foreign. Nothing was changed.
-            ConfigError: A segment is encrypted, and its key is missing. Nothing was changed.
-            DiskFullError: There is no space for the first segment, or for the first one
-                that is encrypted in another way.
+            DamagedDataError: Durable data is damaged, missing, or from another cluster or
+                directory. Nothing was changed.
+            ConfigError: A segment's encryption key is missing. Nothing was changed.
+            DiskFullError: There is no space for the first segment, or for the new segment that a
+                key change requires.
             DiskFailedError: The disk failed.
             ValueError: `segment_bytes` is too small.
         """
@@ -174,7 +169,7 @@ class Wal:
         )
         cipher = recovered.segments[-1].cipher
         if not disk.keys.is_newest(b"" if cipher is None else cipher.label):
-            wal._renew()
+            wal._rotate_for_key_change()
         log = RecoveredLog(
             hard_state=recovered.state.hard_state,
             base_index=Index(recovered.evicted.base_index),
@@ -204,7 +199,7 @@ class Wal:
         return Index(self._state.last_index)
 
     def set_cluster_id(self, cluster_id: str) -> None:
-        """Name the cluster in segments started from now on."""
+        """Set the cluster id for the headers of future segments."""
         self._cluster_id = cluster_id
 
     def append(
@@ -217,25 +212,24 @@ class Wal:
     ) -> None:
         """Write the records of one step as one frame, without making them durable.
 
-        Until a sync job with at least this sequence has run, a crash keeps the
-        whole frame or nothing of it, and nothing of any frame behind it.
+        Until a sync job covers `sequence`, a crash may lose the frame. It is then lost as a whole,
+        together with all later frames.
 
         Args:
-            sequence: Above every earlier one; gaps are fine.
-            records: In order; entries continue the log without gaps.
+            sequence: Must exceed all earlier ones; gaps are allowed.
+            records: The records in order. Entries must continue the log without gaps.
             commit_hint: A lower bound of the commit index.
-            reserve: May use the bytes kept for hard state, configuration and
-                marks.
+            reserve: Whether the frame may use the space kept for hard state, configurations and
+                sync marks.
 
         Raises:
-            DiskFullError: A segment had to be started and there is no space for
-                it; nothing was written and nothing changed. Cannot happen for a
-                frame of at most `room_bytes`.
+            DiskFullError: There is no space for a new segment; nothing has changed. Never raised
+                for a frame of at most `room_bytes`.
             DiskFailedError: The node must stop.
             ValueError: The records do not continue the log. The node must stop.
         """
         parts, size = encode_records(records)
-        self._begin(sequence, MARK_SIZE + self._seal_bytes + size, reserve=reserve)
+        self._begin(sequence, MARK_SIZE + self._encryption_bytes + size, reserve=reserve)
         self._failed = True
         self._state.apply(records)
         segment = self._segments[-1]
@@ -265,18 +259,17 @@ class Wal:
         self._write(sequence, header, b"".join((header, *parts)))
 
     def mark(self, sequence: WriteSequence) -> bool:
-        """Write a sync mark: everything before it is durable, and a later reader can tell.
+        """Write a sync mark, which proves to recovery that everything before it was durable.
 
-        Call it when everything is synced and nothing else is to be written, and
-        sync afterwards. Damage before a mark is always recognised as damage.
+        Call this when everything is synced and no writes are pending, then sync again. Recovery
+        never mistakes damage before a mark for a torn tail.
 
         Args:
-            sequence: Above every earlier one; used only if a mark is written.
+            sequence: Must exceed all earlier ones; used only if a mark is written.
 
         Returns:
-            Whether a mark was written. False when the newest frame is one,
-            when something is not synced, and when the space left is kept for
-            records.
+            Whether a mark was written. False if the last frame is already a mark, if a write is
+            unsynced, or if the segment has no room left for one.
         """
         if self._synced_sequence != self._sequence or self._position == self._marked_end:
             return False
@@ -307,7 +300,7 @@ class Wal:
     def _write(self, sequence: int, header: bytes, frame: bytes) -> None:
         """Write one frame at the end of the current segment."""
         self._failed = True
-        write_taken(self._file, frame, self._position)
+        write_preallocated(self._file, frame, self._position)
         self._failed = False
         self._digest.update(header)
         segment = self._segments[-1]
@@ -320,14 +313,14 @@ class Wal:
 
     def frame_bytes(self, records: Sequence[WalRecord]) -> int:
         """Size of the frame that `append` would write for these records, in bytes."""
-        return MARK_SIZE + self._seal_bytes + encode_records(records)[1]
+        return MARK_SIZE + self._encryption_bytes + encode_records(records)[1]
 
     def room_bytes(self) -> int:
-        """Size of the biggest frame that can be appended without taking space.
+        """Return the size of the largest frame that can be appended without allocating.
 
-        Counts what is left of the current segment or the whole of the prepared
-        one, whichever is more, each without its reserve. A small number does
-        not mean that the disk is full: a segment may be waiting to be prepared.
+        That is the rest of the current segment or all of the prepared one, whichever is larger,
+        minus the reserve. A small value does not imply a full disk: the next segment may not have
+        been prepared yet.
         """
         room = self._entry_limit - self._position
         prepared = self._prepared
@@ -337,37 +330,38 @@ class Wal:
         return max(0, room)
 
     def needs_segment(self) -> bool:
-        """Whether `prepare_segment` has something to do."""
+        """Whether the next segment still has to be prepared."""
         return self._prepared is None
 
     @property
     def path(self) -> str:
-        """The directory that has to have space."""
+        """Path of the data directory, for messages about disk space."""
         return self._disk.path("")
 
     @property
     def has_old_segments(self) -> bool:
-        """Whether a snapshot of all that is applied could let go of files."""
+        """Whether a snapshot of all applied entries could free a segment."""
         return len(self._segments) > 1
 
     @property
     def has_outdated_segments(self) -> bool:
-        """Whether an older file is encrypted with another key than new ones, or not at all."""
+        """Whether any segment does not match the current encryption key setting."""
         is_newest = self._disk.keys.is_newest
         labels = [b"" if one.cipher is None else one.cipher.label for one in self._segments]
         return not all(map(is_newest, labels))
 
     def is_cut(self, index: Index) -> bool:
-        """Whether all segments are gone that `compact` forgets at this index.
+        """Whether `compact` has already dropped all segments that `index` covers.
 
-        It leaves them until it is durable that the log goes on behind them.
+        It keeps a segment until the continuation of the log in the next one is durable.
         """
         return len(self._segments) == 1 or self._segments[1].base_index > index
 
     def missing_bytes(self, frame_bytes: int = 0) -> int:
-        """How much has to be freed before a segment can be taken, when one was refused.
+        """Return how many bytes must be freed after a segment allocation failed.
 
-        All of it where there seems to be enough: then a quota or another limit is in the way.
+        If there appears to be enough space, a quota or another limit applies, and the result is the
+        whole segment size.
         """
         needed = SEGMENT_HEADER_SIZE_MAX + frame_bytes + self._kept_bytes(reserve=False)
         needed = max(self.segment_bytes, needed)
@@ -375,26 +369,26 @@ class Wal:
         return needed - free if free < needed else needed
 
     def can_take_segment(self, frame_bytes: int) -> bool:
-        """Whether a segment could be started without a prepared one, as far as one can see.
+        """Whether there appears to be space to start a segment without a prepared one.
 
-        Counts twice what it takes: the worker may be taking the same at this moment.
+        Requires twice the size, since the worker may be allocating a segment at the same time.
         """
         needed = SEGMENT_HEADER_SIZE_MAX + frame_bytes + self._kept_bytes(reserve=False)
         return self._disk.free_bytes() >= 2 * max(self.segment_bytes, needed)
 
     def prepare_segment(self, frame_bytes: int = 0) -> None:
-        """Take the space for the next segment. Blocks; run it on a worker.
+        """Preallocate the next segment. Blocks; run it on a worker.
 
-        Fine to call again; not to be called twice at the same time, nor with
-        `frame_bytes` while `append` may run.
+        Repeated calls are harmless. Calls must not overlap each other, and a call with
+        `frame_bytes` must not overlap `append`.
 
         Args:
-            frame_bytes: Make the segment large enough for a frame of this size,
-                also when one is prepared already. 0 where the log is written and
-                synced meanwhile, which is then held up as little as possible.
+            frame_bytes: Make the segment large enough for a frame of this size, even if one is
+                already prepared. Pass 0 while the log is being written and synced; the allocation
+                then delays those syncs as little as possible.
 
         Raises:
-            DiskFullError: There is no space; what was taken for nothing is given back.
+            DiskFullError: There is no space; a partial allocation is released.
             DiskFailedError: The node must stop.
         """
         needed = SEGMENT_HEADER_SIZE_MAX + frame_bytes + self._kept_bytes(reserve=False)
@@ -413,17 +407,19 @@ class Wal:
 
     def _set_limits(self) -> None:
         size = self._segments[-1].size
-        # Of each batch, beside its records; the same in all segments begun by this object.
-        self._seal_bytes = 0 if self._segments[-1].cipher is None else SEAL_BYTES
+        # Encryption overhead per batch; the same for all segments that this object starts.
+        self._encryption_bytes = (
+            0 if self._segments[-1].cipher is None else ENCRYPTION_OVERHEAD_BYTES
+        )
         self._entry_limit = size - self._kept_bytes(reserve=False)
         self._reserve_limit = size - self._kept_bytes(reserve=True)
 
     def _start_segment(self, frame_size: int, *, reserve: bool) -> None:
-        """Go on in a new segment that has room for a frame of `frame_size` bytes."""
+        """Switch to a new segment that has room for a frame of `frame_size` bytes."""
         needed = SEGMENT_HEADER_SIZE_MAX + frame_size + self._kept_bytes(reserve=reserve)
         prepared = self._take_prepared(needed)
-        sealed = self._segments[-1]
-        number = sealed.number + 1
+        previous = self._segments[-1]
+        number = previous.number + 1
         cipher = self._disk.keys.new_cipher()
         header = SegmentHeader(
             number=number,
@@ -434,7 +430,7 @@ class Wal:
             commit_hint=self._state.commit_hint,
             hard_state=self._state.hard_state,
             synced=self._synced,
-            previous_end=sealed.end,
+            previous_end=previous.end,
             previous_digest=self._digest.digest(),
             cluster_id=self._cluster_id,
             disk_id=self._disk_id,
@@ -442,10 +438,10 @@ class Wal:
         )
         frame = encode_segment_header(header)
         self._failed = True
-        write_taken(prepared.file, frame, 0)
+        write_preallocated(prepared.file, frame, 0)
         self._disk.rename(prepared.name, segment_name(number))
         self._failed = False
-        self._unmarked.append((sealed, self._file))
+        self._unmarked.append((previous, self._file))
         self._directory_changed = True
         self._file = prepared.file
         self._segments.append(make_segment(header, frame, cipher))
@@ -454,11 +450,11 @@ class Wal:
         self._marked_end = -1
         self._set_limits()
 
-    def _renew(self) -> None:
-        """Go on in a new segment, durably, so that nothing more is written as in the last one.
+    def _rotate_for_key_change(self) -> None:
+        """Durably switch to a new segment, so that later writes use the current key setting.
 
         Raises:
-            DiskFullError: There is no space for it; nothing has changed.
+            DiskFullError: There is no space for the segment; nothing has changed.
         """
         try:
             self._start_segment(MARK_SIZE, reserve=False)
@@ -471,7 +467,7 @@ class Wal:
             job.run()
             self.finished(job)
 
-    def _take_prepared(self, needed: int) -> Prepared:
+    def _take_prepared(self, needed: int) -> PreparedSegment:
         """Return a file of at least `needed` bytes; changes nothing if there is no space."""
         prepared = self._prepared
         if prepared is None:
@@ -482,11 +478,11 @@ class Wal:
         self._prepared = None
         return prepared
 
-    def _grown(self, prepared: Prepared, needed: int) -> Prepared:
+    def _grown(self, prepared: PreparedSegment, needed: int) -> PreparedSegment:
         try:
             return grow(prepared, needed)
         except NoSpaceAtSyncError as error:
-            # Nobody can say what the disk holds of this file; another will be prepared.
+            # The file's content on disk is now unknown. Discard it and prepare another later.
             self._prepared = None
             prepared.file.close()
             self._disk.remove(prepared.name)
@@ -525,18 +521,18 @@ class Wal:
 
     @property
     def has_unsynced_segment(self) -> bool:
-        """Whether a finished segment waits for a sync job, and its files and compaction with it.
+        """Whether a full segment awaits a sync job, which also closes its file.
 
-        Whoever does not sync by itself has to run a job when this is true:
-        until then nothing before that segment's successor can be removed.
+        A caller that does not otherwise sync must run a job when this is true. Until then,
+        compaction cannot remove that segment.
         """
         return bool(self._unmarked)
 
     def finished(self, job: SyncJob) -> None:
-        """Note that a job has run without an error.
+        """Record that a sync job has completed successfully.
 
         Raises:
-            ValueError: It is not the job in flight.
+            ValueError: `job` is not the job in flight.
         """
         if job is not self._job:
             raise ValueError("this sync job is not the one in flight")
@@ -550,31 +546,31 @@ class Wal:
     # ---------------------------------------------------------- compaction
 
     def retained_from(self) -> Index:
-        """First index that is still in the files."""
+        """Return the first index that the segment files still contain."""
         oldest = self._segments[0]
         if self._restart is not None and self._restart[0] >= oldest.number:
             return Index(self._restart[1] + 1)
         return Index(oldest.base_index + 1)
 
     def log_bytes(self) -> int:
-        """Size of everything that recovery would read, in bytes, without unused space."""
+        """Return the total size of all frames, excluding preallocated space."""
         return sum(segment.end for segment in self._segments)
 
     def compact(self, index: Index) -> list[str]:
-        """Forget the segments whose entries are all at or below `index`.
+        """Drop the segments whose entries are all at or below `index`, without deleting them.
 
         Args:
-            index: Covered by a durable snapshot, and committed.
+            index: A committed index that a durable snapshot covers.
 
         Returns:
-            Names for `remove_segments`, oldest first.
+            File names to pass to `remove_segments`, oldest first.
         """
         names = []
         while len(self._segments) > 1:
             oldest, following = self._segments[0], self._segments[1]
             if not oldest.marked or following.number > self._synced.segment:
                 break
-            if following.base_index > index and not self._is_behind_restart(oldest, index):
+            if following.base_index > index and not self._is_before_restart(oldest, index):
                 break
             del self._segments[0]
             names.append(segment_name(oldest.number))
@@ -582,17 +578,17 @@ class Wal:
             self._index.forget_before(self._segments[0].number)
         return names
 
-    def _is_behind_restart(self, segment: Segment, index: int) -> bool:
-        """Whether the log starts again, durably, in a later segment."""
+    def _is_before_restart(self, segment: Segment, index: int) -> bool:
+        """Whether a durable snapshot record in a later segment supersedes this segment."""
         if self._restart is None or self._restart_sequence > self._synced_sequence:
             return False
         number, restart_index = self._restart
         return segment.number < number and restart_index <= index
 
     def remove_segments(self, names: Sequence[str]) -> None:
-        """Delete what `compact` returned. Blocks; may run on a worker.
+        """Delete the files that `compact` returned. Blocks; may run on a worker.
 
-        Each removal is durable before the next, so that a crash leaves no hole.
+        Each removal is made durable before the next, so that a crash leaves no gap.
 
         Raises:
             DiskFailedError: The node must stop.
@@ -604,31 +600,33 @@ class Wal:
     # ------------------------------------------------------------- reading
 
     def read_job(self, first: Index, last: Index, bytes_max: int) -> ReadJob:
-        """Return a job that reads entries back from the files, on any thread.
+        """Return a job that reads entries from the files and may run on any thread.
 
         Args:
-            first: At or above `retained_from`.
-            last: Inclusive; cut to the end of the log.
-            bytes_max: Stop before the commands exceed this, but not before one.
+            first: First index to read; at least `retained_from`.
+            last: Last index to read; clamped to the end of the log.
+            bytes_max: Limit on the total size of the commands. At least one entry is read.
 
         Raises:
-            ValueError: `first` has been compacted away.
+            ValueError: `first` has been compacted.
         """
         if first < self.retained_from():
-            raise ValueError(f"entry {first} is below the first kept, {self.retained_from()}")
+            raise ValueError(
+                f"entry {first} is compacted; the log starts at {self.retained_from()}"
+            )
         ends = {segment.number: segment.end for segment in self._segments}
         tags = {segment.number: segment.tag for segment in self._segments}
         ciphers = {segment.number: segment.cipher for segment in self._segments}
         last = Index(min(last, self._state.last_index))
-        stretches = self._index.plan(first, last, ends, tags, bytes_max)
-        return ReadJob(self._disk, stretches, bytes_max, ciphers)
+        extents = self._index.plan(first, last, ends, tags, bytes_max)
+        return ReadJob(self._disk, extents, bytes_max, ciphers)
 
     def read(self, first: Index, last: Index, bytes_max: int) -> list[LogEntry]:
-        """Read entries back at once; see `read_job`."""
+        """Read entries synchronously; see `read_job`."""
         return self.read_job(first, last, bytes_max).run()
 
     def close(self) -> None:
-        """Release all files; does not sync."""
+        """Close all files without syncing."""
         self._failed = True
         self._file.close()
         for _, file in self._unmarked:

@@ -1,15 +1,11 @@
-"""Bytes of the WAL: segment headers, batches, sync marks and the records inside.
+"""The WAL format: segment headers, batch frames, sync marks and records.
 
-Pure: no I/O. Owns the layout that `docs/reference/formats.md` describes byte by
-byte; golden files in `tests/golden/` hold every version to it.
+A segment is a fixed-size file, zero-filled before use. It contains a header frame, then contiguous
+batch frames and sync marks, then zeros. Every frame after the header repeats the segment's tag (a
+digest of the header) and its own position. Neither stale bytes nor a frame that a client embedded
+in a value can therefore pass for a frame of this segment.
 
-A segment is a file of fixed size, filled with zeros before use: a header frame,
-then batch frames and sync marks without gaps, then zeros. Every frame behind
-the header repeats the segment's tag (a digest of the header) and its own
-position, so that neither bytes left over from elsewhere nor a frame that a
-client hid inside a value can pass for one of this segment's.
-
-Who calls: `storage.wal`, `storage.wal_recovery`, `storage.wal_reader`.
+docs/reference/formats.md has the byte layout, and tests/golden/ pins each version.
 """
 
 from __future__ import annotations
@@ -33,7 +29,7 @@ from raftkv.storage.encryption_keys import LABEL_BYTES
 from raftkv.types import HardState, Index, NodeId, Term
 
 VERSION = 2
-# Of a segment whose records are not encrypted.
+# The version of an unencrypted segment.
 VERSION_PLAIN = 1
 KIND_SEGMENT = 32
 KIND_BATCH = 33
@@ -62,14 +58,14 @@ _SEGMENT = struct.Struct("<HH4xQQQQQQQQQQ16sBBBB4x")
 
 MARK_SIZE = HEADER_SIZE + BATCH_HEAD.size
 RECORD_OVERHEAD = RECORD_HEAD.size
-# Limit: three strings of at most 255 bytes; with a label, of less: two have 32.
+# Three strings of at most 255 bytes. A key label fits too, since the two ids have only 32 bytes.
 SEGMENT_HEADER_SIZE_MAX = HEADER_SIZE + _SEGMENT.size + 3 * 255
 DIGEST_SIZE = 16
 NO_DIGEST = bytes(DIGEST_SIZE)
 
 
 class SyncedEnd(NamedTuple):
-    """Everything before this byte of this segment, and all segments before, is durable."""
+    """A WAL position before which everything is durable, including all earlier segments."""
 
     segment: int
     position: int
@@ -77,22 +73,22 @@ class SyncedEnd(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentHeader:
-    """First frame of a segment: what recovery needs without any older segment.
+    """The first frame of a segment, with all that recovery needs if older segments are gone.
 
     Attributes:
-        number: From 1, without gaps.
-        size: Length of the file in bytes, taken before the segment is used.
+        number: Segment number; consecutive, starting at 1.
+        size: File size in bytes, allocated before the segment is used.
         sequence: Highest write sequence number before this segment.
         base_index: Last index of the log before this segment.
         base_term: Term of the entry at `base_index`.
-        commit_hint: A lower bound of the commit index at that moment.
-        hard_state: Term and vote at that moment.
-        synced: What was known to be durable at that moment.
-        previous_end: Position behind the last frame of the previous segment; 0 for the first.
-        previous_digest: Digest over the frame headers of the previous segment.
-        cluster_id: Empty while the cluster is being founded.
-        disk_id: Names the data directory.
-        label: What the segment is encrypted with; empty where it is plain.
+        commit_hint: A lower bound of the commit index when the segment was started.
+        hard_state: Term and vote at that time.
+        synced: The position known to be durable at that time.
+        previous_end: Offset after the last frame of the previous segment; 0 for the first.
+        previous_digest: Digest of the frame headers of the previous segment.
+        cluster_id: The cluster's id; empty during bootstrap.
+        disk_id: Id of the data directory.
+        label: Encryption key label; empty if the segment is unencrypted.
     """
 
     number: int
@@ -110,8 +106,8 @@ class SegmentHeader:
     label: bytes = b""
 
 
-class Frame(NamedTuple):
-    """One verified batch or mark; positions are those in the bytes it was decoded from."""
+class WalFrame(NamedTuple):
+    """A verified batch or sync mark. Positions are offsets in the decoded buffer."""
 
     kind: int
     position: int
@@ -123,10 +119,10 @@ class Frame(NamedTuple):
 
 
 class UnknownVersionError(Exception):
-    """A segment header of a later version.
+    """A segment header has a later format version.
 
     Attributes:
-        version: The one found.
+        version: The version in the header.
     """
 
     def __init__(self, version: int) -> None:
@@ -140,7 +136,7 @@ def segment_name(number: int) -> str:
 
 
 def parse_segment_name(name: str) -> int | None:
-    """Number of a segment from its name inside the directory, or None for another file."""
+    """Return the segment number in a base name, or None if the file is not a segment."""
     digits, dot, _ = name.partition(_SUFFIX)
     if not dot or name != digits + _SUFFIX or len(digits) != _NUMBER_DIGITS:
         return None
@@ -151,7 +147,6 @@ def parse_segment_name(name: str) -> int | None:
 
 
 def encode_segment_header(header: SegmentHeader) -> bytes:
-    """Return the first frame of a segment."""
     cluster_id = header.cluster_id.encode()
     disk_id = header.disk_id.encode()
     vote = (header.hard_state.vote or "").encode()
@@ -178,17 +173,16 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
 
 
 def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int] | None:
-    """Read the frame at the beginning of a segment.
+    """Decode the first frame of a segment.
 
     Args:
-        data: At least `SEGMENT_HEADER_SIZE_MAX` bytes of the file, if it has as many.
+        data: The first `SEGMENT_HEADER_SIZE_MAX` bytes of the file or more; all of a shorter file.
 
     Returns:
-        The header and the position of the first batch, or None when the frame
-        is damaged.
+        The header and the offset of the first batch, or None if the frame is damaged.
 
     Raises:
-        UnknownVersionError: It is intact and of a later version.
+        UnknownVersionError: The frame is intact but has a later format version.
     """
     frame = decode_frame_header(data)
     if frame is None or frame.kind != KIND_SEGMENT:
@@ -207,7 +201,7 @@ def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int] | None:
 
 
 def _decode_header_body(body: bytes) -> SegmentHeader:
-    """Read what a verified header frame holds; struct.error or ValueError if it does not add up."""
+    """Decode a verified header body; raise `struct.error` or `ValueError` if it is malformed."""
     fields = _SEGMENT.unpack_from(body)
     number, size, sequence, base_index, base_term, commit_hint, term = fields[2:9]
     synced_segment, synced_position, previous_end, previous_digest = fields[9:13]
@@ -216,7 +210,7 @@ def _decode_header_body(body: bytes) -> SegmentHeader:
     cluster_end, disk_end = first + cluster_size, first + cluster_size + disk_size
     vote_end = disk_end + vote_size
     if len(body) != vote_end + (LABEL_BYTES if fields[0] == VERSION else 0):
-        raise ValueError("the lengths do not add up")
+        raise ValueError("field lengths do not match the frame size")
     vote = NodeId(body[disk_end:vote_end].decode()) if has_vote else None
     return SegmentHeader(
         number=number,
@@ -236,7 +230,7 @@ def _decode_header_body(body: bytes) -> SegmentHeader:
 
 
 def segment_tag(header_frame: bytes) -> bytes:
-    """Eight bytes that every further frame of the segment repeats."""
+    """Return the 8-byte tag that every later frame of the segment repeats."""
     return hashlib.blake2b(header_frame, digest_size=8).digest()
 
 
@@ -246,7 +240,7 @@ def segment_tag(header_frame: bytes) -> bytes:
 def encode_mark(
     tag: bytes, position: int, sequence: int, synced: SyncedEnd, commit_hint: int
 ) -> bytes:
-    """Return a sync mark: a batch without records under its own kind."""
+    """Encode a sync mark, which has the layout of an empty batch and its own frame kind."""
     body = BATCH_HEAD.pack(
         tag, position, sequence, synced.segment, synced.position, commit_hint, 0, 0
     )
@@ -255,19 +249,19 @@ def encode_mark(
 
 def decode_frame(
     data: bytes, position: int, end: int, tag: bytes | None, *, origin: int = 0
-) -> Frame | None:
-    """Read and verify the frame at `position` of `data`.
+) -> WalFrame | None:
+    """Decode and verify the frame at `position` of `data`.
 
     Args:
-        data: Bytes of the segment.
-        position: Where in `data` the frame starts.
-        end: The frame does not reach beyond this position of `data`.
-        tag: The segment's, or None where its header is unreadable: then the
-            position and the checksum have to do.
-        origin: Position of the first byte of `data` in the segment.
+        data: All or part of a segment.
+        position: Offset of the frame in `data`.
+        end: Offset in `data` that the frame must not extend past.
+        tag: The segment's tag. If its header is unreadable, pass None to rely on the position and
+            the checksum alone.
+        origin: Offset of `data` in the segment.
 
     Returns:
-        None when there is no intact frame of this segment.
+        None if there is no intact frame of this segment.
     """
     header = decode_frame_header(data, position)
     if header is None or header.kind not in (KIND_BATCH, KIND_MARK):
@@ -276,7 +270,7 @@ def decode_frame(
     frame_end = body + header.length
     if header.length < BATCH_HEAD.size or frame_end > end:
         return None
-    # Cheap checks first: a value full of magics must not cost a checksum each.
+    # Cheap checks first: a value full of magic bytes must not cost one checksum per match.
     found_tag, found_position = _TAG_AND_POSITION.unpack_from(data, body)
     if found_position != origin + position or (tag is not None and found_tag != tag):
         return None
@@ -285,16 +279,16 @@ def decode_frame(
     fields = BATCH_HEAD.unpack_from(data, body)
     _, _, sequence, synced_segment, synced_position, commit_hint, count, _ = fields
     synced = SyncedEnd(synced_segment, synced_position)
-    return Frame(header.kind, position, frame_end, sequence, synced, commit_hint, count)
+    return WalFrame(header.kind, position, frame_end, sequence, synced, commit_hint, count)
 
 
 def decode_records(
-    data: bytes, frame: Frame, cipher: Cipher | None = None
+    data: bytes, frame: WalFrame, cipher: Cipher | None = None
 ) -> list[WalRecord] | None:
-    """Read the records of a verified batch; None when they do not add up.
+    """Decode the records of a verified batch; return None if they are malformed.
 
     Raises:
-        ValueError: The cipher of the segment does not open them.
+        ValueError: The records cannot be decrypted.
     """
     records: list[WalRecord] = []
     position, end = frame.position + HEADER_SIZE + BATCH_HEAD.size, frame.end
@@ -328,10 +322,9 @@ def decode_records(
 
 
 def encode_records(records: Sequence[WalRecord]) -> tuple[list[bytes], int]:
-    """Return the byte strings of all records, in order, and their total size.
+    """Return the encoded parts of all records, in order, and their total size.
 
-    Payloads are the given objects, not copies. The first element of the list is
-    a place for the batch head.
+    Payloads are not copied. The first list element is a placeholder for the batch head.
     """
     parts = [b""]
     size = 0

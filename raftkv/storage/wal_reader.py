@@ -1,15 +1,11 @@
-"""Where in the WAL's files an entry is, and reading entries back.
+"""Reads log entries back from the WAL through a sparse index.
 
-Owns a sparse index from log index to file position, one sample per stretch of
-bytes, kept by the thread that appends. Reading is split in two, so that the
-blocking half shares nothing with that thread: `EntryIndex.plan` takes an
-immutable copy of the stretches needed, `ReadJob.run` reads them on a worker.
+The appending thread maintains the index, which maps log indexes to file positions. Reading has two
+phases, so that the blocking one shares no state with that thread: `EntryIndex.plan` returns
+immutable byte ranges, and `ReadJob.run` reads them on a worker.
 
-Invariant: the live entries from one sample's first index up to the next sample's are
-in the bytes from the one's position up to the other's; entries found there with
-another index were truncated later.
-
-Who calls: `storage.wal`.
+Invariant: the live entries from one sample's first index up to the next sample's lie between the
+two samples' positions. Any other entry in that range was truncated later.
 """
 
 from __future__ import annotations
@@ -23,21 +19,21 @@ from raftkv.seams import Cipher, Disk
 from raftkv.storage.damage import damaged
 from raftkv.storage.wal_format import decode_frame, decode_records, segment_name
 
-# Bytes between samples: a read starts at most this much too early, and 32 MiB
-# of log cost a few hundred samples.
+# Distance between samples. A read starts at most this far ahead of its first entry, and 32 MiB of
+# log need a few hundred samples.
 SAMPLE_BYTES = 128 * 1024
 
 
 class Sample(NamedTuple):
-    """From `position` of `segment` on, entries start at `first`."""
+    """An index point: the entries at `position` of `segment` start with index `first`."""
 
     first: int
     segment: int
     position: int
 
 
-class Stretch(NamedTuple):
-    """Bytes of one segment that hold the live entries in [first, end)."""
+class Extent(NamedTuple):
+    """A byte range of one segment that holds the live entries in [first, end)."""
 
     segment: int
     tag: bytes
@@ -54,7 +50,7 @@ class EntryIndex:
         self._samples: list[Sample] = []
 
     def add(self, records: Sequence[WalRecord], segment: int, position: int) -> None:
-        """Note a frame that is being written at `position` of `segment`."""
+        """Index a frame that is being written at `position` of `segment`."""
         lowest = 0
         rewinds = False
         for record in records:
@@ -80,7 +76,7 @@ class EntryIndex:
         samples.append(Sample(lowest, segment, position))
 
     def forget_before(self, segment: int) -> None:
-        """Drop what points into segments that are being removed."""
+        """Drop the samples of all segments before `segment`."""
         self._samples = [sample for sample in self._samples if sample.segment >= segment]
 
     def plan(
@@ -90,26 +86,26 @@ class EntryIndex:
         ends: dict[int, int],
         tags: dict[int, bytes],
         bytes_max: int,
-    ) -> list[Stretch]:
-        """Return the stretches that hold the entries from `first` to `last`, or the first ones.
+    ) -> list[Extent]:
+        """Return the byte ranges that hold the entries from `first` to `last`, or a prefix.
 
         Args:
-            first: First index wanted; at or above the first one kept.
-            last: Last index wanted.
-            ends: Position behind the last frame of each segment.
+            first: First index to read; must not have been compacted.
+            last: Last index to read.
+            ends: Offset after the last frame of each segment.
             tags: Tag of each segment.
-            bytes_max: Stretches behind the first that holds one are enough up to this.
+            bytes_max: Stop once the ranges after the first exceed this size.
         """
         samples = self._samples
-        place = max(0, bisect_right(samples, first, key=lambda sample: sample.first) - 1)
-        stretches: list[Stretch] = []
+        cursor = max(0, bisect_right(samples, first, key=lambda sample: sample.first) - 1)
+        extents: list[Extent] = []
         size = 0
-        while place < len(samples) and samples[place].first <= last and size <= bytes_max:
-            sample = samples[place]
-            following = samples[place + 1] if place + 1 < len(samples) else None
+        while cursor < len(samples) and samples[cursor].first <= last and size <= bytes_max:
+            sample = samples[cursor]
+            following = samples[cursor + 1] if cursor + 1 < len(samples) else None
             same = following is not None and following.segment == sample.segment
-            stretches.append(
-                Stretch(
+            extents.append(
+                Extent(
                     segment=sample.segment,
                     tag=tags[sample.segment],
                     position=sample.position,
@@ -120,47 +116,47 @@ class EntryIndex:
                     end=min(last + 1, following.first if following else last + 1),
                 )
             )
-            # The first one may begin long before the first entry wanted.
-            if len(stretches) > 1:
-                size += stretches[-1].position_end - stretches[-1].position
-            place += 1
-        return stretches
+            # The first range does not count: it may start long before entry `first`.
+            if len(extents) > 1:
+                size += extents[-1].position_end - extents[-1].position
+            cursor += 1
+        return extents
 
 
 class ReadJob:
-    """Reads entries from the files; made on the owning thread, run on any.
+    """Reads entries from segment files. Created on the owning thread, run on any thread.
 
     Attributes:
-        missing: Name of the file that was gone when it was to be read, or empty.
+        missing: Name of a file that had been deleted when the job tried to read it, or empty.
     """
 
     def __init__(
         self,
         disk: Disk,
-        stretches: list[Stretch],
+        extents: list[Extent],
         bytes_max: int,
         ciphers: Mapping[int, Cipher | None],
     ) -> None:
         self._disk = disk
-        self._stretches = stretches
+        self._extents = extents
         self._bytes_max = bytes_max
         self._ciphers = ciphers
         self.missing = ""
 
     def run(self) -> list[LogEntry]:
-        """Read the entries, in order.
+        """Read the entries in order.
 
         Returns:
-            At least one entry and at most `bytes_max` bytes of commands beyond
-            that; fewer, or none, when compaction removed the files meanwhile.
+            Entries with at most `bytes_max` bytes of commands, but at least one. Fewer, or none, if
+            compaction removed the files in the meantime.
 
         Raises:
-            DamagedDataError: A frame that was durable cannot be read.
+            DamagedDataError: A durable frame cannot be read.
         """
         entries: list[LogEntry] = []
         size = 0
-        for stretch in self._stretches:
-            found = self._read_stretch(stretch)
+        for extent in self._extents:
+            found = self._read_extent(extent)
             if found is None:
                 break
             for entry in found:
@@ -170,32 +166,32 @@ class ReadJob:
                 entries.append(entry)
         return entries
 
-    def _read_stretch(self, stretch: Stretch) -> list[LogEntry] | None:
-        """Read one stretch; None when its file is gone."""
-        name = segment_name(stretch.segment)
+    def _read_extent(self, extent: Extent) -> list[LogEntry] | None:
+        """Read one range; return None if its file has been deleted."""
+        name = segment_name(extent.segment)
         try:
             file = self._disk.open(name)
         except FileNotFoundError:
             self.missing = name
             return None
         try:
-            data = file.read(stretch.position, stretch.position_end - stretch.position)
+            data = file.read(extent.position, extent.position_end - extent.position)
         finally:
             file.close()
         live: dict[int, LogEntry] = {}
         position = 0
-        while position < stretch.position_end - stretch.position:
-            frame = decode_frame(data, position, len(data), stretch.tag, origin=stretch.position)
+        while position < extent.position_end - extent.position:
+            frame = decode_frame(data, position, len(data), extent.tag, origin=extent.position)
             try:
-                cipher = self._ciphers[stretch.segment]
+                cipher = self._ciphers[extent.segment]
                 records = None if frame is None else decode_records(data, frame, cipher)
             except ValueError:
                 records = None
             if frame is None or records is None:
-                raise damaged(self._disk, name, stretch.position + position, "the frame is damaged")
+                raise damaged(self._disk, name, extent.position + position, "the frame is damaged")
             for record in records:
                 # A later record of the same index replaces an earlier one.
-                if type(record) is EntryRecord and stretch.first <= record.index < stretch.end:
+                if type(record) is EntryRecord and extent.first <= record.index < extent.end:
                     live[record.index] = (record.command, record.index, record.term)
             position = frame.end
         return [live[index] for index in sorted(live)]

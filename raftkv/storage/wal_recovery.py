@@ -1,17 +1,15 @@
-"""Reading the WAL at start: what is there, what is torn, what is damaged.
+"""WAL recovery: reads the log at startup and distinguishes a torn tail from damage.
 
-Owns the decision that matters most after a crash. Bytes that cannot be read are
-torn when no sync had covered them, and are dropped; they are damaged when one
-had, and then the node must not run: it may have voted, or acknowledged entries,
-by them. The proof is in the frames: each carries the end of the last sync that
-was complete when it was written. So at the first byte that cannot be trusted,
-everything behind it is searched for frames, and the highest synced end found
-anywhere decides (ADR 0011).
+Unreadable bytes that no sync had covered are a torn tail, and are dropped. If a sync had covered
+them, they are damaged and the node must not run, because it may have voted or acknowledged entries
+on their basis.
 
-Invariants: nothing is written to the files unless the damage is proven to be a
-torn tail; on return, everything recovered is durable, and zeros follow it.
+The frames provide the proof: each records the end of the last sync that had completed when it was
+written. Recovery searches everything after the first untrusted byte for frames, and the highest
+synced end found anywhere decides (ADR 0011).
 
-Who calls: `storage.wal`.
+Invariants: no segment is modified unless the unreadable part is proven to be a torn tail; on
+return, everything recovered is durable and followed by zeros.
 """
 
 from __future__ import annotations
@@ -41,10 +39,10 @@ from raftkv.storage.wal_format import (
     SEGMENT_HEADER_SIZE_MAX,
     URGENT_NAME,
     VERSION,
-    Frame,
     SegmentHeader,
     SyncedEnd,
     UnknownVersionError,
+    WalFrame,
     decode_frame,
     decode_records,
     decode_segment_header,
@@ -55,7 +53,7 @@ from raftkv.storage.wal_format import (
     segment_tag,
 )
 from raftkv.storage.wal_reader import EntryIndex
-from raftkv.storage.wal_segments import Recovered, Segment, write_taken
+from raftkv.storage.wal_segments import Recovered, Segment, write_preallocated
 from raftkv.storage.wal_state import LogState
 
 _ZEROS = bytes(256 * 1024)
@@ -80,16 +78,16 @@ class _Point(NamedTuple):
 
 @dataclass(slots=True)
 class _Replay:
-    """What the frames read so far add up to."""
+    """The state built from the frames replayed so far."""
 
     state: LogState
     evicted: EvictedEntries
     sequence: int
     memory_bytes_max: int
-    # A truncation went below the base, so the term there is in no file. That
-    # happens below a snapshot only, else the older segment would not have been
-    # removed. The next entry becomes the base; without one, the log is shorter
-    # than the snapshot, and whoever recovers restarts it there.
+    # Set if a truncation went below the base, so that no file has the term at that index. This
+    # happens only below a snapshot; otherwise the older segment would still exist. The next entry
+    # becomes the base. If there is none, the log ends before the snapshot, and the caller restarts
+    # it at the snapshot.
     baseless: bool = False
     restart: tuple[int, int] | None = None
     entries: list[LogEntry] = field(default_factory=list)
@@ -97,7 +95,7 @@ class _Replay:
     index: EntryIndex = field(default_factory=EntryIndex)
 
     def add(self, records: list[WalRecord], segment: int, position: int) -> None:
-        """Replay one batch; raises ValueError where it does not continue the log."""
+        """Replay one batch; raise `ValueError` if it does not continue the log."""
         self.state.apply(records)
         self.index.add(records, segment, position)
         entries = self.entries
@@ -127,13 +125,13 @@ class _Replay:
             self.memory_bytes -= memory_bytes(self.entries[position:])
             del self.entries[position:]
         elif evicted.last_index > evicted.base_index:
-            raise ValueError(f"a truncation at {first}, where {evicted.last_index} is committed")
+            raise ValueError(f"truncation at {first}, but {evicted.last_index} is committed")
         else:
             self._restart_at(first - 1, 0)
             self.baseless = True
 
     def evict(self) -> None:
-        """Let go of the oldest entries that are committed, if there are too many."""
+        """Evict the oldest committed entries from memory if the limit is exceeded."""
         surplus = self.memory_bytes - self.memory_bytes_max
         if surplus <= 0:
             return
@@ -142,7 +140,7 @@ class _Replay:
             self.entries,
             0,
             committed - self.evicted.last_index,
-            # A little more than needed, so that it is not done at every frame.
+            # Evict a little extra, so that this does not run for every frame.
             bytes_excess=surplus + self.memory_bytes_max // 8,
         )
         dropped = self.entries[:count]
@@ -152,7 +150,7 @@ class _Replay:
 
 
 class Recovery:
-    """One reading of all segments; used once."""
+    """A single recovery pass over all segments."""
 
     def __init__(
         self,
@@ -177,14 +175,15 @@ class Recovery:
         self._last_mark = -1
 
     def run(self) -> Recovered | None:
-        """Read everything, drop a torn tail, make the rest durable.
+        """Read all segments, drop a torn tail, and make the rest durable.
 
         Returns:
-            None when there is no segment.
+            None if there are no segments.
 
         Raises:
-            DamagedDataError: Something durable is damaged, missing or foreign.
-            ConfigError: The key of a segment is missing.
+            DamagedDataError: Durable data is damaged, missing, or from another cluster or
+                directory.
+            ConfigError: A segment's encryption key is missing.
         """
         try:
             return self._run()
@@ -205,13 +204,13 @@ class Recovery:
         oldest = min(self._headers)
         first = self._headers[oldest]
         if first is None:
-            # Older segments are only removed when this one is durable.
+            # This cannot be a torn write: older segments are removed only once this is durable.
             raise self._damaged(_Point(oldest, 0, "the segment header is damaged"))
         replay = self._start_replay(first.header)
         point = self._read_segments(replay)
         self._decide(point, replay)
         self._settle(replay)
-        # A truncation in the oldest segment may have gone below where that began.
+        # A truncation in the oldest segment may have gone below its base index.
         lowest = self._segments[0]
         lowest.base_index = min(lowest.base_index, replay.evicted.base_index)
         return Recovered(
@@ -238,15 +237,15 @@ class Recovery:
             decoded = decode_segment_header(data)
         except UnknownVersionError as error:
             raise too_new(self._disk, name, version=error.version, supported=VERSION) from error
-        # A segment gets its number only when its whole length is durable.
+        # A file is renamed to a segment only once its full length is durable.
         if size < (decoded[0].size if decoded else SEGMENT_HEADER_SIZE_MAX):
-            raise self._damaged(_Point(number, size, "the file is shorter than it was made"))
+            raise self._damaged(_Point(number, size, "the file is truncated"))
         if decoded is None:
             return None
         header, first = decoded
         if header.number != number:
-            # Two unsynced renames of which only the later reached the disk; whether
-            # this number had been durable is for the proof to say.
+            # Of two unsynced renames, only the later one reached the disk. The synced ends in the
+            # frames decide whether this segment had been durable.
             return None
         for what, found, expected in (
             ("cluster", header.cluster_id, self._cluster_id),
@@ -255,7 +254,7 @@ class Recovery:
             if found and expected and found != expected:
                 detail = f"the segment belongs to {what} {found}, not to {expected}"
                 raise self._damaged(_Point(number, 0, detail))
-        # Before anything is judged, and so before anything could be dropped.
+        # A missing key must be reported before anything can be classified as torn and dropped.
         cipher = self._disk.keys.cipher_of(header.label, self._disk.path(name))
         return _Header(header, first, segment_tag(data[:first]), cipher)
 
@@ -274,7 +273,7 @@ class Recovery:
         )
 
     def _read_segments(self, replay: _Replay) -> _Point | None:
-        """Read segment after segment up to the first byte that cannot be trusted."""
+        """Read the segments in order; return the first untrusted position, if any."""
         newest = max(self._headers)
         for number in range(min(self._headers), newest + 1):
             if number not in self._headers:
@@ -291,13 +290,13 @@ class Recovery:
         return None
 
     def _check_chain(self, header: SegmentHeader, replay: _Replay) -> None:
-        """Compare a header with what all older segments add up to."""
+        """Check a header against the state replayed from all older segments."""
         state = replay.state
         found = (header.base_index, header.hard_state)
         expected = (state.last_index, state.hard_state)
         same_term = state.last_term is None or header.base_term == state.last_term
         if header.previous_digest != self._digest.digest():
-            detail = "the previous segment is not the one this segment was started after"
+            detail = "the digest of the previous segment does not match"
         elif found != expected or not same_term or header.sequence < replay.sequence:
             detail = "the segment does not continue the previous one"
         else:
@@ -338,16 +337,16 @@ class Recovery:
             return _Point(number, position, "the frame is damaged")
         return None
 
-    def _replay_frame(self, data: bytes, frame: Frame, number: int, replay: _Replay) -> None:
+    def _replay_frame(self, data: bytes, frame: WalFrame, number: int, replay: _Replay) -> None:
         try:
             records = decode_records(data, frame, self._segments[-1].cipher)
             if records is None:
-                raise ValueError("a record that this version does not know")
+                raise ValueError("unknown or malformed record")
             if frame.sequence <= replay.sequence:
                 raise ValueError(f"write {frame.sequence} follows write {replay.sequence}")
             replay.add(records, number, frame.position)
         except ValueError as error:
-            # The checksum holds, so no crash and no rot made this.
+            # The checksum is valid, so neither a crash nor bit rot caused this.
             detail = f"an intact frame does not continue the log: {error}"
             raise self._damaged(_Point(number, frame.position, detail)) from error
         replay.sequence = frame.sequence
@@ -357,21 +356,21 @@ class Recovery:
         self._last_mark = frame.position if frame.kind == KIND_MARK else -1
 
     def _read_closing_mark(self, segment: Segment, data: bytes) -> None:
-        """Look behind the last frame of a segment that has a successor."""
+        """Check the closing mark after the last frame of a segment that has a successor."""
         mark = decode_frame(data, segment.end, len(data), segment.tag)
         if mark is not None and mark.kind == KIND_MARK:
             self._proof = max(self._proof, mark.synced)
             segment.marked = True
         rest = segment.end + MARK_SIZE
         if not is_zero(data, rest, len(data)):
-            # Nothing is ever written there, and it was zero when it was synced.
-            raise self._damaged(_Point(segment.number, rest, "the rest is not zero"))
+            # Nothing is ever written there, and it was zero when the file was synced.
+            raise self._damaged(_Point(segment.number, rest, "unexpected data after the end"))
 
     def _note(self, synced: SyncedEnd) -> None:
-        """Take note of what a frame of the log claims.
+        """Record the synced end that a log frame claims.
 
-        A closing mark claims the segment behind it before its own sync has ended; any
-        other frame, only what a whole sync with all of its marks has covered.
+        A closing mark claims the next segment before its own sync has finished. Any other frame
+        claims only what a complete sync, including all its marks, has covered.
         """
         self._claimed = max(self._claimed, synced)
         self._proof = max(self._proof, synced)
@@ -379,7 +378,7 @@ class Recovery:
     # ------------------------------------------------------------- deciding
 
     def _decide(self, point: _Point | None, replay: _Replay) -> None:
-        """Tell a torn tail from damage, and drop it."""
+        """Drop a torn tail, or raise `DamagedDataError` if synced data is affected."""
         if point is not None:
             self._search(point, replay)
         for segment in self._segments[:-1]:
@@ -390,7 +389,7 @@ class Recovery:
                 raise self._damaged(_Point(segment.number, segment.end, detail))
         last = self._segments[-1]
         if point is None:
-            # All is readable; but a mark may speak of more than there is.
+            # Everything is readable, but a mark may claim more data than exists.
             point = _Point(last.number, last.end, "frames are missing")
             if self._proof.segment > last.number:
                 point = _Point(last.number + 1, 0, "the segment is missing")
@@ -402,7 +401,7 @@ class Recovery:
         self._drop(point)
 
     def _search(self, point: _Point, replay: _Replay) -> None:
-        """Collect what frames behind the damage say of completed syncs."""
+        """Collect the synced ends claimed by frames after the unreadable position."""
         for number, found in self._headers.items():
             if number < point.segment:
                 continue
@@ -416,7 +415,7 @@ class Recovery:
                 position += 1
                 if frame is not None:
                     self._note(frame.synced)
-                    # A number given once is never given again, even if its write is dropped.
+                    # A sequence number is never reused, even if its write is dropped.
                     replay.sequence = max(replay.sequence, frame.sequence)
                     position = frame.end
 
@@ -439,34 +438,34 @@ class Recovery:
         )
 
     def _zero(self, segment: Segment) -> int:
-        """Overwrite what follows the last frame; return how many bytes were not zero.
+        """Zero everything after the last frame; return the length of the stale data.
 
-        Old bytes must not stay: a later frame that ends where one of them
-        starts would bring it back to life.
+        Stale bytes must not remain: a new frame that ends where a stale frame starts would
+        resurrect it.
         """
         file = self._files[segment.number]
         rest = file.read(segment.end, segment.size - segment.end).rstrip(b"\0")
         for position in range(0, len(rest), len(_ZEROS)):
             piece = _ZEROS[: len(rest) - position]
-            write_taken(file, piece, segment.end + position)
+            write_preallocated(file, piece, segment.end + position)
         return len(rest)
 
-    # ------------------------------------------------------------- settling
+    # ---------------------------------------------------- making it durable
 
     def _settle(self, replay: _Replay) -> None:
-        """Make what was recovered durable, and say so in the files.
+        """Make the recovered data durable, and record that with sync marks.
 
-        A process that was killed leaves complete frames that no sync covered;
-        they count from here on, so they must survive the next crash.
+        A killed process can leave complete frames that no sync covered. The node relies on them
+        from now on, so they must survive the next crash.
         """
         last = self._segments[-1]
         for segment in self._segments:
             if segment.number >= self._proof.segment:
-                self._write_again(segment)
+                self._rewrite_unproven(segment)
                 self._files[segment.number].sync()
         self._disk.sync_directory(DIRECTORY)
-        # Oldest first, each only speaking of the next segment: a mark must not
-        # claim a segment before the marks of all segments below it are durable.
+        # Oldest first, and each mark claims only the next segment: a mark must not claim a segment
+        # until the marks of all earlier segments are durable.
         for segment, following in pairwise(self._segments):
             if not segment.marked:
                 self._zero(segment)
@@ -474,8 +473,8 @@ class Recovery:
                 self._write_mark(segment, replay, synced)
                 segment.marked = True
             elif self._claimed.segment <= segment.number:
-                # Read back from a process that was killed within its sync, perhaps.
-                self._write_piece_again(segment, segment.end, MARK_SIZE)
+                # The mark may be only in the page cache, if the process was killed during its sync.
+                self._rewrite(segment, segment.end, MARK_SIZE)
                 self._files[segment.number].sync()
         proven_to = self._proof.position if self._proof.segment == last.number else 0
         covered = self._last_mark >= 0 and proven_to >= self._last_mark
@@ -485,28 +484,28 @@ class Recovery:
             self._digest.update(frame[:HEADER_SIZE])
             last.end += MARK_SIZE
 
-    def _write_again(self, segment: Segment) -> None:
-        """Write once more what no completed sync is known to have covered.
+    def _rewrite_unproven(self, segment: Segment) -> None:
+        """Rewrite everything that no completed sync is known to have covered.
 
-        Why: a process that ended because a sync failed leaves pages which can be read,
-        are not on the disk, and count as clean; no later sync would save them.
+        A process that died from a failed sync leaves pages that are readable and marked clean, but
+        not on disk. No later sync would write them.
         """
         position = self._proof.position if segment.number == self._proof.segment else 0
         while position < segment.end:
             size = min(len(_ZEROS), segment.end - position)
-            self._write_piece_again(segment, position, size)
+            self._rewrite(segment, position, size)
             position += size
 
-    def _write_piece_again(self, segment: Segment, position: int, size: int) -> None:
+    def _rewrite(self, segment: Segment, position: int, size: int) -> None:
         file = self._files[segment.number]
-        write_taken(file, file.read(position, size), position)
+        write_preallocated(file, file.read(position, size), position)
 
     def _write_mark(self, segment: Segment, replay: _Replay, synced: SyncedEnd) -> bytes:
-        """Write and sync a mark behind the last frame of a segment."""
+        """Write and sync a mark after the last frame of a segment."""
         hint = replay.state.commit_hint
         frame = encode_mark(segment.tag, segment.end, replay.sequence, synced, hint)
         file = self._files[segment.number]
-        write_taken(file, frame, segment.end)
+        write_preallocated(file, frame, segment.end)
         file.sync()
         return frame
 

@@ -1,15 +1,10 @@
-"""Segments as files: taking space, starting the first one, syncing and closing.
+"""Blocking file operations on WAL segments, and the types that `Wal` and recovery share.
 
-Owns the blocking halves of what `Wal` does with files: `prepare` takes the
-space for a segment, `SyncJob` makes appended frames durable and then writes the
-mark that ends a segment which has a successor. Also the records that recovery
-and `Wal` share.
+`prepare` preallocates a segment. `SyncJob` makes appended frames durable, then writes the closing
+mark of each segment that has a successor. Both may run on a worker.
 
-Invariant: a file gets the name of a segment only when its whole length is
-durable, so a shorter one is damaged, and appending to it takes no space.
-
-Who calls: `storage.wal` and `storage.wal_recovery`; `prepare` and `SyncJob.run`
-also on a worker.
+Invariant: a file is renamed to a segment only once its full length is durable. A shorter segment is
+therefore damaged, and appending needs no new space.
 """
 
 from __future__ import annotations
@@ -23,7 +18,7 @@ from raftkv.engine.log_on_disk import EvictedEntries
 from raftkv.engine.ready import LogEntry
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.seams import Cipher, Disk, DiskFile
-from raftkv.storage.incremental_sync import sync_unpromised, take_space
+from raftkv.storage.incremental_sync import allocate_in_steps, sync_disposable
 from raftkv.storage.wal_format import (
     DIGEST_SIZE,
     DIRECTORY,
@@ -42,16 +37,16 @@ from raftkv.types import HardState, Term, WriteSequence
 
 @dataclass(slots=True)
 class Segment:
-    """One segment as the owning thread keeps it.
+    """In-memory state of one segment.
 
     Attributes:
-        number: From 1.
-        size: Length of its file in bytes.
-        tag: Repeated by each of its frames.
-        base_index: Last index of the log before it.
-        end: Position behind its last frame (without the mark that ends it).
-        marked: A durable mark behind `end` says that the next segment exists.
-        cipher: What its records are encrypted with; None where they are plain.
+        number: Segment number, starting at 1.
+        size: File size in bytes.
+        tag: Digest of the header, repeated in each frame.
+        base_index: Last index of the log before this segment.
+        end: Offset after the last frame, excluding the closing mark.
+        marked: Whether a durable closing mark at `end` records that the next segment exists.
+        cipher: Cipher for the records; None if they are unencrypted.
     """
 
     number: int
@@ -65,7 +60,7 @@ class Segment:
 
 @dataclass(slots=True)
 class Recovered:
-    """Everything that `Wal` continues from."""
+    """The recovered state from which `Wal` continues."""
 
     segments: list[Segment]
     digest: hashlib.blake2b
@@ -78,8 +73,8 @@ class Recovered:
     restart: tuple[int, int] | None
 
 
-class Prepared(NamedTuple):
-    """A file full of zeros that is ready to become a segment."""
+class PreparedSegment(NamedTuple):
+    """A zero-filled file that is ready to become a segment."""
 
     name: str
     file: DiskFile
@@ -87,7 +82,7 @@ class Prepared(NamedTuple):
 
 
 class ClosingMark(NamedTuple):
-    """A mark to be written behind the last frame of a segment that has a successor."""
+    """A sync mark to write after the last frame of a segment that has a successor."""
 
     segment: Segment
     file: DiskFile
@@ -129,59 +124,59 @@ class SyncJob:
             file.sync()
         if self.directory:
             self._disk.sync_directory(DIRECTORY)
-        # Only when the next segment is durable may the one before speak of it.
+        # A segment's closing mark may claim the next segment only once that is durable.
         for segment, file, frame in self.marks:
-            write_taken(file, frame, segment.end)
+            write_preallocated(file, frame, segment.end)
             file.sync()
 
 
-def write_taken(file: DiskFile, data: bytes, position: int) -> None:
-    """Write where space was taken earlier.
+def write_preallocated(file: DiskFile, data: bytes, position: int) -> None:
+    """Write into preallocated space.
 
     Raises:
-        DiskFailedError: Also for missing space: some file systems take new space
-            for each write, and a part of the frame may be in the file.
+        DiskFailedError: Also raised for lack of space. Some file systems allocate new blocks for
+            every write, and the frame may be partly written.
     """
     try:
         file.write(data, position)
     except DiskFullError as error:
         raise DiskFailedError(
-            f"no space in a file whose space was taken: {error}; this file system takes new space "
-            "for each write: free some, and put node.data_dir on another one"
+            f"no space in a preallocated file: {error}; this file system allocates new space for "
+            "every write. Free some space, and move node.data_dir to another file system"
         ) from error
 
 
-def prepare(disk: Disk, name: str, size: int, *, spread: bool) -> Prepared:
-    """Create a durable file of zeros; gives the space back where there is too little.
+def prepare(disk: Disk, name: str, size: int, *, spread: bool) -> PreparedSegment:
+    """Create a durable, zero-filled file. If space runs out, delete it again.
 
     Args:
-        disk: Where.
-        name: Of the file; one of that name is replaced.
-        size: In bytes.
-        spread: Sync it while it grows, because others write and sync meanwhile.
+        disk: The data directory.
+        name: File name; an existing file is replaced.
+        size: File size in bytes.
+        spread: Sync in steps, because the log is being written and synced concurrently.
     """
     if disk.exists(name):
         disk.remove(name)
     file = disk.open(name, create=True)
     try:
         if spread:
-            take_space(file, size)
+            allocate_in_steps(file, size)
         else:
             file.allocate(size)
-            sync_unpromised(file)
+            sync_disposable(file)
     except DiskFullError:
         file.close()
         disk.remove(name)
         raise
-    return Prepared(name, file, size)
+    return PreparedSegment(name, file, size)
 
 
-def grow(prepared: Prepared, size: int) -> Prepared:
-    """Make a prepared file longer, durably; blocks.
+def grow(prepared: PreparedSegment, size: int) -> PreparedSegment:
+    """Durably extend a prepared file. Blocks.
 
     Raises:
         DiskFullError: There is too little space; the file keeps its length.
-        NoSpaceAtSyncError: The same, and the file is not to be used.
+        NoSpaceAtSyncError: Space ran out during the sync; the file must not be used.
     """
     try:
         prepared.file.allocate(size)
@@ -205,10 +200,10 @@ def make_segment(header: SegmentHeader, frame: bytes, cipher: Cipher | None) -> 
 
 
 def start_digest(header_frame: bytes) -> hashlib.blake2b:
-    """Digest of a segment: over the first sixteen bytes of each of its frames.
+    """Start a segment's digest, which covers the 16-byte header of each frame.
 
-    These hold each frame's checksum, so the digest speaks for the bodies too,
-    at the price of hashing sixteen bytes a batch.
+    The headers contain the frames' checksums, so the digest also covers the bodies while hashing
+    only 16 bytes per batch.
     """
     return hashlib.blake2b(header_frame[:HEADER_SIZE], digest_size=DIGEST_SIZE)
 

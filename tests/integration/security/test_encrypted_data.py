@@ -127,7 +127,7 @@ def test_without_its_key_a_node_ends_and_harms_nothing(
         assert name in output or spoil is not another_key
         code, output = node.run_to_exit("security.data_key_file=")
         assert code == BAD_CONFIG
-        assert f"has to name the file with key {name}" in output
+        assert f"must name the file with key {name}" in output
         assert digest_of(node.data_dir) == before
         Path(path).write_bytes(kept)
         os.chmod(path, 0o600)
@@ -188,7 +188,7 @@ def test_a_stopped_node_is_exported_with_its_keys(cluster: Cluster, tmp_path: Pa
     refused = run_raftkv(*words, directory=tmp_path)
     assert refused.returncode == BAD_CONFIG
     name = load_data_keys(key_file(node)).newest_id
-    assert f"--data-key-file: has to name the file with key {name}" in refused.stderr
+    assert f"--data-key-file: must name the file with key {name}" in refused.stderr
     saved = run_raftkv(*words, "--data-key-file", key_file(node), directory=tmp_path)
     assert saved.returncode == 0, saved.stderr
     assert WORD.decode() in saved.stdout

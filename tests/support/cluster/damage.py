@@ -53,7 +53,7 @@ class Report:
         """Whether it says what to do, where, and on what condition."""
         words = (
             "away and start the node again",
-            "leave everything as it is",
+            "Otherwise change nothing",
             "majority of the other nodes",
         )
         return all(word in self.text for word in words)

@@ -23,7 +23,7 @@ from raftkv.errors import (
     ProtocolError,
     RaftKvError,
 )
-from raftkv.storage.encrypted_file import SealedFile
+from raftkv.storage.encrypted_file import EncryptedFile
 from raftkv.storage.encryption_keys import DataKeys, make_key, parse_keys
 from raftkv.storage.identity import IDENTITY_NAME, Identity, load_identity, save_identity
 from raftkv.storage.key_report import keys_in_use
@@ -195,7 +195,7 @@ def run_encrypted_snapshot(data: bytes) -> None:
     except (ConfigError, DamagedDataError):
         return
     # No change that keeps the checksums right gets past the tags, but for a plain file.
-    assert not isinstance(reader._file, SealedFile) or pieces == _PIECES
+    assert not isinstance(reader._file, EncryptedFile) or pieces == _PIECES
     keys_in_use(disk)
 
 

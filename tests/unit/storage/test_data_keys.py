@@ -114,13 +114,13 @@ def test_every_changed_letter_is_noticed_and_an_old_key_is_never_given_up(path: 
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("", "holds no key"),
-        ("# nothing\n", "holds no key"),
-        ("plain\n", "holds no key"),
+        ("", "contains no key"),
+        ("# nothing\n", "contains no key"),
+        ("plain\n", "contains no key"),
         ("plain\nplain\n", "line 2"),
         ("0123456789abcdef\n", "line 1"),
         ("\xff\xfe\x00", "line 1"),
-        ("x" * 300_000, "more than"),
+        ("x" * 300_000, "larger than"),
     ],
 )
 def test_other_text_is_refused(path: str, text: str, problem: str) -> None:

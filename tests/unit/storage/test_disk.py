@@ -125,7 +125,7 @@ def test_a_sync_that_fails_is_always_a_failure(
     # Only then does the message blame the file system, and the file may be given up.
     lacks_space = number != errno.EIO
     assert isinstance(caught.value, NoSpaceAtSyncError) == lacks_space
-    assert ("copy on write" in str(caught.value)) == lacks_space
+    assert ("copy-on-write" in str(caught.value)) == lacks_space
 
 
 def test_space_is_taken_without_writing(disk: RealDisk) -> None:

@@ -74,7 +74,7 @@ def test_no_key_and_no_value_can_be_read_on_the_disk() -> None:
 @pytest.mark.parametrize(
     ("keys", "says"),
     [
-        (NO_KEYS, f"has to name the file with key {OLD_ID}, which /data/"),
+        (NO_KEYS, f"must name the file with key {OLD_ID}, which /data/"),
         (DataKeys([OTHER], path="/k"), f"/k has no key {OLD_ID}, which /data/"),
         (DataKeys([NEW, OTHER], path="/k", writes_plain=True), f"/k has no key {OLD_ID}"),
     ],
@@ -147,7 +147,7 @@ def test_a_frame_with_a_right_checksum_that_does_not_open_is_damage_and_not_torn
     body = bytearray(data[position + HEADER_SIZE : end])
     body[-1] ^= 1
     data[position:end] = encode_frame(KIND_BATCH, body)
-    with pytest.raises(DamagedDataError, match=f"key {OLD_ID} does not open it") as caught:
+    with pytest.raises(DamagedDataError, match=f"key {OLD_ID} cannot decrypt it") as caught:
         recover(disk)
     assert caught.value.position == position
 

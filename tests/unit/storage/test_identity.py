@@ -89,7 +89,7 @@ def test_another_length_is_damage(change: int) -> None:
 def test_an_intact_frame_that_does_not_add_up_is_damage(body: bytes) -> None:
     disk = CrashingDisk()
     disk.open("identity", create=True).write(encode_frame(KIND_IDENTITY, body), 0)
-    with pytest.raises(DamagedDataError, match="does not add up"):
+    with pytest.raises(DamagedDataError, match="is malformed"):
         load_identity(disk, node_id="n1")
 
 

@@ -6,7 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.storage.encrypted_file import BLOCK_BYTES, SealedFile, begin_file, open_file, read_label
+from raftkv.storage.encrypted_file import (
+    BLOCK_BYTES,
+    EncryptedFile,
+    begin_file,
+    open_file,
+    read_label,
+)
 from raftkv.storage.encryption_keys import DataKeys, make_key
 from raftkv.storage.snapshot_format import SnapshotFormatError
 from tests.support.storage.crashing_disk import CrashingDisk
@@ -16,12 +22,12 @@ NAME = "snapshots/one"
 SMALL = 100
 
 
-def sealed(disk: CrashingDisk) -> SealedFile:
+def sealed(disk: CrashingDisk) -> EncryptedFile:
     """A new file with small blocks."""
     begin_file(disk, NAME)
     cipher = KEYS.new_cipher()
     assert cipher is not None
-    return SealedFile(disk.open(NAME), cipher, SMALL, is_new=True)
+    return EncryptedFile(disk.open(NAME), cipher, SMALL, is_new=True)
 
 
 places = st.integers(0, 550)
@@ -55,7 +61,7 @@ def test_it_holds_what_was_written(script: list[tuple[str, int, int]]) -> None:
         else:
             file.sync()
             if action == "reopen":
-                file = SealedFile(disk.open(NAME), cipher, SMALL)
+                file = EncryptedFile(disk.open(NAME), cipher, SMALL)
         assert file.size() == len(model)
     assert file.read(0, 10_000) == model
 
@@ -83,8 +89,8 @@ def test_every_byte_is_covered_by_a_checksum_that_needs_no_key() -> None:
         copy = disk.kill()
         copy.flip(NAME, position, position % 8)
         opened = open_file(copy, NAME)
-        if isinstance(opened, SealedFile):
-            with pytest.raises(SnapshotFormatError, match=r"no block|is damaged"):
+        if isinstance(opened, EncryptedFile):
+            with pytest.raises(SnapshotFormatError, match=r"invalid block header|is damaged"):
                 opened.read(0, 1)
         else:
             # The header: then it is no encrypted file, and no snapshot either.
@@ -104,19 +110,19 @@ def test_blocks_stay_in_their_place_and_file() -> None:
     file = sealed(disk)
     file.write(b"a" * SMALL + b"b" * SMALL, 0)
     file.sync()
-    other = SealedFile(disk.open(NAME), KEYS.new_cipher(), SMALL)  # type: ignore[arg-type]
-    with pytest.raises(SnapshotFormatError, match="does not open it"):
+    other = EncryptedFile(disk.open(NAME), KEYS.new_cipher(), SMALL)  # type: ignore[arg-type]
+    with pytest.raises(SnapshotFormatError, match="cannot decrypt it"):
         other.read(0, 1)
     data = disk.seen[NAME].seen
     first = file._position(1)
     data[file._position(0) : first] = data[first : 2 * first - file._position(0)]
-    again = SealedFile(disk.open(NAME), file._cipher, SMALL)
-    with pytest.raises(SnapshotFormatError, match="does not open it"):
+    again = EncryptedFile(disk.open(NAME), file._cipher, SMALL)
+    with pytest.raises(SnapshotFormatError, match="cannot decrypt it"):
         again.read(0, 1)
 
 
 def test_it_has_no_holes() -> None:
-    with pytest.raises(ValueError, match="ends at 0"):
+    with pytest.raises(ValueError, match="past the end of the file, 0"):
         sealed(CrashingDisk(keys=KEYS)).write(b"x", 1)
 
 
@@ -128,7 +134,7 @@ def test_space_that_was_taken_counts_as_size_and_holds_nothing() -> None:
     assert file.size() == 1000
     assert file.read(0, 1000) == b"x" * 30
     file.sync()
-    again = SealedFile(disk.open(NAME), file._cipher, SMALL)
+    again = EncryptedFile(disk.open(NAME), file._cipher, SMALL)
     assert again.size() == 1000
     assert again.read(0, 30) == b"x" * 30
     with pytest.raises(SnapshotFormatError):

@@ -96,15 +96,15 @@ def chunk_body(unpacked: bytes, *, size: int | None = None, behind: bytes = b"")
     ("body", "complaint"),
     [
         (b"short", "too short"),
-        (b"\1" + chunk_body(b"")[1:], "chunk 1 stands where 0 belongs"),
-        (chunk_body(b"\1\0\0\0x", size=4), "another size"),
-        (chunk_body(b"\1\0\0\0x", size=6), "another size"),
-        (chunk_body(b"\1\0\0\0x", behind=b"more"), "another size"),
-        (chunk_body(bytes(10**6), size=8), "another size"),
-        (chunk_body(b"", size=2**31), "claims"),
-        (chunk_body(b"\2\0\0\0x"), "do not add up"),
-        (chunk_body(b"\0\0"), "do not add up"),
-        (bytes(8) + b"not zlib", "does not unpack"),
+        (b"\1" + chunk_body(b"")[1:], "expected chunk 0, found 1"),
+        (chunk_body(b"\1\0\0\0x", size=4), "wrong size"),
+        (chunk_body(b"\1\0\0\0x", size=6), "wrong size"),
+        (chunk_body(b"\1\0\0\0x", behind=b"more"), "wrong size"),
+        (chunk_body(bytes(10**6), size=8), "wrong size"),
+        (chunk_body(b"", size=2**31), "too large"),
+        (chunk_body(b"\2\0\0\0x"), "invalid piece length"),
+        (chunk_body(b"\0\0"), "invalid piece length"),
+        (bytes(8) + b"not zlib", "cannot decompress"),
     ],
 )
 def test_a_chunk_that_is_not_what_it_claims_is_refused(body: bytes, complaint: str) -> None:
@@ -118,7 +118,7 @@ def test_a_chunk_that_is_not_what_it_claims_is_refused(body: bytes, complaint: s
         Footer,
         chunks=st.integers(0, 2**32 - 1),
         pieces=U64,
-        image_bytes=U64,
+        data_bytes=U64,
         image_hash=st.binary(min_size=16, max_size=16),
         digest=st.binary(min_size=32, max_size=32),
     )
@@ -137,7 +137,7 @@ def whole_file() -> list[bytes]:
     footer = Footer(
         chunks=2,
         pieces=3,
-        image_bytes=3,
+        data_bytes=3,
         image_hash=bytes(16),
         digest=hashlib.blake2b(b"".join(frames), digest_size=32).digest(),
     )
@@ -157,12 +157,12 @@ def test_walking_refuses_frames_of_other_places() -> None:
     header, first, second, footer = whole_file()
     for frames, complaint in (
         ([first, second, footer], "not a snapshot header"),
-        ([header, first, footer], "digest of the whole file"),
-        ([header, first, second], "no frame starts here"),
-        ([header, header, first, second, footer], "frame of kind 48"),
+        ([header, first, footer], "file digest does not match"),
+        ([header, first, second], "invalid frame header"),
+        ([header, header, first, second, footer], "frame kind 48"),
         ([header, first, second, footer, b"\0"], "bytes follow the footer"),
-        ([header, first, second, encode_frame(50, b"x")], "footer does not add up"),
-        ([], "no frame starts here"),
+        ([header, first, second, encode_frame(50, b"x")], "footer is malformed"),
+        ([], "invalid frame header"),
     ):
         with pytest.raises(SnapshotFormatError, match=complaint):
             walked(frames)

@@ -113,7 +113,7 @@ def test_the_meta_at_the_end_must_be_the_one_at_the_start() -> None:
 def test_hashes_have_sixteen_bytes(field: str) -> None:
     disk = CrashingDisk()
     meta = dataclasses.replace(meta_at(4), **{field: b"short"})
-    with pytest.raises(ValueError, match="not 16"):
+    with pytest.raises(ValueError, match="must be 16 bytes"):
         list(
             SnapshotStore(disk).writer(meta).finish(dataclasses.replace(meta, image_hash=b"short"))
         )
@@ -226,7 +226,7 @@ def test_chunks_that_changed_places_are_damage() -> None:
     assert len(frames) == 4
     data = b"".join([frames[0], frames[2], frames[1], frames[3]])
     disk.seen[name].seen[:] = data
-    with pytest.raises(DamagedDataError, match="chunk 1 stands where 0 belongs"):
+    with pytest.raises(DamagedDataError, match="expected chunk 0, found 1"):
         read(disk, name)
 
 
@@ -335,7 +335,7 @@ def test_another_snapshot_than_announced_is_not_installed(source: tuple[str, byt
     disk = CrashingDisk()
     receiver = SnapshotStore(disk).receiver("0" * 32, len(data))
     receiver.write(0, data)
-    with pytest.raises(ProtocolError, match="another content"):
+    with pytest.raises(ProtocolError, match="wrong content id"):
         receiver.finish()
     assert disk.seen == {}
 

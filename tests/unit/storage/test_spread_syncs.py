@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.errors import DiskFullError
 from raftkv.storage import incremental_sync
-from raftkv.storage.incremental_sync import UNSYNCED_BYTES_MAX, SpreadSyncs, take_space
+from raftkv.storage.incremental_sync import UNSYNCED_BYTES_MAX, IncrementalSync, allocate_in_steps
 from tests.support.storage.crashing_disk import CrashingDisk, CrashingFile
 
 
@@ -31,7 +31,7 @@ def test_space_is_taken_in_steps_and_all_of_it_is_durable(monkeypatch: pytest.Mo
     file = opened(CrashingDisk())
     found = most_unsynced(file, monkeypatch)
     wanted = 3 * UNSYNCED_BYTES_MAX + 5
-    take_space(file, wanted)
+    allocate_in_steps(file, wanted)
     assert found == [UNSYNCED_BYTES_MAX] * 3 + [5]
     assert bytes(file.content.durable) == bytes(wanted)
 
@@ -40,14 +40,14 @@ def test_space_that_is_not_there_is_said(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(incremental_sync, "UNSYNCED_BYTES_MAX", 1000)
     file = opened(CrashingDisk(capacity_bytes=2500))
     with pytest.raises(DiskFullError):
-        take_space(file, 4000)
+        allocate_in_steps(file, 4000)
 
 
 def test_writes_are_synced_when_enough_has_come(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(incremental_sync, "UNSYNCED_BYTES_MAX", 1000)
     file = opened(CrashingDisk())
     found = most_unsynced(file, monkeypatch)
-    syncs = SpreadSyncs(file)
+    syncs = IncrementalSync(file)
     for position in range(0, 3000, 300):
         file.write(b"x" * 300, position)
         syncs.note_written(300)

@@ -477,7 +477,7 @@ def test_reading_what_was_compacted_is_an_error_and_removed_files_end_a_read() -
     job = wal.read_job(Index(1), wal.last_index, 1 << 20)
     wal.remove_segments(wal.compact(Index(wal._segments[2].base_index)))
     assert job.run() == []
-    with pytest.raises(ValueError, match="below the first kept"):
+    with pytest.raises(ValueError, match="is compacted"):
         wal.read(Index(1), Index(2), 100)
     first = wal.retained_from()
     assert wal.read(first, first, 100)[0][1] == first

@@ -20,7 +20,7 @@ from raftkv.storage.wal_format import (
     encode_segment_header,
     segment_name,
 )
-from raftkv.storage.wal_segments import write_taken
+from raftkv.storage.wal_segments import write_preallocated
 from raftkv.types import HardState, Index, Term
 from tests.support.storage.crashing_disk import (
     Content,
@@ -559,7 +559,7 @@ def test_any_mess_is_refused_or_leaves_a_part_of_the_log_without_gaps(seed: int)
         ({"base_term": 9}, "does not continue"),
         ({"sequence": 1}, "does not continue"),
         ({"hard_state": HardState(Term(1), None)}, "does not continue"),
-        ({"previous_digest": bytes(16)}, "not the one this segment was started after"),
+        ({"previous_digest": bytes(16)}, "digest of the previous segment does not match"),
     ],
 )
 def test_a_header_that_does_not_fit_what_comes_before_is_damage(
@@ -583,5 +583,5 @@ def test_a_file_system_that_has_no_space_for_taken_space_has_failed() -> None:
         def write(self, data: bytes | bytearray | memoryview, position: int) -> None:
             raise DiskFullError("a snapshot of the file system holds the old bytes")
 
-    with pytest.raises(DiskFailedError, match="whose space was taken"):
-        write_taken(Full(CrashingDisk(), Content()), b"x", 0)
+    with pytest.raises(DiskFailedError, match="no space in a preallocated file"):
+        write_preallocated(Full(CrashingDisk(), Content()), b"x", 0)
