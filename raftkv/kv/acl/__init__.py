@@ -1,1 +1,1 @@
-"""Users and what they may do: the language of rules, and the judgement of a request."""
+"""Access control lists: users, the rule language, and the permission check of a request."""

@@ -1,9 +1,7 @@
-"""Acts that the audit trail tells of, where they are inside of something else.
+"""Finds audited commands inside transactions and scripts.
 
-A transaction or a script may empty a database, or swap two. Whoever looks for the act in the log of
-a node has to find it, whichever way it took. All other audited commands stand alone.
-
-Pure. Callers: the command table and the audit trail of the server, `lua.calls`.
+A transaction or script can flush or swap databases, and the audit trail must record that just like
+a standalone command. No other audited command can be nested.
 """
 
 from __future__ import annotations
@@ -19,32 +17,31 @@ ACTS: Final = frozenset(
     for row in ROWS
     if "audited" in row.traits and "outside" not in row.traits and row.logged
 )
-# By these words a request is recognized that may hold one; no longer word is looked at.
-_WORDS: Final = frozenset(name.rpartition(b"|")[2] for name in ACTS)
-_WORD_BYTES_MAX: Final = max(map(len, _WORDS))
+# A request without any of these arguments cannot contain an audited command: a quick filter.
+_NAMES: Final = frozenset(name.rpartition(b"|")[2] for name in ACTS)
+_NAME_BYTES_MAX: Final = max(map(len, _NAMES))
 
 
 class ScriptAct(list[bytes]):
-    """The words of what a script has done, among the messages that it has published.
+    """An audited command that a script executed; queued among the script's published messages.
 
     Attributes:
-        asker: Who waits for the answer of the script, as the replica knows him.
+        asker: The replica's handle for the client that awaits the script's reply.
     """
 
     __slots__ = ("asker",)
 
     def __init__(self, words: Sequence[bytes], asker: object) -> None:
-        """Take the words that the script gave."""
         super().__init__(words)
         self.asker = asker
 
 
 class ActInside(NamedTuple):
-    """One in a KV EXEC or KV TXN.
+    """An audited command inside a KV EXEC or KV TXN.
 
     Attributes:
-        words: Its request.
-        branch: Of KV TXN: 1 for when all compares hold, 0 for otherwise; None in KV EXEC.
+        words: The command's arguments.
+        branch: In KV TXN, 1 for the success branch and 0 for the failure branch; None in KV EXEC.
     """
 
     words: Sequence[bytes]
@@ -52,8 +49,8 @@ class ActInside(NamedTuple):
 
 
 def acts_inside(words: Sequence[bytes]) -> list[ActInside]:
-    """Return the acts in a KV EXEC or KV TXN as a client writes it."""
-    if not any(len(word) <= _WORD_BYTES_MAX and word.upper() in _WORDS for word in words):
+    """Return the audited commands in a client's KV EXEC or KV TXN request."""
+    if not any(len(word) <= _NAME_BYTES_MAX and word.upper() in _NAMES for word in words):
         return []
     name = name_of(words)
     if name not in CONDITION_WORDS:

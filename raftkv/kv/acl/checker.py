@@ -1,16 +1,12 @@
-"""Whether a user may do what a request asks for, and if not, in which words Redis says so.
+"""Checks a request against a user's permissions, and produces Redis' error for a denial.
 
-A `Judge` is made once for each change of a user. It knows the commands that need no look at their
-words; others are taken apart by `requests_in` and `key_uses`, so that a command that is added to
-the catalogue is judged from its first day on.
+A `Judge` is built each time a user changes. It precomputes the commands whose arguments need no
+check. Other requests are analyzed by `requests_in` and `key_uses`, which follow the command table,
+so a new command is checked without further code.
 
-Where a request names no keys, but its answer does (`KEYS`, `SCAN`), only those are found that may
-be read. What
-could tell of keys in another way (`KV RANGE`, a watch of a prefix) has to be covered by a pattern.
-Rights are the same in all databases.
-
-Pure. Callers: the server, `scripting`, and ACL DRYRUN. Tests: tests/unit/kv/test_acl.py,
-tests/differential/test_access.py.
+KEYS and SCAN name no keys in the request, so their results are filtered to the keys that the user
+may read. Other requests that can reveal keys (KV RANGE, a watch on a prefix) must be covered
+entirely by one key pattern. Permissions are the same in all databases.
 """
 
 from __future__ import annotations
@@ -39,29 +35,29 @@ AUTH: Final = "auth"
 COMMAND: Final = "command"
 KEY: Final = "key"
 CHANNEL: Final = "channel"
-# Only the store refuses these, with errors of its own.
+# Denied only by the store, with its own error texts.
 SESSION: Final = "session"
 LEASE: Final = "lease"
-# In the order in which Redis prefers them, where several selectors refuse a request.
+# If several selectors deny a request, Redis reports the reason that comes last here.
 _ORDER: Final = (COMMAND, KEY, CHANNEL)
 _TEXTS: Final = {
     AUTH: "NOAUTH Authentication required.",
     KEY: "NOPERM this user has no permissions to access one of the keys used as arguments",
     CHANNEL: "NOPERM this user has no permissions to access one of the channels used as arguments",
 }
-# Their answers are names of keys, of which only those are returned that may be read.
+# These commands return key names, which are filtered to those that the user may read.
 FILTERED: Final = frozenset((b"KEYS", b"SCAN"))
 _SORTS: Final = frozenset((b"SORT", b"SORT_RO"))
 _SPECIAL: Final = frozenset(b"*?[\\")
 
 
 class Refusal(NamedTuple):
-    """Why a request is not carried out.
+    """The reason why a request is denied.
 
     Attributes:
-        reason: `command`, `key` or `channel`, or `auth` where nobody has logged in.
-        subject: The name of what may not be used.
-        option: Of SORT, which would read any key.
+        reason: `command`, `key` or `channel`; `auth` if the client has not logged in.
+        subject: The name of the denied command, key or channel.
+        option: The SORT option (BY or GET) that could read any key, if that is the cause.
     """
 
     reason: str
@@ -70,7 +66,7 @@ class Refusal(NamedTuple):
 
     @property
     def message(self) -> str:
-        """Redis' error."""
+        """The error text, as in Redis."""
         if self.option:
             return f"ERR {self.option} option of SORT denied due to insufficient ACL permissions."
         if self.reason != COMMAND:
@@ -80,7 +76,7 @@ class Refusal(NamedTuple):
 
     @property
     def explanation(self) -> bytes:
-        """What ACL DRYRUN says."""
+        """The reply of ACL DRYRUN."""
         if self.reason == COMMAND:
             return b"This user has no permissions to run the '%b' command" % self.subject
         kind = self.reason.encode()
@@ -88,12 +84,12 @@ class Refusal(NamedTuple):
 
 
 class KeyRules(NamedTuple):
-    """How a judge finds the keys of a command.
+    """The functions with which a checker finds the keys of a command.
 
     Attributes:
         uses: See `key_uses`.
         ranges: See `wide_reads`.
-        name: Gives the name by which a stored key is matched against patterns.
+        name: Converts a stored key to the name that is matched against patterns.
     """
 
     uses: Callable[[bytes, Sequence[bytes]], Iterable[KeyUse]]
@@ -104,33 +100,33 @@ class KeyRules(NamedTuple):
 _KEY_RULES: Final = KeyRules(key_uses, wide_reads, client_name)
 
 
-class _Found(NamedTuple):
-    """Where one selector stopped."""
+class _Denial(NamedTuple):
+    """One selector's denial, ranked by its reason and argument position."""
 
     order: int
-    place: int
+    position: int
     refusal: Refusal
 
 
-class _Rights:
-    """One selector, made ready."""
+class _CompiledSelector:
+    """A selector, compiled for fast checks."""
 
     __slots__ = (
-        "_beginnings",
         "_channels",
-        "_first_words",
+        "_first_args",
         "_keys",
         "_literals",
         "_patterns",
+        "_prefixes",
         "commands",
         "has_all_channels",
         "has_all_keys",
     )
 
     def __init__(self, selector: Selector) -> None:
-        names, first_words = selector.allowed()
+        names, first_args = selector.allowed()
         self.commands = frozenset(name.upper().encode() for name in names) | WITHOUT_LOGIN
-        self._first_words = {name.upper().encode(): words for name, words in first_words.items()}
+        self._first_args = {name.upper().encode(): args for name, args in first_args.items()}
         self.has_all_keys = selector.has_all_keys
         self.has_all_channels = selector.has_all_channels
         self._keys: list[tuple[Matcher, int]] = [
@@ -138,64 +134,64 @@ class _Rights:
         ]
         self._channels = [_matcher(pattern) for pattern in selector.channels]
         self._patterns = frozenset(selector.channels)
-        # What keys begin with of which all may be used, and for what.
-        self._beginnings = [
+        # Prefixes from patterns of the form `prefix*`, each with its allowed uses.
+        self._prefixes = [
             (pattern[:-1], uses)
             for pattern, uses in selector.keys
             if pattern.endswith(b"*") and _SPECIAL.isdisjoint(pattern[:-1])
         ]
-        # Of which all may be read.
-        self._literals = [literal for literal, uses in self._beginnings if uses & Use.READ]
+        # The prefixes under which every key may be read.
+        self._literals = [literal for literal, uses in self._prefixes if uses & Use.READ]
 
-    def allows_command(self, name: bytes, words: Sequence[bytes]) -> bool:
-        """Whether a command may be used at all, or with this first argument."""
+    def allows_command(self, name: bytes, args: Sequence[bytes]) -> bool:
+        """Whether the command is allowed, either in general or with this first argument."""
         if name in self.commands:
             return True
-        first_words = self._first_words.get(name)
-        return first_words is not None and len(words) > 1 and words[1].lower() in first_words
+        first_args = self._first_args.get(name)
+        return first_args is not None and len(args) > 1 and args[1].lower() in first_args
 
     def allows_key(self, key: bytes, uses: int) -> bool:
-        """Whether all of that may be done to a key."""
+        """Whether one pattern allows all of `uses` on the key."""
         return self.has_all_keys or any(
             allowed & uses == uses and matches(key) for matches, allowed in self._keys
         )
 
     def beginnings(self, uses: int) -> list[bytes]:
-        """Return what keys may begin with for all of that, as far as it is so simple."""
+        """Return the literal key prefixes that allow all of `uses`; other patterns are ignored."""
         if self.has_all_keys:
             return [b""]
-        # Requests hold stored names, and a database prefix must not pass for a match.
+        # Requests hold stored names, so a database prefix must never count as a match.
         return [
             one
-            for one, allowed in self._beginnings
+            for one, allowed in self._prefixes
             if allowed & uses == uses and not MARK.startswith(one[: len(MARK)])
         ]
 
     def allows_range(self, start: bytes, end: bytes) -> bool:
-        """Whether every key may be read from one up to another, or to the last if it is empty."""
+        """Whether every key from `start` up to `end` may be read; an empty end is unbounded."""
         return self.has_all_keys or any(
             start.startswith(literal) and _ends_inside(end, prefix_end(literal))
             for literal in self._literals
         )
 
-    def refused_channel(self, name: bytes, words: Sequence[bytes]) -> int | None:
-        """Return the place of the first channel that may not be used."""
+    def denied_channel(self, name: bytes, args: Sequence[bytes]) -> int | None:
+        """Return the position of the first denied channel, or None."""
         if self.has_all_channels:
             return None
-        places = CHANNELS.get(name, slice(0))
-        for place in range(len(words))[places]:
-            word = words[place]
+        positions = CHANNELS.get(name, slice(0))
+        for position in range(len(args))[positions]:
+            arg = args[position]
             if name in PATTERNS:
-                allowed = word in self._patterns
+                allowed = arg in self._patterns
             else:
-                allowed = any(matches(word) for matches in self._channels)
+                allowed = any(matches(arg) for matches in self._channels)
             if not allowed:
-                return place
+                return position
         return None
 
 
 def _matcher(pattern: bytes) -> Matcher:
-    """Return what finds the names that a pattern allows; a star alone allows no empty one."""
+    """Compile an ACL pattern. A lone `*` does not match the empty name."""
     return bool if pattern == b"*" else compile_pattern(pattern)
 
 
@@ -213,48 +209,47 @@ def may_write_all(user: User, keys: Iterable[bytes]) -> bool:
 
 
 def _ends_inside(end: bytes, last: bytes) -> bool:
-    """Whether a range ends in front of a key; both are empty for no end."""
+    """Whether the exclusive bound `end` is at most `last`; an empty bound is infinite."""
     return not last or b"" < end <= last
 
 
 class Judge:
-    """What one user may do.
+    """Checks requests against the permissions of one user.
 
     Attributes:
-        is_free: Everything.
-        beginnings: By the name of a command whose first argument is its only key: what that
-            may begin with. A request that fits is allowed; all others need `refusal`.
+        is_free: The user may do everything.
+        beginnings: Maps each command whose only key is its first argument to allowed key prefixes.
+            A request that matches is allowed; any other must go through `refusal`.
     """
 
-    __slots__ = ("_key_rules", "_plain", "_rights", "beginnings", "is_free")
+    __slots__ = ("_key_rules", "_plain", "_selectors", "beginnings", "is_free")
 
     def __init__(self, user: User, key_rules: KeyRules = _KEY_RULES) -> None:
-        """Make the tables of a user."""
         self._key_rules = key_rules
         own = user.selectors[0]
         self.is_free = own.commands == (b"+@all",) and own.has_all_keys and own.has_all_channels
-        self._rights = [_Rights(selector) for selector in user.selectors]
+        self._selectors = [_CompiledSelector(selector) for selector in user.selectors]
         self.beginnings: dict[bytes, tuple[bytes, ...]] = {}
         for name, uses in USES_OF_ONE_KEY.items():
-            allowing = [one for one in self._rights if name in one.commands]
+            allowing = [one for one in self._selectors if name in one.commands]
             found = tuple(literal for one in allowing for literal in one.beginnings(uses))
             if found:
                 self.beginnings[name] = self.beginnings[name.lower()] = found
-        # Commands that may be used with any words.
+        # Commands that are allowed with any arguments.
         self._plain = frozenset().union(
-            *(one.commands for one in self._rights if one.has_all_keys and one.has_all_channels)
+            *(one.commands for one in self._selectors if one.has_all_keys and one.has_all_channels)
         )
 
-    def refusal(self, words: Sequence[bytes]) -> Refusal | None:
-        """Return why a request is not allowed; None if it is, or if it is no request at all.
+    def refusal(self, args: Sequence[bytes]) -> Refusal | None:
+        """Return why a request is denied; None if it is allowed or too malformed to check.
 
         Args:
-            words: Of a known command. Keys of other databases have their marks.
+            args: A request for a known command, with the stored names of its keys.
         """
-        name = name_of(words)
+        name = name_of(args)
         if name in WITHOUT_LOGIN:
             return None
-        for inner_name, inner in requests_in(name, words):
+        for inner_name, inner in requests_in(name, args):
             allowed = self.beginnings.get(inner_name)
             if allowed and len(inner) > 1 and inner[1].startswith(allowed):
                 continue
@@ -262,16 +257,16 @@ class Judge:
                 refusal = self._refusal_of(inner_name, inner)
                 if refusal is not None:
                     return refusal
-        if type(words) is ReadByStoredName and not self.may_read_all_keys:
+        if type(args) is ReadByStoredName and not self.may_read_all_keys:
             return Refusal(KEY, b"*")
         return None
 
-    def _refusal_of(self, name: bytes, words: Sequence[bytes]) -> Refusal | None:
+    def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> Refusal | None:
         if name == MALFORMED:
             return None
         worst = None
-        for rights in self._rights:
-            found = _stopped_by(rights, self._key_rules, name, words)
+        for compiled in self._selectors:
+            found = _check_selector(compiled, self._key_rules, name, args)
             if found is None:
                 return None
             if worst is None or found[:2] > worst[:2]:
@@ -279,71 +274,66 @@ class Judge:
         assert worst is not None
         return worst.refusal
 
-    # ------------------------------------------------------------ answers
+    # ------------------------------------------------------------ results
 
     def shown_keys(self, name: bytes) -> Callable[[bytes], bool] | None:
-        """Return which keys the answer to a command may name; None for all of them.
-
-        Args:
-            name: Of the command in capitals.
-        """
+        """Return a filter for the keys in the result of command `name` (upper case), or None."""
         if name not in FILTERED or name in self._plain:
             return None
-        rights = [one for one in self._rights if name in one.commands]
-        return lambda key: any(one.allows_key(client_name(key), Use.READ) for one in rights)
+        compiled = [one for one in self._selectors if name in one.commands]
+        return lambda key: any(one.allows_key(client_name(key), Use.READ) for one in compiled)
 
     def may_read(self, key: bytes) -> bool:
-        """Whether a key, given by its stored name, may be read by some command."""
-        return any(one.allows_key(client_name(key), Use.READ) for one in self._rights)
+        """Whether any selector allows reading a key, given by its stored name."""
+        return any(one.allows_key(client_name(key), Use.READ) for one in self._selectors)
 
     @property
     def may_read_all_keys(self) -> bool:
         """Whether one selector covers reading every key."""
-        return any(one.allows_range(b"", b"") for one in self._rights)
+        return any(one.allows_range(b"", b"") for one in self._selectors)
 
     def may_hear(self, name: bytes, channel: bytes) -> bool:
-        """Whether a subscription, made by this command, is allowed."""
+        """Whether the subscribe command `name` is allowed for this channel or pattern."""
         return self._refusal_of(name, (name, channel)) is None
 
 
 class Stranger(Judge):
-    """What somebody may do who has not logged in, and has to."""
+    """The checker for a client that must log in and has not done so."""
 
     __slots__ = ()
 
     def __init__(self) -> None:
-        """Allow nothing."""
         super().__init__(User(0))
 
-    def refusal(self, words: Sequence[bytes]) -> Refusal | None:
-        """Return Redis' error for everything but what logs in or leaves."""
-        return None if name_of(words) in WITHOUT_LOGIN else Refusal(AUTH, b"")
+    def refusal(self, args: Sequence[bytes]) -> Refusal | None:
+        """Deny every command except those flagged `no_auth`, such as AUTH and QUIT."""
+        return None if name_of(args) in WITHOUT_LOGIN else Refusal(AUTH, b"")
 
 
-def _stopped_by(
-    rights: _Rights, rules: KeyRules, name: bytes, words: Sequence[bytes]
-) -> _Found | None:
-    """Return where a selector refuses a request."""
-    if not rights.allows_command(name, words):
-        return _Found(0, 0, Refusal(COMMAND, name.lower()))
-    if not rights.has_all_keys:
-        for place, uses in rules.uses(name, words):
-            if place >= len(words):
-                break  # Too few words: the parser says so.
-            key = rules.name(words[place])
-            if not rights.allows_key(key, uses):
-                return _Found(_ORDER.index(KEY), place, Refusal(KEY, key))
-        for start, end in rules.ranges(name, words):
-            if not rights.allows_range(start, end):
-                return _Found(_ORDER.index(KEY), 0, Refusal(KEY, start or b"*"))
-        if name in _SORTS and not rights.allows_range(b"", b""):
-            for place in range(2, len(words) - 1):
-                option, pattern = words[place].upper(), words[place + 1]
+def _check_selector(
+    compiled: _CompiledSelector, rules: KeyRules, name: bytes, args: Sequence[bytes]
+) -> _Denial | None:
+    """Return why one selector denies a request, or None if it allows it."""
+    if not compiled.allows_command(name, args):
+        return _Denial(0, 0, Refusal(COMMAND, name.lower()))
+    if not compiled.has_all_keys:
+        for position, uses in rules.uses(name, args):
+            if position >= len(args):
+                break  # Too few arguments: the parser reports that.
+            key = rules.name(args[position])
+            if not compiled.allows_key(key, uses):
+                return _Denial(_ORDER.index(KEY), position, Refusal(KEY, key))
+        for start, end in rules.ranges(name, args):
+            if not compiled.allows_range(start, end):
+                return _Denial(_ORDER.index(KEY), 0, Refusal(KEY, start or b"*"))
+        if name in _SORTS and not compiled.allows_range(b"", b""):
+            for position in range(2, len(args) - 1):
+                option, pattern = args[position].upper(), args[position + 1]
                 if option == b"GET" or (option == b"BY" and b"*" in pattern):
                     refusal = Refusal(KEY, pattern, option.decode())
-                    return _Found(_ORDER.index(KEY), place, refusal)
-    place_refused = rights.refused_channel(name, words)
-    if place_refused is not None:
-        subject = words[place_refused]
-        return _Found(_ORDER.index(CHANNEL), place_refused, Refusal(CHANNEL, subject))
+                    return _Denial(_ORDER.index(KEY), position, refusal)
+    channel_at = compiled.denied_channel(name, args)
+    if channel_at is not None:
+        subject = args[channel_at]
+        return _Denial(_ORDER.index(CHANNEL), channel_at, Refusal(CHANNEL, subject))
     return None

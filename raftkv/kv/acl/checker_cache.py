@@ -1,6 +1,6 @@
-"""The judges of all users, each made when its user does something for the first time.
+"""A cache of ACL checkers, each built on its user's first request.
 
-Owner: the server, one for the clients of a node; and what runs scripts, one for each store.
+The server has one cache for its clients, and each store has one for its scripts.
 """
 
 from __future__ import annotations
@@ -10,36 +10,35 @@ from raftkv.kv.acl.users import NOBODY, Users
 
 
 class Judges:
-    """What judges the requests of each user.
+    """The checker of each user, by user number.
 
     Attributes:
-        users: Those that it knows.
+        users: The users from which the checkers are built.
     """
 
     def __init__(self) -> None:
-        """Know nobody."""
         self.users = NOBODY
         self._names: dict[int, bytes] = {}
-        self._made: dict[int, Judge] = {}
+        self._checkers: dict[int, Judge] = {}
 
     def follow(self, users: Users) -> bool:
-        """Take over users; return whether they are others than before."""
+        """Switch to `users`, dropping the cache if they changed; return whether they did."""
         if users is self.users:
             return False
         self.users = users
         self._names = {user.number: name for name, user in users.by_name.items()}
-        self._made = {}
+        self._checkers = {}
         return True
 
     def name_of(self, number: int) -> bytes | None:
-        """Return the name of a user; None for one that is gone."""
+        """Return a user's name, or None if the user was deleted."""
         return self._names.get(number)
 
     def find(self, number: int) -> Judge | None:
-        """Return what judges a user; None for one that is gone."""
-        if number not in self._made:
+        """Return a user's checker, or None if the user was deleted."""
+        if number not in self._checkers:
             name = self._names.get(number)
             if name is None:
                 return None
-            self._made[number] = Judge(self.users.by_name[name])
-        return self._made[number]
+            self._checkers[number] = Judge(self.users.by_name[name])
+        return self._checkers[number]

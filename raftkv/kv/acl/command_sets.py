@@ -1,9 +1,7 @@
-"""Which commands the name of a command or of a category stands for in a rule.
+"""Expands a command or category name in an ACL rule into a set of commands.
 
-Everything follows from the catalogue, so that a new command is covered by itself. A category
-and a container bring all subcommands with them, as in Redis.
-
-Pure. Callers: `selectors`, and ACL CAT.
+The sets are derived from the command table, so new commands are covered automatically. As in Redis,
+a container command includes all its subcommands, also when a category names it.
 """
 
 from __future__ import annotations
@@ -14,12 +12,12 @@ from typing import Final
 from raftkv.kv.catalog.acl_categories import categories_of
 from raftkv.kv.catalog.table import ROWS
 
-# In the order of Redis; the last two are ours.
+# In Redis' order; the last two are specific to raftkv.
 _CATEGORIES: Final = """\
 keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin fast \
 slow blocking dangerous connection transaction scripting kv raft"""
 CATEGORIES: Final = tuple(_CATEGORIES.split())
-# By name in small letters; a subcommand is `container|subcommand`.
+# By lower-case name; a subcommand is `container|subcommand`.
 CATEGORIES_OF: Final[Mapping[str, frozenset[str]]] = {
     row.name.lower(): categories_of(row) for row in ROWS
 }
@@ -30,7 +28,7 @@ def _with_subcommands(name: str) -> frozenset[str]:
     return frozenset(one for one in NAMES if one == name or one.startswith(f"{name}|"))
 
 
-# A command -> itself and its subcommands.
+# Maps a command to itself and its subcommands.
 _FAMILIES: Final = {name: _with_subcommands(name) for name in NAMES}
 CONTAINERS: Final = frozenset(name for name, family in _FAMILIES.items() if len(family) > 1)
 
@@ -39,18 +37,18 @@ def _union(names: Iterable[str]) -> frozenset[str]:
     return frozenset(one for name in names for one in _FAMILIES[name])
 
 
-_OF_CATEGORIES: Final = {
+_BY_CATEGORY: Final = {
     category: _union(name for name, found in CATEGORIES_OF.items() if category in found)
     for category in CATEGORIES
 }
 
 
 def covered_by(operand: str) -> frozenset[str]:
-    """Return the commands that a rule is about; none where this version knows no such name.
+    """Return the commands that a rule covers; empty if this release does not know the name.
 
     Args:
-        operand: What is behind the sign, in small letters: `get`, `client|kill` or `@read`.
+        operand: The rule without its sign, in lower case: `get`, `client|kill` or `@read`.
     """
     if operand.startswith("@"):
-        return _OF_CATEGORIES.get(operand[1:], frozenset())
+        return _BY_CATEGORY.get(operand[1:], frozenset())
     return _FAMILIES.get(operand, frozenset())

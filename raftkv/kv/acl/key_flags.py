@@ -1,9 +1,7 @@
-"""What a request does to each of the keys that it names: reads it, writes it, both or neither.
+"""Determines whether a request reads or writes each key that it names.
 
-Of the first key the flags in the catalogue say it; of the others it follows from what the syntax
-calls them. Where the names are is the work of `key_places`.
-
-Pure. Caller: `judge`.
+The key flags in the command table describe the first key. For the other keys, the access follows
+from their names in the syntax. `key_places` finds the positions.
 """
 
 from __future__ import annotations
@@ -25,11 +23,11 @@ class KeyUse(NamedTuple):
     """One key of a request.
 
     Attributes:
-        place: Its position among the words.
-        uses: What is done to it, a sum of `Use`; 0 where only something about it is asked.
+        position: The key's position among the arguments.
+        uses: `Use` bits; 0 if the command reads only metadata, as EXISTS does.
     """
 
-    place: int
+    position: int
     uses: int
 
 
@@ -40,73 +38,73 @@ def _uses_of(flags: Sequence[str]) -> int:
 
 
 def _uses_in_order(row: Row) -> tuple[int, int]:
-    """Return what a command does to its first key, and what to those behind it."""
+    """Return a command's `Use` bits for its first key and for its other keys."""
     first = _uses_of(row.key_flags)
-    words = _KEY_WORD.findall(row.syntax)
-    if len(words) > 1 and (words[1] == "destination" or words[1].endswith("-key")):
+    names = _KEY_WORD.findall(row.syntax)
+    if len(names) > 1 and (names[1] == "destination" or names[1].endswith("-key")):
         return first, int(Use.WRITE)
-    return first, int(Use.READ) if words[:1] == ["destination"] else first
+    return first, int(Use.READ) if names[:1] == ["destination"] else first
 
 
 _USES: Final = {row.name.encode(): _uses_in_order(row) for row in ROWS}
 
 
-def key_uses(name: bytes, words: Sequence[bytes]) -> Iterator[KeyUse]:
-    """Yield the keys of a request in the order of its words.
+def key_uses(name: bytes, args: Sequence[bytes]) -> Iterator[KeyUse]:
+    """Yield the keys of a request, in argument order.
 
     Args:
-        name: Of the command in capitals; a subcommand is `CONTAINER|SUBCOMMAND`.
-        words: The request.
+        name: The command name in upper case; a subcommand is `CONTAINER|SUBCOMMAND`.
+        args: The request.
     """
-    places = key_places(words)
+    positions = key_places(args)
     special = _SPECIAL.get(name)
     if special is not None:
-        yield from special(words, places)
+        yield from special(args, positions)
         return
     first, others = _USES[name]
-    for number, place in enumerate(places):
-        yield KeyUse(place, others if number else first)
+    for number, position in enumerate(positions):
+        yield KeyUse(position, others if number else first)
 
 
-def _of_set(words: Sequence[bytes], places: list[int]) -> Iterator[KeyUse]:
-    """SET reads only where it has to return or compare something."""
-    reads = any(word.upper() in (b"GET", b"IFEQ", b"IFNE") for word in words[3:])
-    for place in places:
-        yield KeyUse(place, int(Use.READ | Use.WRITE if reads else Use.WRITE))
+def _of_set(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
+    """SET reads its key only with GET, IFEQ or IFNE."""
+    reads = any(arg.upper() in (b"GET", b"IFEQ", b"IFNE") for arg in args[3:])
+    for position in positions:
+        yield KeyUse(position, int(Use.READ | Use.WRITE if reads else Use.WRITE))
 
 
-def _of_bitfield(words: Sequence[bytes], places: list[int]) -> Iterator[KeyUse]:
+def _of_bitfield(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
     """BITFIELD writes only with SET and INCRBY."""
-    writes = any(word.upper() in (b"SET", b"INCRBY") for word in words[2:])
-    for place in places:
-        yield KeyUse(place, int(Use.READ | Use.WRITE if writes else Use.READ))
+    writes = any(arg.upper() in (b"SET", b"INCRBY") for arg in args[2:])
+    for position in positions:
+        yield KeyUse(position, int(Use.READ | Use.WRITE if writes else Use.READ))
 
 
-def _of_delex(words: Sequence[bytes], places: list[int]) -> Iterator[KeyUse]:
-    """DELEX reads where it compares."""
-    for place in places:
-        yield KeyUse(place, int(Use.READ | Use.WRITE if len(words) > 2 else Use.WRITE))
+def _of_delex(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
+    """DELEX reads its key only with a condition."""
+    for position in positions:
+        yield KeyUse(position, int(Use.READ | Use.WRITE if len(args) > 2 else Use.WRITE))
 
 
-def _with_store(words: Sequence[bytes], places: list[int]) -> Iterator[KeyUse]:
-    """SORT and GEORADIUS read their key, and write where an option says so.
+def _with_store(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
+    """SORT and GEORADIUS read their key and write their STORE destination.
 
-    The patterns of SORT are no keys: `judge` asks for the right to read all.
+    The patterns of SORT are not keys: `checker` requires read access to all keys for them.
     """
-    for place in places:
-        yield KeyUse(place, int(Use.READ if place == 1 else Use.WRITE))
+    for position in positions:
+        yield KeyUse(position, int(Use.READ if position == 1 else Use.WRITE))
 
 
-def _of_watch(words: Sequence[bytes], places: list[int]) -> Iterator[KeyUse]:
-    """KV WATCH is told the values of a key; of a prefix, `judge` looks at all its keys."""
-    for place in places:
-        yield KeyUse(place, int(Use.READ))
+def _of_watch(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
+    """KV WATCH KEY reads its key. A prefix is checked as a range, by `wide_reads`."""
+    for position in positions:
+        yield KeyUse(position, int(Use.READ))
 
 
-def _of_leases(words: Sequence[bytes], places: list[int]) -> Iterator[KeyUse]:
-    """KV LEASE ATTACH and DETACH decide how long keys live."""
-    for place in places:
-        yield KeyUse(place, int(Use.WRITE))
+def _of_leases(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
+    """KV LEASE ATTACH and DETACH change when keys expire, which counts as a write."""
+    for position in positions:
+        yield KeyUse(position, int(Use.WRITE))
 
 
 _SPECIAL: Final[dict[bytes, Callable[[Sequence[bytes], list[int]], Iterator[KeyUse]]]] = {
@@ -121,9 +119,9 @@ _SPECIAL: Final[dict[bytes, Callable[[Sequence[bytes], list[int]], Iterator[KeyU
     b"KV|LEASE": _of_leases,
     b"KV|WATCH": _of_watch,
 }
-# Some of what is special is no more than reading and writing one key.
+# Special cases that need at most read and write access to a single key.
 _AT_MOST_BOTH: Final = frozenset((b"SET", b"BITFIELD", b"DELEX"))
-# What a request does, at most, whose first argument is its only key.
+# The maximum access needed by each command whose only key is its first argument.
 USES_OF_ONE_KEY: Final[dict[bytes, int]] = {
     name: int(Use.READ | Use.WRITE) if name in _AT_MOST_BOTH else first
     for name, (first, _) in _USES.items()

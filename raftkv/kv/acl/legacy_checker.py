@@ -1,9 +1,7 @@
-"""How release 0.2.0 judged requests, for ACL DRYRUN below cluster version 4.
+"""The ACL check of release 0.2.0, kept for ACL DRYRUN before cluster version 4.
 
-A DRYRUN that is pipelined with writes is in the log, so its result is part of the state hash and
-must replay unchanged, mistakes included. No request is ever admitted by this judge.
-
-Pure, and frozen. Tests: tests/unit/kv/catalog/test_key_specs.py.
+A DRYRUN that is pipelined with writes enters the log, so its result is part of the state hash and
+must replay unchanged, bugs included. This checker never admits a real request. Do not change it.
 """
 
 from __future__ import annotations
@@ -21,44 +19,43 @@ from raftkv.kv.catalog.databases import bare
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
 
 
-def _key_uses(name: bytes, words: Sequence[bytes]) -> Iterable[KeyUse]:
-    if name == b"KV|LEASE" and len(words) == 4 and words[2] != b"DETACH":
+def _key_uses(name: bytes, args: Sequence[bytes]) -> Iterable[KeyUse]:
+    if name == b"KV|LEASE" and len(args) == 4 and args[2] != b"DETACH":
         return ()
     if name in (b"SORT", b"SORT_RO"):
-        return _with_stores(words, 2, (b"STORE",))
+        return _with_stores(args, 2, (b"STORE",))
     if name in (b"GEORADIUS", b"GEORADIUSBYMEMBER"):
-        return _with_stores(words, 4, (b"STORE", b"STOREDIST"))
-    return key_uses(name, words)
+        return _with_stores(args, 4, (b"STORE", b"STOREDIST"))
+    return key_uses(name, args)
 
 
-def _with_stores(words: Sequence[bytes], first: int, options: tuple[bytes, ...]) -> list[KeyUse]:
-    stores = [place + 1 for place in range(first, len(words)) if words[place].upper() in options]
-    return [KeyUse(1, int(Use.READ)), *(KeyUse(place, int(Use.WRITE)) for place in stores)]
+def _with_stores(args: Sequence[bytes], first: int, options: tuple[bytes, ...]) -> list[KeyUse]:
+    stores = [at + 1 for at in range(first, len(args)) if args[at].upper() in options]
+    return [KeyUse(1, int(Use.READ)), *(KeyUse(at, int(Use.WRITE)) for at in stores)]
 
 
-def _wide_reads(name: bytes, words: Sequence[bytes]) -> Iterable[tuple[bytes, bytes]]:
-    is_prefix = len(words) > 3 and words[2].upper() == b"PREFIX"
-    if name == b"KV|RANGE" and len(words) > 3:
-        return [(bare(words[2 + is_prefix]), bare(_end(words) if is_prefix else words[3]))]
+def _wide_reads(name: bytes, args: Sequence[bytes]) -> Iterable[tuple[bytes, bytes]]:
+    is_prefix = len(args) > 3 and args[2].upper() == b"PREFIX"
+    if name == b"KV|RANGE" and len(args) > 3:
+        return [(bare(args[2 + is_prefix]), bare(_end(args) if is_prefix else args[3]))]
     if name == b"KV|WATCH" and is_prefix:
-        return [(bare(words[3]), _end(words))]
-    return wide_reads(name, words)
+        return [(bare(args[3]), _end(args))]
+    return wide_reads(name, args)
 
 
-def _end(words: Sequence[bytes]) -> bytes:
-    return prefix_end(bare(words[3]))
+def _end(args: Sequence[bytes]) -> bytes:
+    return prefix_end(bare(args[3]))
 
 
 class Level3Judge(Judge):
-    """Answers as the judge of release 0.2.0 did."""
+    """Gives the same results as the checker of release 0.2.0."""
 
     __slots__ = ()
 
     def __init__(self, user: User) -> None:
-        """Make the tables of a user."""
         super().__init__(user, KeyRules(_key_uses, _wide_reads, bare))
 
-    def _refusal_of(self, name: bytes, words: Sequence[bytes]) -> Refusal | None:
+    def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> Refusal | None:
         if name == MALFORMED:
             raise CommandError(INTERNAL_ERROR.message)
-        return super()._refusal_of(name, words)
+        return super()._refusal_of(name, args)

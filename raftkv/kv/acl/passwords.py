@@ -1,10 +1,9 @@
-"""What is kept of a password: a salted hash that is slow to compute, and takes memory.
+"""Password records: a version, a salt and an scrypt hash.
 
-It is made of the SHA-256 that Redis keeps, so that rules with `#` and that hash work, too. All
-passwords of a user have the same salt as a rule, so that a login costs one computation however
-many there are.
+The input to scrypt is the SHA-256 hash that Redis stores, so that `#hash` rules work too. A user's
+passwords normally share one salt, so a login costs one computation however many there are.
 
-Pure, but slow: `derive` takes tens of milliseconds, and belongs in a thread of its own.
+`derive` takes tens of milliseconds and belongs on a worker thread.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import hashlib
 import re
 from typing import Final
 
-# Part of the log format: another cost is another version.
+# Part of the log format: different cost parameters need a new version.
 _VERSION: Final = b"\x01"
 _COST: Final = 1 << 14
 _BLOCKS: Final = 8
@@ -25,31 +24,30 @@ _SHA256: Final = re.compile(rb"[0-9a-f]{64}")
 
 
 def redis_hash(password: bytes) -> bytes:
-    """Return what Redis keeps of a password: SHA-256, in hexadecimal digits."""
+    """Return a password's hash as Redis stores it: SHA-256 in hexadecimal."""
     return hashlib.sha256(password).hexdigest().encode()
 
 
 def is_redis_hash(text: bytes) -> bool:
-    """Whether a text looks like what Redis keeps."""
+    """Whether `text` has the form that `redis_hash` returns."""
     return _SHA256.fullmatch(text) is not None
 
 
 def is_record(text: bytes) -> bool:
-    """Whether a text looks like a record of `derive`."""
+    """Whether `text` has the form that `derive` returns."""
     return _RECORD.fullmatch(text) is not None
 
 
 def salt_of(record: bytes) -> bytes:
-    """Return the salt of a record."""
     return bytes.fromhex(record.decode())[1 : 1 + SALT_BYTES]
 
 
 def derive(hashed: bytes, salt: bytes) -> bytes:
-    """Return the record of a password, in hexadecimal digits.
+    """Return the record of a password, in hexadecimal.
 
     Args:
-        hashed: What `redis_hash` returns.
-        salt: `SALT_BYTES` random ones.
+        hashed: The result of `redis_hash`.
+        salt: `SALT_BYTES` random bytes.
     """
     secret = hashlib.scrypt(
         hashed, salt=salt, n=_COST, r=_BLOCKS, p=1, maxmem=_MEMORY_BYTES_MAX, dklen=_HASH_BYTES

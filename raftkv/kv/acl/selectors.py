@@ -1,13 +1,12 @@
-"""A selector: commands, keys and channels that go together in the rights of a user.
+"""ACL selectors: sets of commands, keys and channels that are allowed together.
 
-Each user has one, and may have more in parentheses; a request is allowed if any of them allows
-all of it. `with_rule` takes one rule of Redis 7, such as `+@read` or `~cache:*`.
+Each user has a root selector and may have more in parentheses. A request is allowed if one selector
+allows all of it. `with_rule` applies one rule of Redis 7, such as `+@read` or `~cache:*`.
 
-The rules about commands are kept as they were given, in order. What they cover is found out by
-each node (`allowed`), so that nodes of two versions hold the same state.
+Command rules are stored as given, in order. Each node expands them itself (`allowed`), so that
+nodes of different releases hold the same state.
 
-Pure and immutable; a part of the log format. Tests: tests/unit/kv/test_acl.py,
-tests/differential/test_access.py.
+Selectors are immutable and part of the log format.
 """
 
 from __future__ import annotations
@@ -23,16 +22,16 @@ from raftkv.kv.algorithms.glob_match import compile_pattern
 
 _UNKNOWN: Final = "Unknown command or category name in ACL"
 SYNTAX: Final = "Syntax error"
-_BEHIND_ALL: Final = (
+_AFTER_ALL: Final = (
     "Adding a pattern after the * pattern (or the 'all{0}' flag) is not valid and does not have "
     "any effect. Try 'reset{0}' to start with an empty list of {1}"
 )
-_BEHIND_ALL_KEYS: Final = _BEHIND_ALL.format("keys", "patterns")
-_BEHIND_ALL_CHANNELS: Final = _BEHIND_ALL.format("channels", "channels")
-_FIRST_WORD_INSIDE: Final = "Allowing first-arg of a subcommand is not supported"
+_AFTER_ALL_KEYS: Final = _AFTER_ALL.format("keys", "patterns")
+_AFTER_ALL_CHANNELS: Final = _AFTER_ALL.format("channels", "channels")
+_FIRST_ARG_OF_SUBCOMMAND: Final = "Allowing first-arg of a subcommand is not supported"
 _ALL: Final = b"+@all"
 _NONE: Final = b"-@all"
-_WORDS: Final = {
+_ALIASES: Final = {
     b"allkeys": b"~*",
     b"allchannels": b"&*",
     b"allcommands": _ALL,
@@ -42,11 +41,11 @@ _BLANK: Final = re.compile(rb"[\s\0]")
 
 
 class RuleError(CommandError):
-    """A rule that is wrong, or does not fit those before it; the text says only why."""
+    """A rule is invalid or conflicts with earlier rules. The message gives only the reason."""
 
 
 class Use(enum.IntFlag):
-    """What a request does to a key, and what a pattern of keys allows; part of the log format."""
+    """The access that a request needs or a key pattern grants; part of the log format."""
 
     READ = 1
     WRITE = 2
@@ -57,11 +56,11 @@ _PREFIXES: Final = {_BOTH: b"~", int(Use.READ): b"%R~", int(Use.WRITE): b"%W~", 
 
 
 class KeyPattern(NamedTuple):
-    """Keys that may be used.
+    """A key pattern and the access that it grants.
 
     Attributes:
-        pattern: As KEYS takes it.
-        uses: For what: a sum of `Use`.
+        pattern: A glob pattern, as for KEYS.
+        uses: `Use` bits.
     """
 
     pattern: bytes
@@ -69,14 +68,14 @@ class KeyPattern(NamedTuple):
 
 
 class Selector(NamedTuple):
-    """What is allowed together.
+    """Commands, keys and channels that are allowed together.
 
     Attributes:
-        commands: The rules about commands, in order; the first is `+@all` or `-@all`.
-        keys: Patterns.
-        has_all_keys: Any key; there are no patterns then.
-        channels: Patterns.
-        has_all_channels: Any channel; there are no patterns then.
+        commands: The command rules, in order; the first is `+@all` or `-@all`.
+        keys: Allowed key patterns.
+        has_all_keys: Every key is allowed; `keys` is then empty.
+        channels: Allowed channel patterns.
+        has_all_channels: Every channel is allowed; `channels` is then empty.
     """
 
     commands: tuple[bytes, ...] = (_NONE,)
@@ -86,18 +85,18 @@ class Selector(NamedTuple):
     has_all_channels: bool = False
 
     def with_rule(self, rule: bytes, *, checks_names: bool) -> Selector:
-        """Return the selector behind one more rule.
+        """Return the selector with one more rule applied.
 
         Args:
-            rule: About commands, keys or channels.
-            checks_names: Refuse commands and categories that this version does not know. The
-                log holds only what has been checked, maybe by a newer version.
+            rule: A rule on commands, keys or channels.
+            checks_names: Reject commands and categories that this release does not know. Off for
+                rules from the log, which were already validated, possibly by a newer release.
 
         Raises:
-            RuleError: It is wrong, or has no effect.
+            RuleError: The rule is invalid, or has no effect.
         """
         lower = rule.lower()
-        rule = _WORDS.get(lower, rule)
+        rule = _ALIASES.get(lower, rule)
         if rule == b"~*":
             return self._replace(keys=(), has_all_keys=True)
         if rule == b"&*":
@@ -121,7 +120,7 @@ class Selector(NamedTuple):
         if checks_names:
             _check_name(rule)
         operand = rule[1:]
-        # Whatever an earlier rule about the same commands said, this one says anew.
+        # This rule overrides earlier rules on the same commands, so drop those.
         first, *others = self.commands
         kept = [
             one for one in others if one[1:] != operand and not one[1:].startswith(operand + b"|")
@@ -130,7 +129,7 @@ class Selector(NamedTuple):
 
     def _with_keys(self, rule: bytes) -> Selector:
         if self.has_all_keys:
-            raise RuleError(_BEHIND_ALL_KEYS)
+            raise RuleError(_AFTER_ALL_KEYS)
         uses, pattern = _BOTH, rule[1:]
         if rule.startswith(b"%"):
             letters, _, pattern = rule[1:].partition(b"~")
@@ -138,62 +137,62 @@ class Selector(NamedTuple):
                 raise RuleError(SYNTAX)
             uses = sum(Use.READ if letter in b"Rr" else Use.WRITE for letter in letters)
         _check_pattern(pattern)
-        for place, known in enumerate(self.keys):
+        for index, known in enumerate(self.keys):
             if known.pattern == pattern:
                 wider = known._replace(uses=known.uses | uses)
-                return self._replace(keys=(*self.keys[:place], wider, *self.keys[place + 1 :]))
+                return self._replace(keys=(*self.keys[:index], wider, *self.keys[index + 1 :]))
         return self._replace(keys=(*self.keys, KeyPattern(pattern, int(uses))))
 
     def _with_channels(self, pattern: bytes) -> Selector:
         if self.has_all_channels:
-            raise RuleError(_BEHIND_ALL_CHANNELS)
+            raise RuleError(_AFTER_ALL_CHANNELS)
         _check_pattern(pattern)
         if pattern in self.channels:
             return self
         return self._replace(channels=(*self.channels, pattern))
 
-    # ------------------------------------------------------------ what it says
+    # ------------------------------------------------------- reading the rules
 
     def allowed(self) -> tuple[frozenset[str], Mapping[str, frozenset[bytes]]]:
-        """Return the commands that this version knows and the rules allow.
+        """Expand the command rules into the allowed commands that this release knows.
 
         Returns:
-            Names in small letters; and for commands that are allowed with certain first
-            arguments only, these, in small letters.
+            The allowed command names, and the allowed first arguments of commands that are
+            restricted to those. All are in lower case.
         """
         names: set[str] = set()
-        first_words: dict[str, frozenset[bytes]] = {}
+        first_args: dict[str, frozenset[bytes]] = {}
         for rule in self.commands:
             operand = rule[1:].decode("utf-8", "replace")
-            container, _, first_word = operand.partition("|")
+            container, _, first_arg = operand.partition("|")
             if rule == _ALL:
                 names = set(NAMES)
             elif rule == _NONE:
                 names = set()
-            elif first_word and container not in CONTAINERS:
-                known = first_words.get(container, frozenset())
-                first_words[container] = known | {rule[1:].partition(b"|")[2]}
+            elif first_arg and container not in CONTAINERS:
+                known = first_args.get(container, frozenset())
+                first_args[container] = known | {rule[1:].partition(b"|")[2]}
             else:
                 covered = covered_by(operand)
                 names = names | covered if rule.startswith(b"+") else names - covered
-                for name in covered & first_words.keys():
-                    del first_words[name]
-        return frozenset(names), first_words
+                for name in covered & first_args.keys():
+                    del first_args[name]
+        return frozenset(names), first_args
 
     def shown_keys(self) -> bytes:
-        """Return the rules about keys."""
+        """Return the key rules as text."""
         if self.has_all_keys:
             return b"~*"
         return b" ".join(_PREFIXES[uses] + pattern for pattern, uses in self.keys)
 
     def shown_channels(self) -> bytes:
-        """Return the rules about channels."""
+        """Return the channel rules as text."""
         if self.has_all_channels:
             return b"&*"
         return b" ".join(b"&" + pattern for pattern in self.channels)
 
     def rules(self) -> bytes:
-        """Return all rules, from which `with_rule` makes the same selector."""
+        """Return the rules that recreate this selector, as text."""
         channels = self.shown_channels()
         if not self.has_all_channels:
             channels = b" ".join((b"resetchannels", *(b"&" + one for one in self.channels)))
@@ -202,19 +201,15 @@ class Selector(NamedTuple):
 
 
 def _check_name(rule: bytes) -> None:
-    """Refuse a command or category that is not known, in the order in which Redis finds it.
-
-    Raises:
-        RuleError: That is so.
-    """
+    """Raise `RuleError` for an unknown command or category, checking in Redis' order."""
     name = rule[1:].decode("utf-8", "replace")
     if covered_by(name):
         return
-    command, bar, first_word = name.rpartition("|")
+    command, bar, first_arg = name.rpartition("|")
     if rule.startswith(b"+") and bar and not name.startswith("@") and command in NAMES:
         if "|" in command:
-            raise RuleError(_FIRST_WORD_INSIDE)
-        if not first_word:
+            raise RuleError(_FIRST_ARG_OF_SUBCOMMAND)
+        if not first_arg:
             raise RuleError(SYNTAX)
         if command not in CONTAINERS:
             return
@@ -222,10 +217,9 @@ def _check_name(rule: bytes) -> None:
 
 
 def _check_pattern(pattern: bytes) -> None:
-    """Refuse a pattern that no list of rules could show, or that is too long.
+    """Raise `RuleError` if a pattern is too long, or contains whitespace or NUL.
 
-    Raises:
-        RuleError: That is so.
+    Such characters would make a list of rules ambiguous.
     """
     if _BLANK.search(pattern):
         raise RuleError(SYNTAX)

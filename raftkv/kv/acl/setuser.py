@@ -1,9 +1,8 @@
-"""What ACL SETUSER is given, made ready for the log: checked, and without a password in it.
+"""Prepares the rules of ACL SETUSER for the log: validates them and hashes their passwords.
 
-A password that is added twice is kept once, and one that is removed has to be there; so those of
-the user are looked at. Slow where there is a password: for a thread of its own, if so.
-
-Pure. Caller: the server, on the node of the client.
+This needs the user's current passwords, because a password that is added twice is stored once, and
+one that is removed must exist. It runs on the client's node. Hashing is slow, so rules with a
+password belong on a worker thread.
 """
 
 from __future__ import annotations
@@ -28,20 +27,20 @@ _WRONG_HASH: Final = (
 
 
 def has_password(rules: Iterable[bytes]) -> bool:
-    """Whether one of the rules has a password, or Redis' hash of one, in it."""
+    """Whether any rule contains a password or Redis' SHA-256 hash of one."""
     return any(rule.startswith(_SIGNS) and not rule.startswith(b"!$") for rule in rules)
 
 
 def prepared(user: User, rules: Iterable[bytes], salt: bytes) -> list[bytes]:
-    """Return rules for the log.
+    """Return the rules as they go into the log.
 
     Args:
-        user: As he is now; a new one where there is none.
-        rules: As a client has sent them.
-        salt: For the passwords of a user that has none yet.
+        user: The user's current state; a new user if there is none.
+        rules: The rules as the client sent them.
+        salt: Used if the user has no password yet.
 
     Raises:
-        CommandError: Redis' text for the first rule that is wrong.
+        CommandError: Redis' error for the first invalid rule.
     """
     found: list[bytes] = []
     for rule in joined_selectors(rules):
@@ -55,10 +54,10 @@ def prepared(user: User, rules: Iterable[bytes], salt: bytes) -> list[bytes]:
 
 
 def _without_password(user: User, rule: bytes, salt: bytes) -> bytes:
-    """Return a rule with the record of the password in its place.
+    """Return the rule with its password replaced by a password record.
 
     Raises:
-        RuleError: It is no hash, or the password to be removed is not there.
+        RuleError: The hash is malformed, or the password to remove does not exist.
     """
     sign, text = rule[:1], rule[1:]
     if sign in (b"#", b"!") and not is_redis_hash(text):
@@ -75,12 +74,7 @@ def _without_password(user: User, rule: bytes, salt: bytes) -> bytes:
 
 
 def find_password(user: User, hashed: bytes) -> bytes | None:
-    """Return the record of a password that the user has, if it is one of his.
-
-    Args:
-        user: Who.
-        hashed: What Redis would keep of the password.
-    """
+    """Return the user's record that matches `hashed` (see `redis_hash`), or None."""
     for salt in dict.fromkeys(map(salt_of, user.passwords)):
         record = derive(hashed, salt)
         if record in user.passwords:

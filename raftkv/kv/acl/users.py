@@ -1,10 +1,10 @@
-"""The users of a cluster: an immutable value, and the rules that make another one of it.
+"""The users of a cluster as an immutable value, and the ACL rules that change them.
 
-The log has the rules of ACL SETUSER in the language of Redis 7, with one difference: in the place
-of passwords are their records (`passwords`). `$record` adds one, and `!$record` removes it.
-`preparation` turns what clients send into that.
+The log holds ACL SETUSER rules in the language of Redis 7, except that passwords are replaced by
+records (see `passwords`): `$record` adds one and `!$record` removes it. `setuser` converts a
+client's rules into this form.
 
-Pure. A part of the log format. Owner: `keyspace`. Tests: tests/unit/kv/test_acl.py.
+The behavior of this module is part of the log format.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from raftkv.kv.acl.selectors import SYNTAX, RuleError, Selector
 
 DEFAULT: Final = b"default"
 NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"
-# Limits decide what is refused, and so are part of the log format.
+# These limits determine results, so they are part of the log format.
 USERS_MAX: Final = 10_000
 RULES_BYTES_MAX: Final = 16 * 1024 * 1024
-# What a user counts for besides the bytes of his name and rules.
+# Accounted size of a user, in addition to its name and rules.
 _USER_BYTES: Final = 64
-# Whatever is behind one of these signs, also in parentheses.
+# Matches everything after a password sign, including inside parentheses.
 _SECRET: Final = re.compile(rb"((?:^|[(\s])[<>#!$]).*", re.DOTALL)
-# How Redis checks payloads of RESTORE for a user; here they always are.
-_OF_PAYLOADS: Final = (b"sanitize-payload", b"skip-sanitize-payload")
+# Accepted and ignored: RESTORE payloads are always validated here.
+_PAYLOAD_RULES: Final = (b"sanitize-payload", b"skip-sanitize-payload")
 
 
 class User(NamedTuple):
-    """Who may log in, and what he may do then.
+    """A user's credentials and permissions.
 
     Attributes:
-        number: No other user has or had it, so that a connection knows its own.
-        is_on: He may log in.
-        needs_no_password: Any password will do.
-        passwords: Records, any of which will do.
-        selectors: His own, and those in parentheses.
+        number: Unique and never reused, so that a connection can identify its user.
+        is_on: The user may log in.
+        needs_no_password: Any password is accepted.
+        passwords: Password records; any one of them is accepted.
+        selectors: The root selector, followed by those given in parentheses.
     """
 
     number: int
@@ -51,21 +51,21 @@ class User(NamedTuple):
     selectors: tuple[Selector, ...] = (Selector(),)
 
     def with_rule(self, rule: bytes, *, checks_names: bool) -> User:
-        """Return the user behind one more rule, whose password is a record if it has one.
+        """Return the user with one more rule applied. A password in it must be a record.
 
         Raises:
-            RuleError: The rule is wrong, or has no effect.
+            RuleError: The rule is invalid, or has no effect.
         """
-        word = rule.lower()
-        if word in (b"", *_OF_PAYLOADS):
+        keyword = rule.lower()
+        if keyword in (b"", *_PAYLOAD_RULES):
             return self
-        if word in (b"on", b"off"):
-            return self._replace(is_on=word == b"on")
-        if word in (b"nopass", b"resetpass"):
-            return self._replace(needs_no_password=word == b"nopass", passwords=())
-        if word == b"reset":
+        if keyword in (b"on", b"off"):
+            return self._replace(is_on=keyword == b"on")
+        if keyword in (b"nopass", b"resetpass"):
+            return self._replace(needs_no_password=keyword == b"nopass", passwords=())
+        if keyword == b"reset":
             return User(self.number)
-        if word == b"clearselectors":
+        if keyword == b"clearselectors":
             return self._replace(selectors=self.selectors[:1])
         if rule.startswith(b"(") and rule.endswith(b")"):
             selector = Selector()
@@ -89,11 +89,11 @@ class User(NamedTuple):
         return self._replace(passwords=others)
 
     def flags(self) -> list[bytes]:
-        """Return what ACL GETUSER calls so."""
+        """Return the `flags` field of ACL GETUSER."""
         return [b"on" if self.is_on else b"off", *([b"nopass"] if self.needs_no_password else [])]
 
     def rules(self) -> bytes:
-        """Return the rules that make this user of a new one, as ACL LIST shows them."""
+        """Return the rules that recreate this user, as ACL LIST shows them."""
         passwords = (b"$" + record for record in self.passwords)
         own, *others = self.selectors
         rest = (b"(%b)" % one.rules() for one in others)
@@ -113,13 +113,13 @@ def _size_of(name: bytes, user: User) -> int:
 
 
 class Users(NamedTuple):
-    """All of them; never changed, but replaced.
+    """All users. Immutable: a change produces a new value.
 
     Attributes:
-        by_name: There always is the one called `default`, who is asked for nothing at first.
-        last_number: That of the newest user.
-        size: What all of them count for.
-        is_decided: The log has said what `default` needs.
+        by_name: Always includes `default`, which initially needs no password.
+        last_number: The number of the most recently created user.
+        size: Accounted size of all users.
+        is_decided: A log entry has configured the `default` user.
     """
 
     by_name: Mapping[bytes, User] = MappingProxyType({DEFAULT: _OPEN})
@@ -128,10 +128,10 @@ class Users(NamedTuple):
     is_decided: bool = False
 
     def with_rules(self, name: bytes, rules: Iterable[bytes]) -> Users:
-        """Return all users behind a change of one, who is made if he is not there.
+        """Return the users with `rules` applied to user `name`, which is created if needed.
 
         Raises:
-            CommandError: One of the rules does not fit, or there are too many users or rules.
+            CommandError: A rule is invalid, or there are too many users or rules.
         """
         before = self.by_name.get(name)
         user = User(self.last_number + 1) if before is None else before
@@ -148,7 +148,7 @@ class Users(NamedTuple):
         return Users(by_name, number, size, self.is_decided or name == DEFAULT)
 
     def without(self, names: Iterable[bytes]) -> Users:
-        """Return those who are left.
+        """Return the users without those in `names`.
 
         Raises:
             CommandError: One of the names is `default`.
@@ -161,29 +161,29 @@ class Users(NamedTuple):
         return self._replace(by_name=by_name, size=self.size - size)
 
     def with_user(self, name: bytes, user: User) -> Users:
-        """Return all users and one that an image holds.
+        """Return the users with one added from a snapshot.
 
         Raises:
-            ProtocolError: He is there already, or newer than any can be.
+            ProtocolError: The name is a duplicate, or the number exceeds `last_number`.
         """
         if name in self.by_name or not 0 <= user.number <= self.last_number:
-            raise ProtocolError("a user is twice in the image, or has a wrong number")
+            raise ProtocolError("duplicate user or invalid user number in snapshot")
         by_name = {**self.by_name, name: user}
         return self._replace(by_name=by_name, size=self.size + _size_of(name, user))
 
 
 def wrong_rule(rule: bytes, error: RuleError) -> CommandError:
-    """Return Redis' error for a rule."""
+    """Return Redis' error for an invalid rule."""
     return CommandError(f"ERR Error in ACL SETUSER modifier '{shown_rule(rule)}': {error.message}")
 
 
 def shown_rule(rule: bytes) -> str:
-    """Show a rule, but nothing in it that may be a password."""
+    """Format a rule for an error, redacting anything that may be a password."""
     return _SECRET.sub(rb"\1(redacted)", rule).decode("utf-8", "surrogateescape")
 
 
 def joined_selectors(rules: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield rules, and those in one pair of parentheses as one.
+    """Yield the rules, joining those inside one pair of parentheses into a single rule.
 
     Raises:
         CommandError: A parenthesis is not closed.
