@@ -1,1 +1,1 @@
-"""Data structures and algorithms that know nothing of the store."""
+"""Data structures and algorithms that do not depend on the store."""

@@ -1,25 +1,24 @@
-"""The checksum of Redis' files and dumps: CRC-64 with the polynomial of Jones.
+"""CRC-64 with the Jones polynomial, the checksum of Redis' RDB files and DUMP payloads.
 
-No module of Python's library has it, and a loop over millions of bytes would hold up a node. So
-long data is folded first, as one large number. A CRC is the remainder of a division of
-polynomials, and modulo this one `x**512` equals the sum of `x**e` for twelve smaller `e`: bits may
-be moved to twelve places behind them. The same holds for all exponents times a power of two.
-
-Pure functions. Users: `redis_format`, and the reader of Redis' files.
+The standard library lacks it, and a Python loop over millions of bytes would stall the node. Long
+data is therefore folded first, as one large integer. A CRC is the remainder of a polynomial
+division, and modulo this polynomial `x**512` equals the sum of `x**e` for twelve smaller `e`. A bit
+can thus be replaced by XORing it into twelve later positions. The same holds with all exponents
+multiplied by a power of two.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-_POLYNOMIAL: Final = 0x95AC9329AC4BC9B5  # the lowest bit has the highest power
+_POLYNOMIAL: Final = 0x95AC9329AC4BC9B5  # reflected: the lowest bit is the highest power
 _FAR: Final = 512
 _NEAR: Final = (14, 33, 47, 54, 85, 120, 121, 185, 201, 227, 239, 250)
-# Bits that one step of folding takes away, times a power of two; at most `_FAR - max(_NEAR)`.
+# Bits removed per folding step, times a power of two; at most `_FAR - max(_NEAR)`.
 _FOLDED: Final = 256
-# Bits that there have to be, so that nothing is moved behind the end.
+# Minimum length in bits for a fold, so that no bit moves past the end.
 _FOLDABLE: Final = _FAR + _FOLDED
-# Larger numbers leave the caches of a processor.
+# Larger integers no longer fit in the CPU cache.
 _PIECE_BYTES: Final = 64 * 1024
 
 
@@ -33,12 +32,7 @@ _TABLE: Final = tuple(map(_remainder, range(256)))
 
 
 def crc64(data: bytes, before: int = 0) -> int:
-    """Return the checksum of some bytes.
-
-    Args:
-        data: Any.
-        before: The checksum of what precedes them.
-    """
+    """Return the checksum of `data`, continuing from the checksum `before` of preceding bytes."""
     table = _TABLE
     for first in range(0, len(data), _PIECE_BYTES):
         piece = data[first : first + _PIECE_BYTES]
@@ -50,7 +44,7 @@ def crc64(data: bytes, before: int = 0) -> int:
 
 
 def _folded(data: bytes, before: int) -> bytes:
-    """Return fewer bytes with the same checksum."""
+    """Return a shorter byte string with the same checksum."""
     bits = int.from_bytes(data, "little") ^ before
     length = len(data) * 8
     while length >= _FOLDABLE:

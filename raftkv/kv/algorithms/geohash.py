@@ -1,11 +1,9 @@
-"""Places on the earth as scores of sorted sets, and distances between them, as in Redis 7.
+"""Geohash encoding of coordinates as sorted set scores, and distances, as in Redis 7.
 
-A place is a number of 52 bits that interleaves latitude and longitude, so that near places
-mostly have near numbers. Every node has to find the same distances, and the functions of the C
-library differ in the last bit from system to system: so sines and angles are computed here,
-with nothing but the operations that IEEE 754 defines exactly.
-
-Pure. Used by `geo`.
+A score is a 52-bit integer that interleaves latitude and longitude, so nearby points usually have
+similar scores. Every node must compute the same distances, but the C library's trigonometric
+functions differ in the last bit between systems. They are therefore implemented here, using only
+operations that IEEE 754 defines exactly.
 """
 
 from __future__ import annotations
@@ -15,13 +13,13 @@ from typing import Final, NamedTuple
 
 PI: Final = 3.141592653589793
 LONGITUDE_MAX: Final = 180.0
-# What the projection of web maps shows.
+# The limit of the Web Mercator projection.
 LATITUDE_MAX: Final = 85.05112878
-# In metres, as Redis has it.
+# In metres; the value that Redis uses.
 EARTH_RADIUS: Final = 6372797.560856
 
-_BITS: Final = 26  # of each coordinate
-# Above the numbers of all places, edges included.
+_BITS: Final = 26  # per coordinate
+# Greater than the score of any point, including those on the edges of the map.
 _HIGHEST: Final = 1 << 2 * _BITS + 2
 _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
@@ -33,13 +31,13 @@ _ARC: Final = tuple((-1) ** n / (2 * n + 1) for n in range(1, 12))
 
 
 class Place(NamedTuple):
-    """Degrees."""
+    """A point on the earth, in degrees."""
 
     longitude: float
     latitude: float
 
 
-# ---------------------------------------------------------------- angles
+# ---------------------------------------------------------- trigonometry
 
 
 def _series(square: float, terms: tuple[float, ...]) -> float:
@@ -66,19 +64,19 @@ def cosine(angle: float) -> float:
     return sine(PI / 2 - abs(angle))
 
 
-def _arc_of(opposite: float, adjacent: float) -> float:
+def _arctangent(opposite: float, adjacent: float) -> float:
     """Return the angle from 0 to a quarter turn whose tangent is `opposite / adjacent`."""
     if opposite > adjacent:
-        return PI / 2 - _arc_of(adjacent, opposite)
+        return PI / 2 - _arctangent(adjacent, opposite)
     tangent = opposite / adjacent if adjacent else 0.0
-    # Twice half of the angle is the angle.
+    # Halve the angle twice, so that the series converges quickly.
     tangent /= 1 + sqrt(1 + tangent * tangent)
     tangent /= 1 + sqrt(1 + tangent * tangent)
     return 4 * tangent * _series(tangent * tangent, _ARC)
 
 
 def distance(one: Place, other: Place) -> float:
-    """Return the metres between two places."""
+    """Return the great-circle distance between two points, in metres."""
     across = sine((other.longitude - one.longitude) * (PI / 180) / 2)
     latitudes = one.latitude * (PI / 180), other.latitude * (PI / 180)
     if not across:
@@ -86,14 +84,14 @@ def distance(one: Place, other: Place) -> float:
     along = sine((latitudes[1] - latitudes[0]) / 2)
     share = along * along + cosine(latitudes[0]) * cosine(latitudes[1]) * across * across
     share = min(share, 1.0)
-    return 2 * EARTH_RADIUS * _arc_of(sqrt(share), sqrt(1 - share))
+    return 2 * EARTH_RADIUS * _arctangent(sqrt(share), sqrt(1 - share))
 
 
 # ---------------------------------------------------------------- scores
 
 
 def _spread(number: int) -> int:
-    """Put a zero in front of each bit."""
+    """Move bit i to bit 2i, leaving zeros in between."""
     number = (number | number << 16) & 0x0000FFFF0000FFFF
     number = (number | number << 8) & 0x00FF00FF00FF00FF
     number = (number | number << 4) & 0x0F0F0F0F0F0F0F0F
@@ -101,8 +99,8 @@ def _spread(number: int) -> int:
     return (number | number << 1) & 0x5555555555555555
 
 
-def _gathered(number: int) -> int:
-    """Return every other bit, from the lowest on."""
+def _even_bits(number: int) -> int:
+    """Collect the even bits; the inverse of `_spread`."""
     number &= 0x5555555555555555
     number = (number | number >> 1) & 0x3333333333333333
     number = (number | number >> 2) & 0x0F0F0F0F0F0F0F0F
@@ -112,23 +110,23 @@ def _gathered(number: int) -> int:
 
 
 def _cell(degrees: float, highest: float, bits: int) -> int:
-    """Return in which of 2^bits equal parts of its range a coordinate lies."""
+    """Return the index of the cell that holds a coordinate, out of 2^bits equal cells."""
     return int((degrees + highest) / (2 * highest) * (1 << bits)) & 0xFFFFFFFF
 
 
-def score_of(place: Place, latitude_max: float = LATITUDE_MAX) -> int:
-    """Return the number of a place."""
-    latitude = _cell(place.latitude, latitude_max, _BITS)
-    longitude = _cell(place.longitude, LONGITUDE_MAX, _BITS)
+def score_of(point: Place, latitude_max: float = LATITUDE_MAX) -> int:
+    """Encode a point as a score."""
+    latitude = _cell(point.latitude, latitude_max, _BITS)
+    longitude = _cell(point.longitude, LONGITUDE_MAX, _BITS)
     return _spread(latitude) | _spread(longitude) << 1
 
 
 def place_of(score: float) -> Place:
-    """Return the middle of the cell that a number stands for."""
+    """Decode a score into the center of its cell."""
     number = 1 << 63 if isinf(score) else int(score) & (1 << 64) - 1
     degrees = []
     for part, highest in ((number >> 1, LONGITUDE_MAX), (number, LATITUDE_MAX)):
-        cell = _gathered(part)
+        cell = _even_bits(part)
         low = -highest + cell / (1 << _BITS) * (2 * highest)
         high = -highest + (cell + 1) / (1 << _BITS) * (2 * highest)
         degrees.append(max(-highest, min(highest, (low + high) / 2)))
@@ -136,7 +134,7 @@ def place_of(score: float) -> Place:
 
 
 def text_of(score: float) -> bytes:
-    """Return the standard geohash, of 11 characters."""
+    """Return the standard 11-character geohash of a score."""
     number = score_of(place_of(score), 90.0)
     # 52 bits give ten characters of five bits.
     letters = [_ALPHABET[number >> 52 - 5 * end & 31] for end in range(1, 11)]
@@ -144,17 +142,17 @@ def text_of(score: float) -> bytes:
 
 
 def ranges_around(center: Place, height: float, width: float) -> list[tuple[int, int]]:
-    """Return ranges of numbers that hold every place in a rectangle, and few others.
+    """Return score ranges that cover every point in a rectangle, and few others.
 
     Args:
-        center: Its middle.
-        height: Metres from the middle to the north, and to the south.
-        width: Metres to the west, and to the east.
+        center: The center of the rectangle.
+        height: Metres from the center to the northern and southern edges.
+        width: Metres from the center to the western and eastern edges.
 
     Returns:
-        Lowest numbers, and those behind the highest; ascending, and apart from each other.
+        Ascending, disjoint ranges, each with an inclusive start and an exclusive end.
     """
-    # A little more, so that no rounding leaves anything out.
+    # Add a margin, so that rounding cannot exclude a point.
     up = height / EARTH_RADIUS * (180 / PI) * 1.000001 + 1e-9
     south, north = center.latitude - up, center.latitude + up
     narrowest = cosine(min(max(abs(south), abs(north)), 90.0) * (PI / 180))
@@ -162,7 +160,7 @@ def ranges_around(center: Place, height: float, width: float) -> list[tuple[int,
     aside = inf
     if abs(south) < 90 and abs(north) < 90 and reach < narrowest:
         share = reach / narrowest
-        aside = 2 * _arc_of(share, sqrt(1 - share * share)) * (180 / PI) * 1.000001 + 1e-9
+        aside = 2 * _arctangent(share, sqrt(1 - share * share)) * (180 / PI) * 1.000001 + 1e-9
     bits = _BITS
     while bits and (
         up * 2 > 2 * LATITUDE_MAX / (1 << bits) or aside * 2 > 2 * LONGITUDE_MAX / (1 << bits)
@@ -170,7 +168,7 @@ def ranges_around(center: Place, height: float, width: float) -> list[tuple[int,
         bits -= 1
     if not bits:
         return [(0, _HIGHEST)]
-    # The northern and the eastern edge of the map are cells of their own.
+    # The northern and eastern edges of the map are cells of their own.
     edge = 1 << bits
     rows = range(
         _cell(max(south, -LATITUDE_MAX), LATITUDE_MAX, bits),
@@ -178,7 +176,7 @@ def ranges_around(center: Place, height: float, width: float) -> list[tuple[int,
     )
     first = int((center.longitude - aside + LONGITUDE_MAX) // (2 * LONGITUDE_MAX / (1 << bits)))
     last = int((center.longitude + aside + LONGITUDE_MAX) // (2 * LONGITUDE_MAX / (1 << bits)))
-    # The map ends in the east where it begins in the west.
+    # Longitudes wrap around at 180 degrees.
     columns = {column % edge for column in range(first, last + 1)}
     if 0 in columns:
         columns.add(edge)

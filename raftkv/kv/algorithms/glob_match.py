@@ -1,11 +1,9 @@
-"""Glob patterns as Redis matches them, without exponential time.
+"""Redis-style glob matching without exponential running time.
 
-`*`, `?`, `[a-c]`, `[^a-c]` and `\\x` as in stringmatchlen() of Redis 7, with its
-treatment of unfinished patterns. A pattern becomes a regular expression in
-which each star is an atomic group, so that matching never goes back behind a
-star: at most key length times pattern length steps.
-
-Pure functions. Users: `scan`.
+Supports `*`, `?`, `[a-c]`, `[^a-c]` and `\\x` like stringmatchlen() of Redis 7, including its
+handling of unterminated patterns. A pattern is compiled to a regular expression in which each star
+is an atomic group, so matching never backtracks past a star. It takes at most key length times
+pattern length steps.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from typing import Final
 
 from raftkv.errors import CommandError
 
-# Limit: a longer pattern costs the server without serving anybody.
+# Limit: longer patterns are costly and have no practical use.
 PATTERN_BYTES_MAX: Final = 1024
 
 Matcher = Callable[[bytes], object]
@@ -25,7 +23,7 @@ Matcher = Callable[[bytes], object]
 
 @functools.lru_cache(maxsize=64)
 def compile_pattern(pattern: bytes) -> Matcher:
-    """Return a function which is true of the keys that match the whole pattern.
+    """Return a predicate for the keys that match the whole pattern.
 
     Raises:
         CommandError: The pattern is longer than `PATTERN_BYTES_MAX`.
@@ -35,7 +33,7 @@ def compile_pattern(pattern: bytes) -> Matcher:
     if pattern == b"*":
         return _matches_all
     if pattern and not pattern.strip(b"*"):
-        # Redis' matcher never lets several stars match the empty key.
+        # In Redis, a pattern of several stars does not match the empty key.
         return bool
     segments = _segments(pattern)
     if len(segments) == 1:
@@ -47,12 +45,11 @@ def compile_pattern(pattern: bytes) -> Matcher:
 
 
 def _matches_all(_key: bytes) -> bool:
-    """Match everything."""
     return True
 
 
 def _segments(pattern: bytes) -> list[bytes]:
-    """Translate what lies before, between and behind the stars; runs of stars are one."""
+    """Translate the segments between stars into regular expressions; adjacent stars are one."""
     segments = [b""]
     position = 0
     while position < len(pattern):
@@ -75,11 +72,10 @@ def _segments(pattern: bytes) -> list[bytes]:
 
 
 def _character_class(pattern: bytes, position: int) -> tuple[bytes, int]:
-    """Translate the class whose `[` lies just before `position`.
+    """Translate the character class whose `[` is just before `position`.
 
     Returns:
-        The expression and the position behind the class; one that is never
-        closed ends with the pattern.
+        The expression and the position after the class. An unclosed class ends with the pattern.
     """
     negated = pattern[position : position + 1] == b"^"
     position += negated

@@ -1,8 +1,7 @@
-"""The slot of a key in Redis Cluster, 0 to 16383.
+"""The Redis Cluster hash slot of a key, 0 to 16383.
 
-One shard owns all slots here; the number only appears in redirects and in the
-CLUSTER commands, and must be the one that clients compute. The bucket of a key
-in the store ignores hash tags and is another number. Pure.
+One shard owns all slots. The slot appears only in redirects and CLUSTER commands, and must match
+what clients compute. It differs from the key's bucket in the store, which ignores hash tags.
 
 Source: Redis Cluster specification, "Key distribution model".
 """
@@ -16,7 +15,7 @@ SLOT_COUNT: Final = 16384
 
 
 def key_slot(key: bytes) -> int:
-    """Return the slot: CRC16 of the hash tag where there is one, else of the key."""
+    """Return the CRC16 of the key's hash tag, or of the whole key, modulo the slot count."""
     first = key.find(b"{")
     if first >= 0:
         last = key.find(b"}", first + 1)

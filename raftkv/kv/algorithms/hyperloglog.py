@@ -1,11 +1,9 @@
-"""How many different elements there were, without keeping them: HyperLogLog, as Redis 7 has it.
+"""HyperLogLog cardinality estimation, compatible with Redis 7.
 
-A sketch is a string in Redis' format, so that it may be moved there and back. It has 16,384
-registers of 6 bits, each the longest run of zeros among the hashes that belong to it; while few are
-set, it is a list of runs of equal registers. The estimate needs nothing but operations that IEEE
-754 defines exactly, so every node finds the same.
-
-Pure. Used by `counting`.
+A HyperLogLog is a string in Redis' format, so it can be copied to and from Redis. It has 16,384
+registers of 6 bits. Each holds the longest run of trailing zeros, plus one, among the hashes that
+map to it. While few registers are set, the sparse encoding stores runs of equal registers. The
+estimate uses only operations that IEEE 754 defines exactly, so every node computes the same value.
 """
 
 from __future__ import annotations
@@ -19,34 +17,34 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.interruptible import dict_from_keys
 
-NOT_A_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
+NOT_A_HYPERLOGLOG: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
 CORRUPTED: Final = "INVALIDOBJ Corrupted HLL object detected"
 
 REGISTERS: Final = 1 << 14
-_HASH_BITS: Final = 50  # of a hash, besides those that choose the register
+_HASH_BITS: Final = 50  # hash bits left after those that select the register
 _ALPHA: Final = 0.721347520444481703680
-# What a reply can hold; only a sketch that somebody made up comes to more.
-_MOST: Final = (1 << 63) - 1
+# The largest integer reply. Only a hand-crafted HyperLogLog can exceed it.
+_ESTIMATE_MAX: Final = (1 << 63) - 1
 
 _MAGIC: Final = b"HYLL"
 _HEADER_BYTES: Final = 16
 _DENSE: Final = 0
 _SPARSE: Final = 1
 _DENSE_BYTES: Final = _HEADER_BYTES + REGISTERS * 6 // 8
-# Limit: bytes of a list of runs, which has to be taken apart and put together for a change.
+# Limit: size of the sparse encoding, which is decoded and re-encoded for every change.
 _RUNS_BYTES_MAX: Final = 1024
-# Highest register that a run can hold, and its longest runs.
+# Limits of the sparse encoding: register value, length of a run, length of a short zero run.
 _RUN_VALUE_MAX: Final = 32
 _RUN_MAX: Final = 4
 _ZEROS_MAX: Final = 64
 
-# Registers that are set, in a row.
+# Consecutive non-zero registers.
 _SET: Final = re.compile(rb"[^\0]+")
 
 _TOP_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
 
-# The estimate that the header keeps is not that of the registers.
-_UNKNOWN: Final = b"\0\0\0\0\0\0\0\x80"
+# Marks the cached cardinality in the header as stale.
+_STALE_CACHE: Final = b"\0\0\0\0\0\0\0\x80"
 
 _MASK: Final = (1 << 64) - 1
 _MULTIPLIER: Final = 0xC6A4A7935BD1E995
@@ -58,8 +56,8 @@ def _hash(element: bytes) -> int:
     size = len(element)
     number = _SEED ^ (size * _MULTIPLIER & _MASK)
     end = size & ~7
-    for place in range(0, end, 8):
-        word = int.from_bytes(element[place : place + 8], "little") * _MULTIPLIER & _MASK
+    for index in range(0, end, 8):
+        word = int.from_bytes(element[index : index + 8], "little") * _MULTIPLIER & _MASK
         word = (word ^ word >> 47) * _MULTIPLIER & _MASK
         number = (number ^ word) * _MULTIPLIER & _MASK
     if size > end:
@@ -68,8 +66,8 @@ def _hash(element: bytes) -> int:
     return number ^ number >> 47
 
 
-def places_of(elements: Iterable[bytes]) -> dict[int, int]:
-    """Return the registers that elements belong to, and the least that each has to be."""
+def _register_minimums(elements: Iterable[bytes]) -> dict[int, int]:
+    """Map the register of each element to the minimum value that it must have."""
     found: dict[int, int] = {}
     for element in elements:
         number = _hash(element)
@@ -81,48 +79,45 @@ def places_of(elements: Iterable[bytes]) -> dict[int, int]:
     return found
 
 
-def registers_of(sketch: bytes) -> bytearray:
-    """Read a sketch.
-
-    Returns:
-        A byte for each register.
+def registers_of(hll: bytes) -> bytearray:
+    """Decode a HyperLogLog into one byte per register.
 
     Raises:
-        CommandError: The string is no sketch.
+        CommandError: The string is not a valid HyperLogLog.
     """
-    encoding = sketch[4] if len(sketch) >= _HEADER_BYTES and sketch[:4] == _MAGIC else -1
-    if encoding not in (_DENSE, _SPARSE) or (encoding == _DENSE and len(sketch) != _DENSE_BYTES):
-        raise CommandError(NOT_A_SKETCH)
+    encoding = hll[4] if len(hll) >= _HEADER_BYTES and hll[:4] == _MAGIC else -1
+    if encoding not in (_DENSE, _SPARSE) or (encoding == _DENSE and len(hll) != _DENSE_BYTES):
+        raise CommandError(NOT_A_HYPERLOGLOG)
     if encoding == _DENSE:
-        return _spread(sketch[_HEADER_BYTES:])
+        return _unpacked(hll[_HEADER_BYTES:])
     registers = bytearray()
-    for value, count in _runs(sketch):
+    for value, count in _runs(hll):
         registers += bytes([value]) * count
     if len(registers) != REGISTERS:
         raise CommandError(CORRUPTED)
     return registers
 
 
-def merged(sketches: Iterable[bytes]) -> bytes:
-    """Return the registers of what several sketches have counted: the highest of each.
+def merged(hlls: Iterable[bytes]) -> bytes:
+    """Return the register-wise maximum of several HyperLogLogs.
 
     Raises:
-        CommandError: A string is no sketch.
+        CommandError: A string is not a valid HyperLogLog.
     """
     # All registers are compared at once, as the bytes of two large numbers. A register has six
     # bits, so a byte with its top bit set keeps that bit unless a higher register is subtracted.
     highest = 0
-    for sketch in dict_from_keys(sketches):
-        other = int.from_bytes(registers_of(sketch), "little")
+    for hll in dict_from_keys(hlls):
+        other = int.from_bytes(registers_of(hll), "little")
         stays = ((highest | _TOP_BITS) - other) & _TOP_BITS
         mask = stays - (stays >> 7)
         highest = (highest & mask) | (other & ~mask)
     return highest.to_bytes(REGISTERS, "little")
 
 
-def _runs(sketch: bytes) -> Iterator[tuple[int, int]]:
-    """Yield the registers of a sketch that is a list, equal ones together."""
-    codes = iter(sketch[_HEADER_BYTES:])
+def _runs(hll: bytes) -> Iterator[tuple[int, int]]:
+    """Yield (value, count) for each run of the sparse encoding."""
+    codes = iter(hll[_HEADER_BYTES:])
     for code in codes:
         if code & 0x80:
             yield (code >> 2 & 31) + 1, (code & 3) + 1
@@ -132,25 +127,25 @@ def _runs(sketch: bytes) -> Iterator[tuple[int, int]]:
             yield 0, (code & 63) + 1
 
 
-def _spread(packed: bytes) -> bytearray:
-    """Give each register of 6 bits a byte; the lowest bits come first."""
+def _unpacked(packed: bytes) -> bytearray:
+    """Unpack 6-bit registers, least significant bits first, into one byte each."""
     registers = bytearray(REGISTERS)
-    # Three bytes hold four registers: they are taken apart for all of them at once.
+    # Three bytes hold four registers. Unpack all such groups at once.
     first, second, third = packed[::3], packed[1::3], packed[2::3]
     registers[::4] = first.translate(_LOW_6)
-    registers[1::4] = _either(first.translate(_HIGH_2), second.translate(_LOW_4))
-    registers[2::4] = _either(second.translate(_HIGH_4), third.translate(_LOW_2))
+    registers[1::4] = _bitwise_or(first.translate(_HIGH_2), second.translate(_LOW_4))
+    registers[2::4] = _bitwise_or(second.translate(_HIGH_4), third.translate(_LOW_2))
     registers[3::4] = third.translate(_HIGH_6)
     return registers
 
 
 def _packed(registers: bytes | bytearray) -> bytes:
-    """Undo `_spread`."""
-    one, two, three, four = (bytes(registers[place::4]) for place in range(4))
+    """Pack one byte per register into 6 bits each; the inverse of `_unpacked`."""
+    one, two, three, four = (bytes(registers[index::4]) for index in range(4))
     packed = bytearray(REGISTERS * 6 // 8)
-    packed[::3] = _either(one, two.translate(_TO_HIGH_2))
-    packed[1::3] = _either(two.translate(_HIGH_4_OF_6), three.translate(_TO_HIGH_4))
-    packed[2::3] = _either(three.translate(_HIGH_2_OF_6), four.translate(_TO_HIGH_6))
+    packed[::3] = _bitwise_or(one, two.translate(_TO_HIGH_2))
+    packed[1::3] = _bitwise_or(two.translate(_HIGH_4_OF_6), three.translate(_TO_HIGH_4))
+    packed[2::3] = _bitwise_or(three.translate(_HIGH_2_OF_6), four.translate(_TO_HIGH_6))
     return bytes(packed)
 
 
@@ -172,14 +167,14 @@ _HIGH_2_OF_6: Final = _table(byte >> 4 for byte in _BYTES)
 _TO_HIGH_6: Final = _table(byte << 2 for byte in _BYTES)
 
 
-def _either(one: bytes, other: bytes) -> bytes:
+def _bitwise_or(one: bytes, other: bytes) -> bytes:
     """Return the OR of two strings of equal length."""
     both = int.from_bytes(one, "little") | int.from_bytes(other, "little")
     return both.to_bytes(len(one), "little")
 
 
 def sketch_of(registers: bytes | bytearray) -> bytes:
-    """Write registers as a sketch, as short as can be."""
+    """Encode registers as a HyperLogLog: sparse if that fits, otherwise dense."""
     codes = bytearray()
     end = 0
     if REGISTERS - registers.count(0) <= _RUNS_BYTES_MAX and max(registers) <= _RUN_VALUE_MAX:
@@ -192,42 +187,42 @@ def sketch_of(registers: bytes | bytearray) -> bytes:
         if end < REGISTERS:
             _add_run(codes, 0, REGISTERS - end)
     if 0 < len(codes) <= _RUNS_BYTES_MAX:
-        return _MAGIC + bytes([_SPARSE, 0, 0, 0]) + _UNKNOWN + codes
-    return _MAGIC + bytes([_DENSE, 0, 0, 0]) + _UNKNOWN + _packed(registers)
+        return _MAGIC + bytes([_SPARSE, 0, 0, 0]) + _STALE_CACHE + codes
+    return _MAGIC + bytes([_DENSE, 0, 0, 0]) + _STALE_CACHE + _packed(registers)
 
 
-def updated(sketch: bytes, elements: Iterable[bytes]) -> bytes | None:
-    """Return a sketch with more elements, or None where they change nothing.
+def updated(hll: bytes, elements: Iterable[bytes]) -> bytes | None:
+    """Return the HyperLogLog with `elements` added, or None if no register changes.
 
     Raises:
-        CommandError: The string is no sketch.
+        CommandError: The string is not a valid HyperLogLog.
     """
-    places = places_of(elements)
-    if len(sketch) != _DENSE_BYTES or sketch[:5] != _MAGIC + bytes([_DENSE]):
-        registers = registers_of(sketch)
-        grown = {place: value for place, value in places.items() if value > registers[place]}
-        for place, value in grown.items():
-            registers[place] = value
+    minimums = _register_minimums(elements)
+    if len(hll) != _DENSE_BYTES or hll[:5] != _MAGIC + bytes([_DENSE]):
+        registers = registers_of(hll)
+        grown = {index: value for index, value in minimums.items() if value > registers[index]}
+        for index, value in grown.items():
+            registers[index] = value
         return sketch_of(registers) if grown else None
-    changed = bytearray(sketch)
+    changed = bytearray(hll)
     is_same = True
-    for place, value in places.items():
-        start, shift = _HEADER_BYTES + (place * 6 >> 3), place * 6 & 7
+    for index, value in minimums.items():
+        start, shift = _HEADER_BYTES + (index * 6 >> 3), index * 6 & 7
         word = int.from_bytes(changed[start : start + 2], "little")
         if value > word >> shift & 63:
             is_same = False
             word = word & ~(63 << shift) | value << shift
-            # The last register ends with the last byte.
+            # The last register has no following byte.
             size = len(changed[start : start + 2])
             changed[start : start + size] = word.to_bytes(size, "little")
     if is_same:
         return None
-    changed[8:_HEADER_BYTES] = _UNKNOWN
+    changed[8:_HEADER_BYTES] = _STALE_CACHE
     return bytes(changed)
 
 
 def _add_run(codes: bytearray, value: int, count: int) -> None:
-    """Add the codes for a run of equal registers."""
+    """Append the sparse encoding of a run of equal registers."""
     while value and count > 0:
         codes.append(0x80 | value - 1 << 2 | min(count, _RUN_MAX) - 1)
         count -= _RUN_MAX
@@ -238,7 +233,7 @@ def _add_run(codes: bytearray, value: int, count: int) -> None:
 
 
 def estimate(registers: bytes | bytearray) -> int:
-    """Return how many different elements there probably were.
+    """Estimate the number of distinct elements.
 
     Source: O. Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", 2017.
     """
@@ -249,8 +244,8 @@ def estimate(registers: bytes | bytearray) -> int:
         total = (total + count) * 0.5
     total += REGISTERS * _sigma(counts[0] / REGISTERS)
     if not total:
-        return _MOST
-    return min(int(_ALPHA * REGISTERS * REGISTERS / total + 0.5), _MOST)
+        return _ESTIMATE_MAX
+    return min(int(_ALPHA * REGISTERS * REGISTERS / total + 0.5), _ESTIMATE_MAX)
 
 
 def _tau(share: float) -> float:

@@ -1,10 +1,8 @@
-"""Replacements for built-in functions that would take one long C call on a large collection.
+"""Replacements for built-ins that would make one long C call on a large collection.
 
-Python runs signal handlers and other threads only between bytecodes. A node must be able to tell
-its peers that it is busy while it executes a long command, and `sorted` would keep it from that
-for seconds on a million elements.
-
-Pure functions.
+Python runs signal handlers and other threads only between bytecodes. While a node executes a long
+command, it must still be able to notify its peers that it is busy. A single `sorted` call on a
+million elements would prevent that for seconds.
 """
 
 from __future__ import annotations
@@ -14,7 +12,7 @@ from heapq import merge
 from itertools import islice, pairwise
 from typing import Any, Final, TypeVar
 
-# Limit: elements that one call of `sorted` gets; about 10 ms.
+# Limit: elements per call of `sorted`; about 10 ms.
 RUN_MAX: Final = 8192
 
 Key = TypeVar("Key")
@@ -22,7 +20,7 @@ Value = TypeVar("Value")
 
 
 def in_order(elements: Iterable[Any]) -> list[Any]:
-    """Return what `sorted` returns, by sorting short runs and merging them."""
+    """Like `sorted`, but sorts short runs and merges them."""
     source = iter(elements)
     run = sorted(islice(source, RUN_MAX))
     if len(run) < RUN_MAX:
@@ -37,10 +35,10 @@ def in_order(elements: Iterable[Any]) -> list[Any]:
 
 
 def dict_from_keys(keys: Iterable[Key], value: Any = None) -> dict[Key, Any]:
-    """Return what `dict.fromkeys` returns."""
+    """Like `dict.fromkeys`."""
     return {key: value for key in keys}  # noqa: C420
 
 
 def dict_from_pairs(keys: Iterable[Key], values: Iterable[Value]) -> dict[Key, Value]:
-    """Return what `dict(zip(keys, values, strict=True))` returns."""
+    """Like `dict(zip(keys, values, strict=True))`."""
     return {key: value for key, value in zip(keys, values, strict=True)}  # noqa: C416

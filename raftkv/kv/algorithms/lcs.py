@@ -1,7 +1,7 @@
-"""What two texts have in common, in order and with gaps: the longest common subsequence.
+"""The longest common subsequence of two strings.
 
-Hyyrö's way to fill the table of dynamic programming: a row is one integer, whose bit `j` is
-clear where the longest subsequence grows with byte `j` of the second text. Pure.
+Uses Hyyrö's bit-parallel form of the dynamic programming table. A row is one integer, whose bit `j`
+is clear if byte `j` of the second string lengthens the subsequence.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Final
 
 from raftkv.errors import CommandError
 
-# Limit: bits of the table, which take some ten milliseconds; and bytes of one text.
+# Limit: cells in the table (tens of milliseconds of work), and bytes per string.
 _CELLS_MAX: Final = 1 << 24
 _TEXT_BYTES_MAX: Final = 1 << 16
 
@@ -21,19 +21,19 @@ TOO_LONG: Final = (
 
 
 def _rows(first: bytes, second: bytes, *, keep: bool) -> list[int]:
-    """Return the rows of the table, or only the last.
+    """Return all rows of the table if `keep` is set, otherwise only the last.
 
     Raises:
-        CommandError: The texts are too long.
+        CommandError: The strings are too long.
     """
     size = len(second)
     if len(first) * size > _CELLS_MAX or max(len(first), size) > _TEXT_BYTES_MAX:
         raise CommandError(TOO_LONG)
-    places = {byte: bytearray((size >> 3) + 1) for byte in set(first)}
+    bitmaps = {byte: bytearray((size >> 3) + 1) for byte in set(first)}
     for position, byte in enumerate(second):
-        if byte in places:
-            places[byte][position >> 3] |= 1 << (position & 7)
-    matches = {byte: int.from_bytes(bits, "little") for byte, bits in places.items()}
+        if byte in bitmaps:
+            bitmaps[byte][position >> 3] |= 1 << (position & 7)
+    matches = {byte: int.from_bytes(bits, "little") for byte, bits in bitmaps.items()}
     full = (1 << size) - 1
     row = full
     rows = [row]
@@ -46,17 +46,17 @@ def _rows(first: bytes, second: bytes, *, keep: bool) -> list[int]:
 
 
 def common_length(first: bytes, second: bytes) -> int:
-    """Return how many bytes the longest common subsequence has."""
+    """Return the length of the longest common subsequence."""
     return len(second) - _rows(first, second, keep=False)[0].bit_count()
 
 
 def common_pieces(first: bytes, second: bytes) -> list[tuple[int, int, int]]:
-    """Return the pieces of the longest common subsequence, the last one first.
+    """Return the contiguous pieces of the longest common subsequence, last piece first.
 
-    Where there are several, it is the one that Redis finds.
+    If there are several such subsequences, this finds the same one as Redis.
 
     Returns:
-        Where each begins in the first text and in the second, and its length.
+        For each piece, its offset in the first string, its offset in the second, and its length.
     """
     rows = _rows(first, second, keep=True)
     row_bytes = (len(second) >> 3) + 1

@@ -1,10 +1,8 @@
-"""How ascending sequences are changed before cluster version 4.
+"""Updates of sorted sequences as they were done before cluster version 4.
 
-In those versions two results depend on where a sequence is cut into parts: a range by name in a
-sorted set whose scores differ, and whether an XCLAIM that changes nothing makes a revision. So
-their entries replay alike only with the very same cuts, which these slower functions give.
-
-Pure functions. Users: `sorted_sets`, `stream_groups`.
+In those versions, two results depend on the shape of the tree: a lexicographic range in a sorted
+set whose scores differ, and whether an XCLAIM that changes nothing creates a revision. Old log
+entries replay identically only with exactly the same shape, which these slower functions produce.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ from raftkv.kv.algorithms.persistent_list import (
 
 
 def updated_singly(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
-    """Do what `sequences.updated` does, with the cuts that pending entries of streams had."""
+    """Like `persistent_list.updated`, with the tree shape that pending entry lists had."""
     for one in gone:
         rank = rank_of(node, one)
         node = replaced(node, rank, rank + 1, [])
@@ -36,9 +34,9 @@ def updated_singly(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Nod
 
 
 def updated_in_runs(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
-    """Do what `sequences.updated` does, with the cuts that sorted sets had."""
+    """Like `persistent_list.updated`, with the tree shape that sorted sets had."""
     if len(gone) + len(added) > size_of(node) // 8:
-        # So much is new that merging all of it is cheaper.
+        # With this many changes, rebuilding the sequence is cheaper.
         lost = dict_from_keys(gone)
         kept = [one for leaf in leaves(node) for one in leaf if one not in lost]
         return replaced([], 0, 0, in_order([*kept, *added]))
@@ -46,13 +44,13 @@ def updated_in_runs(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> No
 
 
 def _without(node: Node, gone: list[Any]) -> Node:
-    """Remove elements in ascending order, neighbours together."""
+    """Remove ascending elements, with one update per run of neighbors."""
     position = 0
     while position < len(gone):
         rank = rank_of(node, gone[position])
         most = min(len(gone) - position, size_of(node) - rank)
         count = 1
-        # All between two of them are among them exactly when they are as far apart in both.
+        # A run is contiguous exactly if its ends are equally far apart in `gone` and in `node`.
         while (
             2 * count <= most
             and element_at(node, rank + 2 * count - 1) == gone[position + 2 * count - 1]
@@ -64,7 +62,7 @@ def _without(node: Node, gone: list[Any]) -> Node:
 
 
 def _with(node: Node, added: list[Any]) -> Node:
-    """Insert elements in ascending order, together where no other is between them."""
+    """Insert ascending elements, with one update per run that falls into the same gap."""
     position = 0
     while position < len(added):
         rank = rank_of(node, added[position])

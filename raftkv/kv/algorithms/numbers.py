@@ -1,11 +1,8 @@
-"""Numbers as Redis reads and writes them, computed alike on every machine.
+"""Parses, adds and formats numbers as Redis does, with the same result on every machine.
 
-Redis adds floats in the 80-bit format of the x87 (`long double`), which other
-processors and Python do not have. INCRBYFLOAT therefore works here on exact
-fractions, rounded to a 64-bit mantissa where the processor would round, so that
-all nodes agree to the last digit - with each other and with Redis.
-
-Pure functions. Users: `strings` and the parsers of `server`.
+Redis adds floats in the x87's 80-bit format (`long double`), which Python and other processors
+lack. INCRBYFLOAT therefore uses exact fractions here, rounded to a 64-bit mantissa wherever the x87
+would round. All nodes then agree with each other and with Redis to the last digit.
 """
 
 from __future__ import annotations
@@ -32,16 +29,16 @@ _FLOAT_TEXT_BYTES_MAX: Final = 5 * 1024 - 1
 _MANTISSA_BITS: Final = 64
 _EXPONENT_MAX: Final = 16384
 _EXPONENT_MIN: Final = -16445
-# Larger ones are decided without building the number.
+# Numbers beyond these exponents are rejected without being constructed.
 _DECIMAL_EXPONENT_MAX: Final = 4932
 _DECIMAL_EXPONENT_MIN: Final = -4951
 _FRACTION_DIGITS: Final = 17
 
 
 def parse_integer(text: bytes) -> int | None:
-    """Return a 64-bit integer in Redis' strict form, or None.
+    """Parse a 64-bit integer in Redis' strict form, or return None.
 
-    No plus sign, no blanks, no leading zeros, no `-0`.
+    No plus sign, no whitespace, no leading zeros, no `-0`.
     """
     if _INTEGER.fullmatch(text) is None:
         return None
@@ -50,16 +47,15 @@ def parse_integer(text: bytes) -> int | None:
 
 
 def is_infinite(text: bytes) -> bool:
-    """Whether the text is one of the infinities, which parse but cannot be added."""
+    """Whether the text is an infinity, which parses but cannot be added."""
     return _INFINITE.fullmatch(text) is not None
 
 
 def parse_float(text: bytes) -> Fraction | None:
-    """Return the 80-bit float nearest to a finite decimal or hexadecimal text.
+    """Parse a finite decimal or hexadecimal number into the nearest 80-bit float.
 
     Returns:
-        None where `strtold` would not read the whole text, or would report that
-        it is too large or too small.
+        None if `strtold` would not consume the whole text, or would report overflow or underflow.
     """
     if len(text) > _FLOAT_TEXT_BYTES_MAX:
         return None
@@ -70,11 +66,11 @@ def parse_float(text: bytes) -> Fraction | None:
 
 
 def parse_double(text: bytes) -> float | None:
-    """Return the double nearest to a text, an infinity included.
+    """Parse a number or an infinity into the nearest double.
 
     Returns:
-        None where `strtod` would not read the whole text, reads no number, or would
-        report that it is too large or too small.
+        None for NaN, and if `strtod` would not consume the whole text or would report overflow or
+        underflow.
     """
     if is_infinite(text):
         return float(text)
@@ -94,10 +90,10 @@ def parse_double(text: bytes) -> float | None:
 
 
 def parse_c_double(text: bytes) -> float | None:
-    """Return what `strtod` alone makes of a text up to a NUL: 0 of none, infinity of too much.
+    """Parse like a bare `strtod`, up to the first NUL: empty is 0, and overflow is infinity.
 
     Returns:
-        None where something is left, or that is no number.
+        None if the text has trailing characters or is not a number.
     """
     text = text.split(b"\0", 1)[0]
     if not text:
@@ -117,14 +113,14 @@ def parse_c_double(text: bytes) -> float | None:
 
 
 def add_floats(first: Fraction, second: Fraction) -> Fraction | None:
-    """Return the sum as the processor rounds it; None when it is too large."""
+    """Return the sum as the x87 rounds it, or None on overflow."""
     return _round_to_extended(first + second)
 
 
 def format_float(number: Fraction) -> bytes:
-    """Write as `%.17Lf` does, without trailing zeros."""
+    """Format like `%.17Lf`, without trailing zeros."""
     sign = b"-" if number < 0 else b""
-    # round() is half to even on the exact value, as printf is.
+    # round() rounds the exact value half to even, as printf does.
     scaled = round(abs(number) * 10**_FRACTION_DIGITS)
     # Why not str(): Python limits the digits of an int, not those of a Decimal.
     digits = format(Decimal(scaled), "f").encode().rjust(_FRACTION_DIGITS + 1, b"0")
@@ -160,7 +156,7 @@ def _parse_hexadecimal(match: re.Match[bytes]) -> Fraction | None:
 
 
 def _parse_exponent(text: bytes) -> int:
-    """Read an exponent; of a huge one only that it is huge, as int() refuses so many digits."""
+    """Parse an exponent, keeping 12 digits: that is out of range anyway, and int() has a limit."""
     digits = text.lstrip(b"+-").lstrip(b"0")[:12]
     return int(digits or b"0") * (-1 if text.startswith(b"-") else 1)
 
@@ -169,7 +165,7 @@ def _round_to_extended(number: Fraction, *, zero: bool = True) -> Fraction | Non
     """Round half to even to a 64-bit mantissa.
 
     Returns:
-        None when too large, or - unless `zero` - when a number other than zero rounds to zero.
+        None on overflow. Unless `zero` is set, also None if a non-zero number rounds to zero.
     """
     if not number:
         return number

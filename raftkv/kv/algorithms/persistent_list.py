@@ -1,15 +1,16 @@
-"""Immutable sequences of anything: what lists and the order of sorted sets are made of.
+"""Persistent (immutable) sequences, used by lists, sorted sets, streams and field deadlines.
 
-A sequence is a plain list of up to 256 elements, or a `Branch` over smaller
-sequences of equal height which knows how many elements end with each of them. A
-change copies one list and the branches above it and shares the rest, at any
-position; whoever holds the sequence as it was keeps it for nothing.
+A sequence is a counted B-tree: either a leaf, which is a plain list of up to 256 elements, or a
+`Branch` over smaller sequences of equal height. An update at any position copies one leaf and the
+branches above it and shares the rest, so keeping the old version costs nothing.
 
-Invariants: a list or branch inside a sequence is never changed once it can be
-seen; no part of a sequence of several parts is empty. Where the cuts are depends
-on how the sequence came about, so no result may depend on it (but see `old_sequences`).
+Invariants:
 
-Pure functions. Users: `lists`, `sorted_sets`, `mortal_hashes`, `streams`.
+* A leaf or branch is never mutated once it is visible.
+* No child of a branch is empty.
+
+The shape of the tree depends on its history, so no result may depend on the shape (but see
+`legacy_persistent_list`).
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ Leaf: TypeAlias = list[Any]
 
 
 class Branch:
-    """A part of a sequence that is too large for one list.
+    """A node that has too many elements for one leaf.
 
     Attributes:
-        children: Smaller parts, in order.
-        ends: For each of them, how many elements end with it.
+        children: The child nodes, in order.
+        ends: The cumulative number of elements at the end of each child.
     """
 
     __slots__ = ("children", "ends")
@@ -43,7 +44,7 @@ class Branch:
 
 
 Node: TypeAlias = "Leaf | Branch"
-# `updated`, or one of its predecessors.
+# `updated`, or one of its equivalents in `legacy_persistent_list`.
 Update: TypeAlias = Callable[[Node, Sequence[Any], Sequence[Any]], Node]
 
 
@@ -53,7 +54,7 @@ def size_of(node: Node) -> int:
 
 
 def element_at(node: Node, position: int) -> Any:
-    """Return one element, 0 being the first."""
+    """Return the element at a zero-based position."""
     while type(node) is Branch:
         number = bisect_right(node.ends, position)
         if number:
@@ -63,7 +64,7 @@ def element_at(node: Node, position: int) -> Any:
 
 
 def leaves(node: Node) -> Iterator[Leaf]:
-    """Yield the lists of a sequence in order."""
+    """Yield the leaves in order."""
     if type(node) is Branch:
         for child in node.children:
             yield from leaves(child)
@@ -72,7 +73,7 @@ def leaves(node: Node) -> Iterator[Leaf]:
 
 
 def part(node: Node, first: int, end: int) -> list[Any]:
-    """Return the elements from `first` to `end - 1`, both inside the sequence."""
+    """Return the elements from `first` to `end - 1`, which must be in range."""
     found: list[Any] = []
     _collect(node, first, end, found)
     return found
@@ -91,12 +92,12 @@ def _collect(node: Node, first: int, end: int, found: list[Any]) -> None:
 
 
 def replaced(node: Node, first: int, end: int, elements: list[Any]) -> Node:
-    """Return the sequence with `elements` instead of those from `first` to `end - 1`."""
+    """Return the sequence with positions `first` to `end - 1` replaced by `elements`."""
     return _root_of(_replaced(node, first, end, elements))
 
 
 def _root_of(parts: list[Node]) -> Node:
-    """Make one sequence of parts of equal height."""
+    """Build one tree from nodes of equal height."""
     while len(parts) > 1:
         parts = _branches(parts)
     if not parts:
@@ -108,7 +109,7 @@ def _root_of(parts: list[Node]) -> Node:
 
 
 def _replaced(node: Node, first: int, end: int, elements: list[Any]) -> list[Node]:
-    """Return parts of the height of `node`, none of them empty."""
+    """Return the non-empty nodes, of the same height, that replace `node`."""
     if type(node) is not Branch:
         return _cut(node[:first] + elements + node[end:])  # type: ignore[index]
     ends, children = node.ends, node.children
@@ -120,11 +121,11 @@ def _replaced(node: Node, first: int, end: int, elements: list[Any]) -> list[Nod
     else:
         parts = _replaced(children[left], first - start, ends[left] - start, elements)
         parts += _replaced(children[right], 0, end - ends[right - 1], [])
-    return _branches(_mended(children[:left], parts, children[right + 1 :]))
+    return _branches(_rebalanced(children[:left], parts, children[right + 1 :]))
 
 
 def _cut(elements: Leaf) -> list[Node]:
-    """Cut a list into lists that are not too long."""
+    """Split a list into leaves of at most `LEAF_MAX` elements."""
     size = len(elements)
     if size <= LEAF_MAX:
         return [elements] if elements else []
@@ -134,7 +135,7 @@ def _cut(elements: Leaf) -> list[Node]:
 
 
 def _branches(parts: list[Node]) -> list[Node]:
-    """Put parts of equal height under branches that are not too wide."""
+    """Group nodes of equal height under branches of at most `FAN_MAX` children."""
     size = len(parts)
     if not size:
         return []
@@ -143,8 +144,8 @@ def _branches(parts: list[Node]) -> list[Node]:
     return [Branch(parts[first:end]) for first, end in pairwise(bounds)]
 
 
-def _mended(left: list[Node], parts: list[Node], right: list[Node]) -> list[Node]:
-    """Join parts of equal height; those in the middle may be too small to stay alone."""
+def _rebalanced(left: list[Node], parts: list[Node], right: list[Node]) -> list[Node]:
+    """Concatenate nodes of equal height, merging small ones in `parts` with a neighbor."""
     for one in parts:
         if left and (_is_small(one) or _is_small(left[-1])):
             left[-1:] = _joined(left[-1], one)
@@ -160,13 +161,13 @@ def _is_small(node: Node) -> bool:
 
 
 def _joined(first: Node, second: Node) -> list[Node]:
-    """Return one part, or two, that hold what two neighbours of equal height hold."""
+    """Merge two neighbors of equal height into one or two nodes."""
     if type(first) is Branch and type(second) is Branch:
         return _branches(first.children + second.children)
     return _cut(first + second)  # type: ignore[operator]
 
 
-# ------------------------------------------------------------- in ascending order
+# --------------------------------------------------------------- sorted sequences
 
 
 def _first_of(node: Node) -> Any:
@@ -176,12 +177,9 @@ def _first_of(node: Node) -> Any:
 
 
 def rank_of(node: Node, bound: Any, key: Callable[[Any], Any] | None = None) -> int:
-    """Return how many elements of an ascending sequence are below a bound.
+    """Return the number of elements below `bound` in an ascending sequence.
 
-    Args:
-        node: Ascending, by `key` where that is given.
-        bound: Can be compared with elements, or with what `key` makes of them.
-        key: As that of `sorted`.
+    If `key` is given, it is applied to the elements but not to `bound`, as in `bisect`.
     """
 
     def first_key(child: Node) -> Any:
@@ -198,11 +196,11 @@ def rank_of(node: Node, bound: Any, key: Callable[[Any], Any] | None = None) -> 
 
 
 def starting_with(node: Node, prefixes: Iterable[tuple[Any, ...]]) -> dict[Any, Any]:
-    """Look up many tuples of an ascending sequence, with one descent for each list.
+    """Look up tuples by prefix in an ascending sequence, descending once per leaf.
 
     Args:
-        node: Ascending tuples, of which at most one begins with each prefix.
-        prefixes: In any order; they may repeat.
+        node: Ascending tuples, at most one of which starts with each prefix.
+        prefixes: In any order; may repeat.
 
     Returns:
         The element for each prefix that has one, in ascending order.
@@ -231,26 +229,26 @@ def _leaf_at(node: Node, position: int) -> Leaf:
 
 
 def updated(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
-    """Return an ascending sequence without some elements, and with others.
+    """Return an ascending sequence with some elements removed and others inserted.
 
-    Copies each list and branch at most once, however many elements change.
+    Copies each leaf and branch at most once, however many elements change.
 
     Args:
-        node: Ascending, without equal elements.
-        gone: Different elements of it, in any order.
-        added: Different elements that are not in it, or are gone; in any order.
+        node: An ascending sequence without duplicates.
+        gone: Distinct elements to remove, in any order; all must be present.
+        added: Distinct elements to insert, in any order; each is absent or in `gone`.
     """
     if not gone and not added:
         return node
     if len(gone) + len(added) == 1:
-        # The usual case, by a shorter way.
+        # Fast path for the usual case.
         rank = rank_of(node, (gone or added)[0])
         return replaced(node, rank, rank + len(gone), list(added))
     return _root_of(_updated(node, in_order(gone), in_order(added)))
 
 
 def _updated(node: Node, gone: list[Any], added: list[Any]) -> list[Node]:
-    """Return parts of the height of `node`, none of them empty; uses both ascending lists up."""
+    """Return the non-empty nodes that replace `node`. Consumes both lists, which must be sorted."""
     if type(node) is not Branch:
         return _cut(_updated_leaf(node, gone, added))  # type: ignore[arg-type]
     children = node.children
@@ -266,9 +264,9 @@ def _updated(node: Node, gone: list[Any], added: list[Any]) -> list[Node]:
         changed = _updated(
             children[following - 1], gone[gone_first:gone_end], added[added_first:added_end]
         )
-        parts = _mended(_mended(parts, [], children[passed : following - 1]), changed, [])
+        parts = _rebalanced(_rebalanced(parts, [], children[passed : following - 1]), changed, [])
         passed, gone_first, added_first = following, gone_end, added_end
-    return _branches(_mended(parts, [], children[passed:]))
+    return _branches(_rebalanced(parts, [], children[passed:]))
 
 
 def _updated_leaf(leaf: Leaf, gone: list[Any], added: list[Any]) -> Leaf:

@@ -1,17 +1,17 @@
-"""Immutable maps from bytes to anything: what hashes, sets and sorted sets are made of.
+"""Persistent (immutable) maps with bytes keys, used by hashes, sets and sorted sets.
 
-A map is a plain dict of up to 256 entries, or a `Branch`: sixteen smaller maps,
-chosen by four bits of the key's CRC-32, level after level. A change copies the
-dict and the branches above it and shares all the rest, so that a map of a
-million entries is changed within microseconds, and whoever holds the map as it
-was - an image, an undo, a copy under another name - keeps it for nothing.
+A map is either a leaf, which is a plain dict of up to 256 entries, or a `Branch` of sixteen smaller
+maps. Each level selects its child by the next four bits of the key's CRC-32. An update copies one
+leaf and the branches above it and shares the rest. It takes microseconds even with a million
+entries, and snapshots, undo records and copies keep the old version at no cost.
 
-Invariants: a dict or branch inside a map is never changed once it can be seen;
-a part is a dict exactly when it has at most `LEAF_MAX` entries or the bits are
-used up. So the order of a map follows from the order in which its entries came,
-also through an image, and never from Python's own hash of bytes.
+Invariants:
 
-Pure functions. Users: `hashes`, `sets`, `sorted_sets`.
+* A leaf or branch is never mutated once it is visible.
+* A node is a leaf exactly when it has at most `LEAF_MAX` entries or the hash bits are used up.
+
+The iteration order therefore depends only on the keys and their insertion order, survives a
+snapshot, and never depends on Python's own hash of bytes.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ Leaf: TypeAlias = dict[bytes, Any]
 
 
 class Branch:
-    """A part of a map that is too large for one dict.
+    """A node that has too many entries for one leaf.
 
     Attributes:
-        children: Sixteen parts, in the order of the bits that choose among them.
-        size: Entries in all of them.
+        children: Sixteen nodes, indexed by four bits of the hash.
+        size: Total number of entries.
     """
 
     __slots__ = ("children", "size")
@@ -57,7 +57,7 @@ def size_of(node: Node) -> int:
 
 
 def leaf_of(node: Node, key: bytes) -> Leaf:
-    """Return the dict that has the entry of a key, if there is one."""
+    """Return the leaf that holds `key`, or would hold it."""
     if type(node) is Branch:
         position = crc32(key)
         shift = _TOP_SHIFT
@@ -68,14 +68,14 @@ def leaf_of(node: Node, key: bytes) -> Leaf:
 
 
 def updated(node: Node, entries: Leaf) -> Node:
-    """Return the map with entries added or replaced; new ones go behind old ones of their dict."""
+    """Return the map with entries added or replaced; new entries go at the end of their leaf."""
     return _updated(node, entries, _TOP_SHIFT)
 
 
 def _updated(node: Node, entries: Leaf, shift: int) -> Node:
     if type(node) is Branch:
         children = node.children.copy()
-        for number, share in _shares(entries, shift):
+        for number, share in _partition(entries, shift):
             children[number] = _updated(children[number], share, shift - _FAN_BITS)
         return Branch(children)
     if not node and len(entries) > LEAF_MAX and shift >= 0:
@@ -85,14 +85,14 @@ def _updated(node: Node, entries: Leaf, shift: int) -> Node:
 
 
 def grown(node: Node, entries: Leaf) -> Node:
-    """Return the same as `updated`, but use up `node`, which nobody else may hold."""
+    """Like `updated`, but mutates `node`, which must not be shared."""
     return _grown(node, entries, _TOP_SHIFT)
 
 
 def _grown(node: Node, entries: Leaf, shift: int) -> Node:
     if type(node) is Branch:
         children = node.children
-        for number, share in _shares(entries, shift):
+        for number, share in _partition(entries, shift):
             child = children[number]
             before = size_of(child)
             children[number] = child = _grown(child, share, shift - _FAN_BITS)
@@ -104,16 +104,16 @@ def _grown(node: Node, entries: Leaf, shift: int) -> Node:
 
 
 def _split(entries: Leaf, shift: int) -> Node:
-    """Make a branch of more entries than a dict may have."""
+    """Build a branch from entries that do not fit in one leaf."""
     children: list[Node] = [{} for _ in range(_FAN)]
-    for number, share in _shares(entries, shift):
+    for number, share in _partition(entries, shift):
         is_leaf = len(share) <= LEAF_MAX or shift < _FAN_BITS
         children[number] = share if is_leaf else _split(share, shift - _FAN_BITS)
     return Branch(children)
 
 
-def _shares(entries: Leaf, shift: int) -> Iterable[tuple[int, Leaf]]:
-    """Distribute entries among the children of a branch, in their order."""
+def _partition(entries: Leaf, shift: int) -> Iterable[tuple[int, Leaf]]:
+    """Group entries by the child that they belong to, keeping their order."""
     if len(entries) == 1:
         (key,) = entries
         return [(crc32(key) >> shift & _FAN_MASK, entries)]
@@ -124,14 +124,14 @@ def _shares(entries: Leaf, shift: int) -> Iterable[tuple[int, Leaf]]:
 
 
 def without(node: Node, keys: Iterable[bytes]) -> Node:
-    """Return the map without some keys, all of which it has."""
+    """Return the map without `keys`, all of which must be present."""
     return _without(node, dict_from_keys(keys), _TOP_SHIFT)
 
 
 def _without(node: Node, keys: Leaf, shift: int) -> Node:
     if type(node) is Branch:
         children = node.children.copy()
-        for number, share in _shares(keys, shift):
+        for number, share in _partition(keys, shift):
             children[number] = _without(children[number], share, shift - _FAN_BITS)
         branch = Branch(children)
         if branch.size > LEAF_MAX:
@@ -144,7 +144,7 @@ def _without(node: Node, keys: Leaf, shift: int) -> Node:
 
 
 def leaves(node: Node) -> Iterator[Leaf]:
-    """Yield the dicts of a map in order; empty ones too."""
+    """Yield the leaves in order, including empty ones."""
     if type(node) is Branch:
         for child in node.children:
             yield from leaves(child)
@@ -166,11 +166,11 @@ def keys(node: Node) -> list[bytes]:
 
 
 def keys_at(node: Node, positions: list[int]) -> list[bytes]:
-    """Return the keys at some positions in the order of the map."""
+    """Return the keys at the given positions in iteration order."""
     if type(node) is not Branch or len(positions) * _FAN > node.size:
         ordered = keys(node)
         return [ordered[position] for position in positions]
-    # Keys of the dicts that were looked at, because positions may come by the thousand.
+    # Cache each visited leaf's key list, because there may be thousands of positions.
     seen: dict[int, list[bytes]] = {}
     found = []
     for position in positions:
@@ -188,15 +188,15 @@ def keys_at(node: Node, positions: list[int]) -> list[bytes]:
 
 
 def page(node: Node, cursor: int, count: int) -> tuple[int, list[bytes]]:
-    """Return some keys from a cursor on, and the cursor behind them, 0 at the end.
+    """Return the next cursor (0 at the end) and one page of keys, for HSCAN and the like.
 
-    A cursor is a position in the order of the keys' CRC-32, whatever comes and goes
-    meanwhile. A map of one dict is always returned as a whole.
+    A cursor is a position in the order of the keys' CRC-32, so it stays valid while keys are added
+    and removed. A map that is a single leaf is always returned whole.
 
     Args:
         node: The map.
-        cursor: 0 at first, then what the page before returned.
-        count: How many keys at least, if there are so many.
+        cursor: 0 for the first page, then the cursor that the previous page returned.
+        count: Minimum number of keys, if that many remain.
     """
     if type(node) is not Branch:
         return 0, list(node)  # type: ignore[arg-type]
@@ -205,7 +205,7 @@ def page(node: Node, cursor: int, count: int) -> tuple[int, list[bytes]]:
         pairs = sorted((crc32(key), key) for key in leaf)
         first = bisect_left(pairs, (cursor,))
         end = min(first + max(count - len(found), 0), len(pairs))
-        # Keys of equal hash go together: a cursor cannot point between them.
+        # Return keys with equal hashes together: a cursor cannot point between them.
         while first < end < len(pairs) and pairs[end][0] == pairs[end - 1][0]:
             end += 1
         found += [key for _, key in pairs[first:end]]
@@ -215,7 +215,7 @@ def page(node: Node, cursor: int, count: int) -> tuple[int, list[bytes]]:
 
 
 def _leaves_from(node: Node, cursor: int, lowest: int, shift: int) -> Iterator[Leaf]:
-    """Yield the dicts that may have keys whose hash is `cursor` or more."""
+    """Yield the leaves that may hold keys with a hash of at least `cursor`."""
     if type(node) is Branch:
         for number, child in enumerate(node.children):
             low = lowest + (number << shift)

@@ -1,9 +1,9 @@
-"""Where the keys with a prefix end, in the order of keys. Pure."""
+"""The end of the key range that a prefix covers."""
 
 from __future__ import annotations
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """Return the first key behind all with a prefix; empty where there is none behind."""
+    """Return the smallest key after all keys with `prefix`; empty if there is none."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,)) if kept else b""

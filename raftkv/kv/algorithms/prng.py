@@ -1,8 +1,7 @@
-"""Random choices that every node makes alike.
+"""Deterministic random choices, for commands such as SPOP, SRANDMEMBER and RANDOMKEY.
 
-A choice starts from a seed that is in the log: that of the batch for a write,
-one in the command itself for a read. Pure functions. Users: the commands that
-choose (RANDOMKEY, SPOP, SRANDMEMBER, HRANDFIELD, ZRANDMEMBER).
+Every node makes the same choice because the seed is in the log: a write uses the seed of its batch,
+and a read carries its own.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ _MASK_64: Final = 2**64 - 1
 
 
 def next_random(state: int) -> tuple[int, int]:
-    """Advance the generator SplitMix64 (Steele, Lea and Flood, 2014).
+    """Advance the SplitMix64 generator (Steele, Lea and Flood, 2014).
 
     Returns:
         The next state, and 64 random bits.
@@ -25,10 +24,11 @@ def next_random(state: int) -> tuple[int, int]:
 
 
 def random_positions(seed: int, size: int, count: int) -> list[int]:
-    """Choose positions below `size`; a negative `count` may choose one several times.
+    """Choose random positions below `size`, in no particular order.
 
     Returns:
-        At most `size` different positions, or exactly `-count`; in no particular order.
+        Up to `count` distinct positions or, if `count` is negative, exactly `-count` positions that
+        may repeat.
 
     Source: R. W. Floyd's algorithm (Bentley, "Programming Pearls: A Sample of Brilliance").
     """
