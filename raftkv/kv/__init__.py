@@ -1,1 +1,1 @@
-"""The replicated state machine: deterministic, without I/O, clock or chance."""
+"""The replicated state machine: deterministic, without I/O, clocks or randomness."""

@@ -1,11 +1,10 @@
-"""The history pieces of an image back to a history.
+"""Rebuilds the history from the history pieces of a snapshot.
 
-An image has only the entry before each change, newest change first: the entry after it
-is the one before the next change of its key, or the one in the store. So whoever reads
-needs the keys first, and gets every entry once.
+A snapshot lists changes newest first, and stores only the entry before each. The entry after a
+change is the one before the key's next change, or else its current entry. So each entry is stored
+once, and the keys must be loaded first.
 
-Believes nothing: order of revisions, kinds, and whether a key was there are checked.
-Pure. Called by `image_loader`. Tests: tests/unit/kv/snapshot/test_format.py.
+The order of revisions, the kinds of change and the existence of keys are validated.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.snapshot_writer import CONTINUED, TYPE_NOTHING, TYPE_STRING, HistoryMeta
 from raftkv.kv.state.collection import Collection
-from raftkv.kv.state.entries import Entry
+from raftkv.kv.state.entries import MODIFY_REVISION, Entry
 from raftkv.kv.state.history import CHUNK_CHANGES, PUT, ChangeKind, Chunk, History, change_bytes
 
 _RECORDS: Final = msgspec.msgpack.Decoder(list[tuple[int, int, bytes, int, msgspec.Raw]])
@@ -46,37 +45,32 @@ class HistoryLoader:
     )
 
     def __init__(self, find: Callable[[bytes], Entry | None]) -> None:
-        """Begin with none.
-
-        Args:
-            find: Returns what the store has at a key; asked only once all keys are loaded.
-        """
+        """`find` returns a key's current entry; it is called only after all keys are loaded."""
         self._find = find
-        # What each key met so far had before its oldest change that is known.
+        # For each key seen so far, the entry before its oldest loaded change.
         self._later: dict[bytes, Entry | None] = {}
-        # Newest first; each of them is in order.
+        # Newest chunk first; the changes within a chunk are oldest first.
         self._chunks: list[Chunk] = []
         self._sizes: list[int] = []
         # Newest first.
         self._recent: Chunk = []
         self._oldest = _REVISION_MAX
-        # A collection of which parts are missing: the change without entries, type code,
-        # size, and the entry, whose value grows.
+        # An incomplete collection: its change without entries, type code, size, and entry so far.
         self._unfinished: tuple[tuple[int, int, bytes], int, int, tuple[Any, ...]] | None = None
         self.started = False
 
     def take(self, body: memoryview) -> None:
-        """Use one whole piece.
+        """Load one complete piece.
 
         Raises:
-            ProtocolError: It cannot be the next one.
+            ProtocolError: The piece is invalid or out of order.
         """
         self.started = True
         for revision, kind, key, type_code, content in _RECORDS.decode(body):
             change = (revision, kind, key)
             if self._unfinished is not None:
                 if (change, type_code - CONTINUED) != self._unfinished[:2]:
-                    raise ProtocolError("a collection of the history ends too early")
+                    raise ProtocolError("incomplete collection in snapshot history")
                 self._extend(_PART.decode(content))
             elif type_code == TYPE_NOTHING:
                 _NOTHING.decode(content)
@@ -89,15 +83,15 @@ class HistoryLoader:
                 self._unfinished = (change, type_code, size, entry)
                 self._extend(part)
             else:
-                raise ProtocolError(f"type {type_code} is not known to this version, or lost")
+                raise ProtocolError(f"unknown or misplaced type {type_code} in snapshot history")
 
     def _extend(self, part: list[Any]) -> None:
-        """Add a part to the unfinished collection; take its change once it is whole."""
+        """Add a part to the incomplete collection, and add its change once it is complete."""
         assert self._unfinished is not None
         change, type_code, size, (value, *rest) = self._unfinished
         value = value.extended(part)
         if not part or value.size > size:
-            raise ProtocolError("a collection of the history has another size than it says")
+            raise ProtocolError(f"collection in snapshot history must have {size} elements")
         if value.size == size:
             self._unfinished = None
             self._add(change, _entry(value, rest))
@@ -107,12 +101,12 @@ class HistoryLoader:
     def _add(self, change: tuple[int, int, bytes], before: Entry | None) -> None:
         revision, kind, key = change
         if not 0 < revision <= self._oldest:
-            raise ProtocolError("the changes of the history are out of order")
+            raise ProtocolError(f"revision {revision} is out of order in snapshot history")
         after = self._later[key] if key in self._later else self._find(key)
         if kind not in _KINDS or (kind == PUT) != (after is not None):
-            raise ProtocolError("a change of the history does not fit what came after it")
-        if after[3] != revision if after is not None else before is None:
-            raise ProtocolError("a change of the history does not fit what came after it")
+            raise ProtocolError(f"inconsistent change at revision {revision} in snapshot history")
+        if after[MODIFY_REVISION] != revision if after is not None else before is None:
+            raise ProtocolError(f"inconsistent change at revision {revision} in snapshot history")
         self._oldest = revision
         self._later[key] = before
         self._recent.append((revision, kind, key, before, after))
@@ -126,29 +120,28 @@ class HistoryLoader:
         self._recent = []
 
     def finish(self, meta: HistoryMeta, revision: int) -> History:
-        """Return the history; the loader is of no more use.
-
-        Args:
-            meta: What the image says about it.
-            revision: Of the store.
+        """Return the history; the loader is unusable afterwards.
 
         Raises:
-            ProtocolError: It is not complete, or does not end with the store.
+            ProtocolError: The history does not match `meta`, or extends past the store's
+                `revision`.
         """
         if self._recent:
             self._seal()
         chunks, sizes = self._chunks[::-1], self._sizes[::-1]
         if self._unfinished is not None or sum(map(len, chunks)) != meta.change_count:
-            raise ProtocolError("the history has another number of changes than it says")
+            raise ProtocolError(f"snapshot history must have {meta.change_count} complete changes")
         first, last = (chunks[0][0][0], chunks[-1][-1][0]) if chunks else (revision + 1, revision)
         if not meta.compacted < first or last > revision or meta.compacted > revision:
-            raise ProtocolError("the history has other revisions than it says")
+            raise ProtocolError("revisions in snapshot history do not match the header")
         if min(meta.revisions_kept, meta.bytes_kept, meta.byte_count) < 0:
-            raise ProtocolError("the history has bounds that none has")
+            raise ProtocolError("invalid history bounds in snapshot")
         history = History.restored(meta.compacted, revision, chunks, sizes)
         history.bound(meta.revisions_kept, meta.bytes_kept)
         if history.byte_count != meta.byte_count:
-            raise ProtocolError("the history counts for other bytes than it says")
+            raise ProtocolError(
+                f"snapshot history has {history.byte_count} bytes, expected {meta.byte_count}"
+            )
         return history
 
 

@@ -1,8 +1,7 @@
-"""MessagePack of values that hold a long byte string, without a copy of that.
+"""MessagePack encoding that does not copy long byte strings.
 
-To copy some megabytes into fresh memory takes longer than other clients should wait. So the
-encoding is given as a list of byte strings: what is around the long one, and itself. Joined they
-are what the encoder of `msgspec` makes. Pure. Used by `image`.
+Copying several megabytes would delay other clients. So the encoding is returned as a list of byte
+strings, with each long string as an item of its own. Joined, they equal the output of `msgspec`.
 """
 
 from __future__ import annotations
@@ -13,14 +12,14 @@ from typing import Any, Final
 
 import msgspec
 
-# Containers with more items hold none: what is long is alone in its piece of an image.
+# Larger containers are not searched: a long string is alone in its snapshot piece.
 _ITEMS_MAX: Final = 8
 _BIN_32: Final = struct.Struct(">BI")
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 def holds_long(value: Any, bytes_min: int) -> bool:
-    """Whether a byte string of more than so many bytes is in a value."""
+    """Whether the value contains a byte string longer than `bytes_min`."""
     kind = type(value)
     if kind is bytes:
         return len(value) > bytes_min
@@ -30,11 +29,9 @@ def holds_long(value: Any, bytes_min: int) -> bool:
 
 
 def encode_around(value: Any, bytes_min: int) -> list[bytes]:
-    """Return the encoding in byte strings, of which those that are long are not copied.
+    """Return the encoding as a list in which strings longer than `bytes_min` are not copied.
 
-    Args:
-        value: Holds some, each with more bytes than fit two bytes of length.
-        bytes_min: See `holds_long`.
+    `bytes_min` must be at least 65535, because these strings get a 32-bit length.
     """
     parts: list[bytes] = []
     around = b""

@@ -1,26 +1,27 @@
-"""The image of a store: all of it, as bytes, in pieces of bounded work.
+"""The snapshot data format, and the writer that produces it in bounded steps.
 
-An image is a sequence of pieces, each with its own header, so that a reader may
-get the bytes cut in any way. Little endian: body length (4 bytes), kind (1),
-three zero bytes, body in MessagePack. First one meta piece, a map; then pieces
-of keys, each an array of sections `[bucket number, type code, {key: [value,
-deadline, create revision, modify revision, version]}]`; then pieces of history,
-each an array of changes `[revision, kind, key, type code, entry before]`, newest
-first; then pieces of leases, each an array of `[id, ttl, deadline, [key, ...]]`; then,
-once a session was ever opened, pieces of sessions, `[last id, [[id, ttl, deadline, lowest
-number, owner, [number, result, ...]], ...]]`, a session with many results in several parts; then,
-if there are any, pieces of scripts, `[[1 for those of SCRIPT LOAD or 0, text], ...]`, oldest first,
-and of libraries, `[2, library]`; then, once there was another user than the first, pieces of users,
-`[last number, whether the log has changed that one, [user, ...]]`; then a piece for each part of
-a command that is not whole yet,
-`[log time at which it is forgotten, part]`; last one end piece, `[number of keys, dead ones
-included]`. Buckets, types, keys and leases are in ascending order: equal stores have equal
-images, byte for byte. A large collection goes on in sections or changes of its own, a large
-lease under its id again. Docs:
+A snapshot is a sequence of *pieces*. Each has a little-endian header (body length, 4 bytes; kind, 1
+byte; three zero bytes) and a MessagePack body, so a reader may receive the bytes split anywhere.
+The pieces are, in order:
+
+* Meta, once: a map; see `ImageMeta`.
+* Keys: an array of sections `[bucket number, type code, {key: [value, deadline, create revision,
+  modify revision, version]}]`.
+* History: an array of changes `[revision, kind, key, type code, entry before]`, newest first.
+* Leases: an array of `[id, ttl, deadline, [key, ...]]`.
+* Sessions, if one was ever opened: `[last id, [[id, ttl, deadline, lowest number, owner, [number,
+  result, ...]], ...]]`.
+* Scripts, if any: `[[1 for SCRIPT LOAD or 0 for EVAL, text], ...]`, oldest first, then libraries as
+  `[2, library]`.
+* Users, if they were ever changed: `[last number, whether the log changed the default user, [user,
+  ...]]`.
+* One piece per chunk of an incomplete command: `[log time at which it is discarded, chunk]`.
+* End, once: `[number of keys, including expired ones]`.
+
+Buckets, types, keys and leases are in ascending order, so equal stores give identical bytes. A
+large collection continues in further sections or changes, a large lease or session under the same
+id. Compression, checksums and files belong to the storage layer. See
 docs/reference/store-formats.md.
-
-Owns the format and the writing side; `image_loader` reads. Pure: compression,
-checksums and files are the storage layer's.
 """
 
 from __future__ import annotations
@@ -34,21 +35,24 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from raftkv.kv.acl.users import Users, pack_user
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.snapshot_large_strings import encode_around, holds_long
+from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.collection import parts_of
-from raftkv.kv.state.entries import Entry, own_deadline
+from raftkv.kv.state.entries import CREATE_REVISION, VALUE, Bucket, Entry, own_deadline
 from raftkv.kv.state.history import Change, Chunk
-from raftkv.kv.state.keyspace import BUCKET_COUNT, Bucket, View
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.script_cache import KnownScripts, pack_library
 from raftkv.kv.state.sessions import Session, SessionsView, pack_result
+from raftkv.kv.state.views import View
 
 FORMAT_VERSION: Final = 4
-# The first with a level, and the first whose sessions have an owner.
+# The first formats with a cluster version and with session owners.
 FORMAT_WITH_LEVEL: Final = 3
 FORMAT_WITH_OWNERS: Final = 4
-# Without history, leases, sessions and what the keys count for.
+# Has no history, leases, sessions or dataset size.
 FORMAT_WITHOUT_HISTORY: Final = 1
-# Fields of the meta piece that began later than the format.
+# Meta fields that the older formats lack.
 _MISSING: Final[dict[int, frozenset[str]]] = {
     FORMAT_WITHOUT_HISTORY: frozenset(("history", "dataset_bytes", "dataset_bytes_max", "level")),
     2: frozenset(("level",)),
@@ -63,49 +67,40 @@ PIECE_SESSIONS: Final = 6
 PIECE_SCRIPTS: Final = 7
 PIECE_USERS: Final = 8
 PIECE_PART: Final = 9
-# In the place of what says whether a script was loaded.
+# Marks a library in a scripts piece.
 SCRIPT_LIBRARY: Final = 2
-# Of the entry before a change that made a key.
+# Type code of the previous entry in a change that created its key.
 TYPE_NOTHING: Final = 0
 TYPE_STRING: Final = 1
-# Added to the type code where the collection of the section before goes on.
+# Added to the type code when a section continues the previous collection.
 CONTINUED: Final = 64
 IMAGE_HASH_BYTES: Final = 16
 
-# Limit: what goes into one piece, unless a single value is larger. Encoding this
-# much takes well below two milliseconds.
+# Limit: content of one piece, unless a single value is larger. Encoding it takes well under 2 ms.
 PIECE_KEYS_MAX: Final = 1024
 PIECE_BYTES_MAX: Final = 512 * 1024
-# Limit: what is hashed at once of a piece that is larger, about a millisecond.
+# Limit: bytes of a large piece hashed per step, about 1 ms.
 HASH_SLICE_BYTES: Final = 1024 * 1024
-# Limit: what of a long value is copied at once.
+# Limit: bytes of a long value copied per step.
 _COPY_BYTES: Final = 256 * 1024
-# So many items of a collection cost as much as a key.
+# This many items of a collection weigh as much as one key.
 _ITEMS_LIKE_A_KEY: Final = 2
 
 _STRINGS: Final = frozenset((bytes,))
-_value_of: Final = itemgetter(0)
+_value_of: Final = itemgetter(VALUE)
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 T = TypeVar("T")
 LeaseRow = tuple[int, int, int, list[bytes]]
 Section = tuple[int, int, dict[bytes, Any]]
-# A section, what it counts for in keys, and its bytes.
+# A section, its weight in keys, and its bytes.
 Measured = tuple[Section, int, int]
-# A change of the history: revision, kind, key, type code, entry before it.
+# A change in the history: revision, kind, key, type code, previous entry.
 Record = tuple[int, int, bytes, int, Any]
 
 
 class HistoryMeta(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What the history of an image is.
-
-    Attributes:
-        compacted: Changes at or below this revision are gone.
-        revisions_kept: Bound that the last leader named.
-        bytes_kept: Bound that the last leader named.
-        change_count: Number of changes.
-        byte_count: What they count for.
-    """
+    """Header of a snapshot's history; the fields are the attributes of `History`."""
 
     compacted: int
     revisions_kept: int
@@ -115,20 +110,20 @@ class HistoryMeta(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class ImageMeta(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What an image stands for; body of its first piece.
+    """A snapshot's header, the body of its first piece.
 
     Attributes:
-        format: Version of the image format.
-        applied_index: Last log index whose effects are inside.
-        log_time_ms: Log time after that index.
-        lease_time_ms: Lease time after that index.
-        revision: Revision after that index.
-        state_hash: Rolling state hash after that index, 16 bytes.
-        key_count: Live keys at that log time.
-        history: None in the version without.
-        dataset_bytes: What all keys count for, dead ones included; None in version 1.
-        dataset_bytes_max: The limit of it, 0 for none; not in version 1.
-        level: What all members understand, as `levels` says; from version 3 on.
+        format: Version of the snapshot format.
+        applied_index: The last log index included.
+        log_time_ms: Log time at that index.
+        lease_time_ms: Lease time at that index.
+        revision: Revision at that index.
+        state_hash: State hash at that index, 16 bytes.
+        key_count: Number of live keys.
+        history: None in format 1.
+        dataset_bytes: Accounted size of all keys, including expired ones; None in format 1.
+        dataset_bytes_max: The replicated `maxmemory`, or 0 for none; absent in format 1.
+        level: The cluster version; from format 3.
     """
 
     format: int = FORMAT_VERSION
@@ -144,46 +139,65 @@ class ImageMeta(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     level: int = 0
 
     def body(self) -> dict[str, Any]:
-        """Return what the first piece of an image of this format holds, in order."""
+        """Return the fields that this format writes, in order."""
         missing = _MISSING.get(self.format, frozenset())
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
 
 class Image:
-    """A frozen store, being written out while writes go on.
+    """A frozen store that is serialized while writes continue.
 
     Attributes:
-        meta: What the image stands for.
-        image_hash: 16 bytes over all pieces; None before the last one was taken.
+        meta: The snapshot's header.
+        image_hash: 16-byte digest of all pieces; None until the last one is produced.
     """
 
     __slots__ = ("_chunks", "_digest", "_leased", "_view", "image_hash", "meta")
 
     def __init__(self, meta: ImageMeta, view: View, chunks: list[Chunk]) -> None:
-        """Take a frozen store.
-
-        Args:
-            meta: What it is.
-            view: Its keys.
-            chunks: Its history; used up.
-        """
+        """Take ownership of a view and of the history chunks frozen with it."""
         self.meta = meta
         self._view = view
         self._chunks = chunks
         self._digest = blake2b(digest_size=IMAGE_HASH_BYTES)
-        self._leased: dict[int, list[bytes]] = {}  # keys by lease, as the buckets are walked
+        self._leased: dict[int, list[bytes]] = {}  # keys by lease, filled by `_sections`
         self.image_hash: bytes | None = None
+
+    @classmethod
+    def of(cls, keyspace: Keyspace, applied_index: int, state_hash: bytes) -> Image:
+        """Freeze a keyspace between two batches."""
+        history = keyspace.history
+        meta = ImageMeta(
+            format=cluster_version.image_format(keyspace.cluster_version),
+            level=keyspace.cluster_version,
+            applied_index=applied_index,
+            log_time_ms=keyspace.log_time_ms,
+            lease_time_ms=keyspace.lease_time_ms,
+            revision=keyspace.revision,
+            state_hash=state_hash,
+            key_count=keyspace.key_count(),
+            dataset_bytes=keyspace.dataset_bytes,
+            dataset_bytes_max=keyspace.dataset_bytes_max,
+            history=HistoryMeta(
+                compacted=history.compacted,
+                revisions_kept=history.revisions_kept,
+                bytes_kept=history.bytes_kept,
+                change_count=history.change_count,
+                byte_count=history.byte_count,
+            ),
+        )
+        return cls(meta, keyspace.view(), history.freeze())
 
     @property
     def is_pressed(self) -> bool:
-        """Whether writes make it hold so much beside the store that it should not pause."""
-        return self._view.holds_much
+        """Whether concurrent writes make it retain so much memory that it should not pause."""
+        return self._view.retains_too_much
 
     def slices(self) -> Iterator[bytes]:
-        """Yield the image in order, once; each step does a bounded piece of work.
+        """Yield the snapshot's bytes, once, in bounded steps; close the snapshot at the end.
 
-        Most yield a piece; a long value is yielded bit by bit. One that has only hashed a part
-        of a piece yields no bytes. Closes the image at the end.
+        Most steps yield one piece. A long value takes several, and a step that only hashes yields
+        empty bytes.
         """
         try:
             yield from self._piece(PIECE_META, self.meta.body())
@@ -212,18 +226,18 @@ class Image:
         if users != Users():
             for packed in _grouped(_user_parts(users)):
                 yield from self._piece(PIECE_USERS, (users.last_number, users.is_decided, packed))
-        for ends_ms, parts, _ in self._view.parts.values():
+        for ends_ms, parts, _ in self._view.command_chunks.values():
             for part in parts:
                 yield from self._piece(PIECE_PART, (ends_ms, part))
 
     def close(self) -> None:
-        """Let go of the frozen keys and changes; harmless when repeated."""
-        self._view.leave(self._chunks)
+        """Release the frozen keys and changes; idempotent."""
+        self._view.discard_history(self._chunks)
         self._chunks = []
         self._view.close()
 
     def _sections(self) -> Iterator[Measured]:
-        """Walk through the buckets, and note which keys have a lease."""
+        """Yield the sections of all buckets, and collect the leased keys."""
         for number in range(BUCKET_COUNT):
             bucket = self._view.take_next()
             if not bucket:
@@ -233,13 +247,13 @@ class Image:
             yield from _sections_of(number, bucket)
 
     def _records(self) -> Iterator[tuple[Record, int, int]]:
-        """Walk through the changes, newest first."""
+        """Yield the history's records, newest first."""
         while self._chunks:
             for change in reversed(self._chunks.pop()):
                 yield from _records_of(change)
 
     def _lease_rows(self) -> Iterator[list[LeaseRow]]:
-        """Group the leases into pieces, behind the walk through the buckets."""
+        """Group the leases into pieces; `_sections` must have finished."""
         rows: list[LeaseRow] = []
         count = size = 0
         leases = self._view.leases
@@ -278,7 +292,7 @@ class Image:
         yield piece
 
     def _long_piece(self, kind: int, body: Any) -> Iterator[bytes]:
-        """Do the same with one that holds a long value, of which it makes no copy."""
+        """Like `_piece`, but without copying the long value in the body."""
         parts = encode_around(body, PIECE_BYTES_MAX)
         parts[0] = PIECE_HEADER.pack(sum(map(len, parts)), kind) + parts[0]
         for part in parts:
@@ -289,11 +303,7 @@ class Image:
 
 
 def _grouped(parts: Iterable[tuple[T, int, int]]) -> Iterator[list[T]]:
-    """Group parts, in their order, into what fits a piece.
-
-    Args:
-        parts: Each with what it counts for in keys, and its bytes.
-    """
+    """Group (part, weight in keys, bytes) tuples, in order, into lists that each fit a piece."""
     group: list[T] = []
     weights = size = 0
     for part, weight, part_size in parts:
@@ -308,31 +318,31 @@ def _grouped(parts: Iterable[tuple[T, int, int]]) -> Iterator[list[T]]:
 
 
 def _records_of(change: Change) -> Iterator[tuple[Record, int, int]]:
-    """Put a change into as many records as the entry before it takes; nearly always one."""
+    """Yield the records of one change: one, unless the previous value is a large collection."""
     revision, kind, key, before, _ = change
     if before is None:
         yield (revision, kind, key, TYPE_NOTHING, None), 1, len(key)
-    elif type(before[0]) is bytes:
-        yield (revision, kind, key, TYPE_STRING, before), 1, len(key) + len(before[0])
+    elif type(before[VALUE]) is bytes:
+        yield (revision, kind, key, TYPE_STRING, before), 1, len(key) + len(before[VALUE])
     else:
         for code, part, weight, size in _collection_parts(before):
             yield (revision, kind, key, code, part), weight, len(key) + size
 
 
 def _session_bodies(view: SessionsView, version: int) -> Iterator[Any]:
-    """Group the sessions into the bodies of pieces; none before the first was opened."""
+    """Group the sessions into piece bodies; yield none if no session was ever opened."""
     if not view.last_id:
         return
     sessions = iter(view.take_next, None)
     groups = _grouped(part for session in sessions for part in _session_parts(session, version))
-    # The last id is to be known also where no session lives.
+    # The last id must be written even if no session is left.
     yield (view.last_id, next(groups, []))
     for parts in groups:
         yield (view.last_id, parts)
 
 
 def _script_parts(scripts: KnownScripts) -> Iterator[tuple[tuple[int, bytes], int, int]]:
-    """Yield each script and library, what it counts for in keys, and its bytes."""
+    """Yield each script and library with its weight in keys and its bytes."""
     for is_loaded, texts in ((1, scripts.loaded), (0, scripts.passing)):
         for text in texts.values():
             yield (is_loaded, text), 1, len(text)
@@ -342,17 +352,17 @@ def _script_parts(scripts: KnownScripts) -> Iterator[tuple[tuple[int, bytes], in
 
 
 def _user_parts(users: Users) -> Iterator[tuple[bytes, int, int]]:
-    """Yield each user, what he counts for in keys, and his bytes."""
+    """Yield each user with its weight in keys and its bytes."""
     for name in sorted(users.by_name):
         packed = pack_user((name, users.by_name[name]))
         yield packed, 1, len(packed)
 
 
 def _session_parts(session: Session, version: int) -> Iterator[tuple[Any, int, int]]:
-    """Put a session into parts that fit a piece, in the order of the numbers.
+    """Split a session into parts that fit a piece, in the order of write numbers.
 
     Yields:
-        Each part, what it counts for in keys, and its bytes.
+        Each part, its weight in keys, and its bytes.
     """
     head: tuple[int | None, ...] = (session.id, session.ttl_ms, session.deadline_ms, session.lowest)
     if version >= FORMAT_WITH_OWNERS:
@@ -370,12 +380,14 @@ def _session_parts(session: Session, version: int) -> Iterator[tuple[Any, int, i
 
 
 def _sections_of(number: int, bucket: Bucket) -> Iterator[Measured]:
-    """Put a bucket into the order of its types and keys, in sections that fit a piece."""
+    """Sort a bucket by type and key, and split it into sections that fit a piece."""
     strings, collections = bucket, []
     values = list(map(_value_of, bucket.values()))
     if not _STRINGS.issuperset(map(type, values)):
-        strings = {key: entry for key, entry in bucket.items() if type(entry[0]) is bytes}
-        collections = [(bucket[key][0].type_code, key) for key in bucket.keys() - strings.keys()]
+        strings = {key: entry for key, entry in bucket.items() if type(entry[VALUE]) is bytes}
+        collections = [
+            (bucket[key][VALUE].type_code, key) for key in bucket.keys() - strings.keys()
+        ]
         values = list(map(_value_of, strings.values()))
     size = sum(map(len, strings)) + sum(map(len, values))
     for part, part_size in _parts_of(strings, size):
@@ -385,48 +397,50 @@ def _sections_of(number: int, bucket: Bucket) -> Iterator[Measured]:
 
 
 def _collection(number: int, key: bytes, entry: Entry) -> Iterator[Measured]:
-    """Put one collection into as many sections as it takes; nearly always one."""
+    """Yield the sections of one collection; usually just one."""
     for code, part, weight, size in _collection_parts(entry):
         yield (number, code, {key: part}), weight, len(key) + size
 
 
 def _collection_parts(entry: Entry) -> Iterator[tuple[int, Any, int, int]]:
-    """Cut the entry of a collection into parts that fit a piece.
+    """Split a collection's entry into parts that fit a piece.
 
     Yields:
-        The type code; the entry with the first part, or a further part; what it counts for
-        in keys; and its bytes.
+        The type code; the entry with the first part, or a later part alone; its weight in keys; and
+        its bytes.
     """
-    value = entry[0]
+    value = entry[VALUE]
     code = value.type_code
     held: Any = None
     for part, size in parts_of(value):
         whole = held is None
-        held = ((value.size, part), own_deadline(entry), *entry[2:]) if whole else part
+        held = (
+            ((value.size, part), own_deadline(entry), *entry[CREATE_REVISION:]) if whole else part
+        )
         yield code, held, 1 + len(part) // _ITEMS_LIKE_A_KEY, size
         code = value.type_code + CONTINUED
 
 
 def _parts_of(bucket: Bucket, size: int) -> Iterator[tuple[Bucket, int]]:
-    """Put a bucket into the order of its keys, in parts that fit a piece; nearly always one.
+    """Sort a bucket by key, and split it into parts that fit a piece; usually just one.
 
     Args:
-        bucket: Strings only.
-        size: Bytes of all keys and values.
+        bucket: Holds only strings.
+        size: Total bytes of its keys and values.
 
     Yields:
         Each part and its bytes.
     """
     if len(bucket) <= PIECE_KEYS_MAX and size <= PIECE_BYTES_MAX:
         if bucket:
-            # Keys differ, so that no two entries are compared.
+            # Keys are unique, so entries are never compared.
             yield dict(sorted(bucket.items())), size
         return
     part: Bucket = {}
     size = 0
     for key in sorted(bucket):
         entry = bucket[key]
-        entry_size = len(key) + len(entry[0])
+        entry_size = len(key) + len(entry[VALUE])
         if part and (len(part) == PIECE_KEYS_MAX or size + entry_size > PIECE_BYTES_MAX):
             yield part, size
             part, size = {}, 0

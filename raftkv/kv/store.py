@@ -14,24 +14,27 @@ the state.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Container, Generator, Iterable, Sequence
 from functools import partial
-from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-import msgspec
-
-from raftkv.errors import CommandError, ProtocolError, format_traceback
+from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.checker import Refusal
 from raftkv.kv.acl.users import Users
-from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, transactions
-from raftkv.kv.apply.batch_codec import MALFORMED, decode_batch
-from raftkv.kv.apply.fast_path import get_run, set_run
-from raftkv.kv.apply.registry import HANDLERS, SLICED_HANDLERS
-from raftkv.kv.apply.state_hash import hash_results
+from raftkv.kv.apply import chunked_commands, transactions
+from raftkv.kv.apply.alarms import Alarm, alarm_of
+from raftkv.kv.apply.batch_codec import decode_batch
+from raftkv.kv.apply.dispatch import handler_table
+from raftkv.kv.apply.history_reads import after_last_history_read
+from raftkv.kv.apply.registry import SLICED_HANDLERS
+from raftkv.kv.apply.state_hash import (
+    STATE_HASH_BYTES,
+    begin_digest,
+    hash_expired_sessions,
+    hash_results,
+    hash_skipped,
+)
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.databases import MARK
 from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
     INTERNAL_ERROR,
@@ -45,15 +48,14 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.lua.dry_run import Rehearsal
 from raftkv.kv.lua.effects import Scripting
-from raftkv.kv.snapshot_writer import HistoryMeta, Image, ImageMeta
-from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError, Usage
+from raftkv.kv.snapshot_writer import Image, ImageMeta
+from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.history import HARD_BOUND_FACTOR, History
+from raftkv.kv.state.hot_loops import get_run, set_run
 from raftkv.kv.state.keyspace import Keyspace
-
-STATE_HASH_BYTES: Final = 16
+from raftkv.kv.state.node_local import KeyspaceStats
 
 # Limit: due keys removed in a batch beside one for each of its commands. A batch
 # creates at most one deadline a command, so what is due cannot pile up.
@@ -62,90 +64,14 @@ EXPIRE_SLICE_KEYS: Final = 512
 # Limit: alarms kept until the replica drains them.
 ALARMS_MAX: Final = 100
 
-# hashlib lets go of the interpreter lock for longer input, and getting it back
-# costs more than the hash where another thread is busy.
-_DIGEST_SLICE_BYTES: Final = 2047
-
 _SET: Final = int(Opcode.SET)
 _GET: Final = int(Opcode.GET)
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
-_HASH_PREFIX: Final = struct.Struct("<QQQQI")
-_SKIP_PREFIX: Final = struct.Struct("<Q4s")
-_RESULTS: Final = msgspec.msgpack.Encoder()
-_COMPOUND: Final = frozenset(map(int, (Opcode.EXEC, Opcode.TXN, Opcode.ONCE, Opcode.SCRIPTED)))
-# Commands that read the history or change its bounds, or may hide one that does.
-_READS_HISTORY: Final = frozenset(
-    map(int, (Opcode.COMPACT, Opcode.HISTORY, Opcode.KV_GET_AT, Opcode.KV_RANGE, Opcode.WHOLE))
-)
 # Limit: memory that one turn may drop before it frees some at once.
 _UNFREED_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
-class Counts(NamedTuple):
-    """What happened to keys on one node; no part of the state.
-
-    Attributes:
-        hits: Reads of a key that was there.
-        misses: Reads of one that was not.
-        expired: Keys removed because their time was over.
-    """
-
-    hits: int = 0
-    misses: int = 0
-    expired: int = 0
-
-
-class Alarm(NamedTuple):
-    """A defect in a command: it was undone, or its result is lost.
-
-    Attributes:
-        log_index: Of the entry, or 0 for a read.
-        opcode: Of the command.
-        detail: Exception and place in the code, for the log.
-        traceback: The calls that led there.
-    """
-
-    log_index: int
-    opcode: int
-    detail: str
-    traceback: str
-
-
-def _run_sliced(opcode: Opcode) -> Handler:
-    """Return a handler that runs a sliced read to its end."""
-    start = SLICED_HANDLERS[opcode]
-
-    def run(keyspace: Keyspace, command: Command) -> object:
-        steps = start(keyspace, command)
-        while True:
-            try:
-                next(steps)
-            except StopIteration as stop:
-                return stop.value
-
-    return run
-
-
-def _refuse(_keyspace: Keyspace, _command: Command) -> object:
-    """Fail a command that a faulty leader has put into the log."""
-    raise TypeError("an argument of a type that no command takes")
-
-
-_HANDLERS: Final[dict[int, Handler]] = (
-    {
-        int(opcode): handler
-        for opcode, handler in (
-            HANDLERS
-            | transactions.HANDLERS
-            | exactly_once.HANDLERS
-            | chunked_commands.HANDLERS
-            | forward_markers.HANDLERS
-        ).items()
-    }
-    | {int(opcode): _run_sliced(opcode) for opcode in SLICED_OPCODES}
-    | {MALFORMED[0]: _refuse}
-)
-_HANDLERS[int(Opcode.WHOLE)] = chunked_commands.whole_with(_HANDLERS)
+_HANDLERS: Final = handler_table()
 
 
 class KvStore:
@@ -209,24 +135,21 @@ class KvStore:
     @property
     def level(self) -> int:
         """What all members understand, as `levels` says."""
-        return self._keyspace.level
+        return self._keyspace.cluster_version
 
     @property
     def marks(self) -> list[bytes]:
         """Names of the forwards whose requests were in the last entry."""
-        return self._keyspace.marks
+        return self._keyspace.local.forward_markers
 
     @property
     def users(self) -> Users:
         """Who may log in, and what they may do; another value after each change."""
-        return self._keyspace.users
+        return self._keyspace.system.users
 
     def take_denied(self) -> list[tuple[bytes, Refusal]]:
         """Return what users were refused here since the last call, with their names."""
-        denied = self._keyspace.denied
-        if denied:
-            self._keyspace.denied = []
-        return denied
+        return self._keyspace.local.take_denied()
 
     @property
     def history(self) -> History:
@@ -265,11 +188,11 @@ class KvStore:
         At or below `log_time_ms` while dead keys wait for the next batch. Without such keys,
         the time at which the parts of an unfinished command are forgotten.
         """
-        keyspace = self._keyspace
-        deadlines = keyspace.deadlines
-        if deadlines:
-            return deadlines[0][0]
-        return min(kept[0] for kept in keyspace.parts.values()) if keyspace.parts else None
+        deadline_ms = self._keyspace.next_deadline_ms
+        if deadline_ms is not None:
+            return deadline_ms
+        chunks = self._keyspace.system.chunks
+        return min(ends_ms for ends_ms, _, _ in chunks.values()) if chunks else None
 
     @property
     def next_lease_deadline_ms(self) -> int | None:
@@ -278,7 +201,7 @@ class KvStore:
         Dead leases included; 0 where one was revoked and is not gone yet.
         """
         due = self._keyspace.leases.due
-        session_ms = self._keyspace.sessions.next_deadline_ms
+        session_ms = self._keyspace.system.sessions.next_deadline_ms
         if not due:
             return session_ms
         return due[0][0] if session_ms is None else min(due[0][0], session_ms)
@@ -286,7 +209,7 @@ class KvStore:
     @property
     def has_parts(self) -> bool:
         """Whether a large command has begun to come and is not whole yet."""
-        return bool(self._keyspace.parts)
+        return bool(self._keyspace.system.chunks)
 
     @property
     def lease_count(self) -> int:
@@ -294,15 +217,15 @@ class KvStore:
         return len(self._keyspace.leases.held)
 
     @property
-    def counts(self) -> Counts:
+    def counts(self) -> KeyspaceStats:
         """What happened to keys on this node since it started."""
-        keyspace = self._keyspace
-        return Counts(keyspace.hits, keyspace.misses, keyspace.expired_count)
+        local = self._keyspace.local
+        return KeyspaceStats(local.hits, local.misses, local.expired_count)
 
-    def count_on(self, before: Counts) -> None:
+    def count_on(self, before: KeyspaceStats) -> None:
         """Take over the counts of the store that this one replaces."""
-        keyspace = self._keyspace
-        keyspace.hits, keyspace.misses, keyspace.expired_count = before
+        local = self._keyspace.local
+        local.hits, local.misses, local.expired_count = before
 
     @property
     def average_ttl_ms(self) -> int:
@@ -312,7 +235,7 @@ class KvStore:
     @property
     def session_bytes(self) -> int:
         """What the results that sessions remember count for."""
-        return self._keyspace.sessions.size_bytes
+        return self._keyspace.system.sessions.size_bytes
 
     @property
     def is_expiring(self) -> bool:
@@ -325,14 +248,11 @@ class KvStore:
         Args:
             keys: Looked at whenever a collection is put; the caller goes on changing it.
         """
-        self._keyspace.awaited = keys
+        self._keyspace.local.awaited = keys
 
     def take_ready(self) -> Iterable[bytes]:
         """Return the awaited keys that got a collection since the last call, in order."""
-        ready = self._keyspace.ready
-        if ready:
-            self._keyspace.ready = {}
-        return ready
+        return self._keyspace.local.take_ready()
 
     # ------------------------------------------------------------ scripts
 
@@ -359,7 +279,7 @@ class KvStore:
     @property
     def at_checkpoint(self) -> bool:
         """Whether the last batch asked all nodes to compare their images of this index."""
-        return self._keyspace.at_checkpoint
+        return self._keyspace.local.at_checkpoint
 
     # ------------------------------------------------------------ the log
 
@@ -392,38 +312,25 @@ class KvStore:
         self._check_next(index)
         batch = decode_batch(payload, commands)
         keyspace = self._keyspace
-        level = (
+        system, local = keyspace.system, keyspace.local
+        version = (
             cluster_version.WITH_HISTORY if batch.keeps_history else cluster_version.WITHOUT_HISTORY
         )
-        if level > keyspace.level:
-            keyspace.level = level
-        if batch.log_time_ms > keyspace.log_time_ms:
-            keyspace.log_time_ms = batch.log_time_ms
-        if batch.lease_time_ms > keyspace.lease_time_ms:
-            keyspace.lease_time_ms = batch.lease_time_ms
         self._failed = True
-        if keyspace.databases is None and MARK in bytes(payload):
-            # For `set_run`, which does not look at each key.
-            keyspace.expect_databases()
-        keyspace.copied_bytes = 0
-        if keyspace.usage.written:
-            keyspace.usage = Usage()
-        keyspace.random_state = batch.seed
-        keyspace.at_checkpoint = False
-        if keyspace.marks:
-            keyspace.marks = []
+        keyspace.begin_batch(batch.log_time_ms, batch.lease_time_ms, batch.seed, version)
+        keyspace.expect_keys_in(payload)
         keyspace.expire_due(EXPIRE_SLICE_KEYS + len(batch.commands))
-        keyspace.sessions.expire_due(keyspace.lease_time_ms)
-        if keyspace.parts:
+        system.sessions.expire_due(keyspace.lease_time_ms)
+        if system.chunks:
             chunked_commands.forget_late(keyspace)
         if keyspace.undo:
             keyspace.record()
         keyspace.leases.undo.clear()
-        hits, misses = keyspace.hits, keyspace.misses
+        hits, misses = local.hits, local.misses
         results = self._run(index, batch.commands)
         if commands is None:
             # The reads in it were asked for at another node, which counts them.
-            keyspace.hits, keyspace.misses = hits, misses
+            local.hits, local.misses = hits, misses
         if batch.keeps_history:
             keyspace.history.enforce()
         else:
@@ -439,9 +346,7 @@ class KvStore:
             index: Must be `applied_index + 1`.
         """
         self._check_next(index)
-        digest = blake2b(self.state_hash, digest_size=STATE_HASH_BYTES)
-        digest.update(_SKIP_PREFIX.pack(index, b"skip"))
-        self.state_hash = digest.digest()
+        self.state_hash = hash_skipped(self.state_hash, index)
         self.applied_index = index
 
     def _check_next(self, index: int) -> None:
@@ -453,7 +358,7 @@ class KvStore:
     def _run(self, index: int, commands: Sequence[Command]) -> list[object]:
         """Execute commands, undoing each that fails unexpectedly."""
         keyspace, handlers, undo = self._keyspace, self._handlers, self._keyspace.undo
-        lease_undo, history, usage = keyspace.leases.undo, keyspace.history, keyspace.usage
+        lease_undo, history, usage = keyspace.leases.undo, keyspace.history, keyspace.batch.usage
         trims_from: int | None = None
         results: list[object] = []
         add_result = results.append
@@ -511,8 +416,8 @@ class KvStore:
             The position from which the history may be cut back.
         """
         if trims_from is None:
-            is_old = self._keyspace.level < cluster_version.VERSION_4
-            trims_from = _after_last_history_read(commands) if is_old else 0
+            is_old = self._keyspace.cluster_version < cluster_version.VERSION_4
+            trims_from = after_last_history_read(commands) if is_old else 0
         if position >= trims_from:
             self._keyspace.history.enforce_early()
         return trims_from
@@ -536,19 +441,7 @@ class KvStore:
     ) -> None:
         """Advance index and hash over what has been applied."""
         keyspace = self._keyspace
-        digest = blake2b(self.state_hash, digest_size=STATE_HASH_BYTES)
-        digest.update(
-            _HASH_PREFIX.pack(
-                index,
-                keyspace.log_time_ms,
-                keyspace.lease_time_ms,
-                keyspace.revision,
-                len(payload),
-            )
-        )
-        view = memoryview(payload)
-        for position in range(0, len(view), _DIGEST_SLICE_BYTES):
-            digest.update(view[position : position + _DIGEST_SLICE_BYTES])
+        digest = begin_digest(self.state_hash, index, keyspace, payload)
         before = digest.copy()
         try:
             hash_results(digest.update, results, keyspace.expired)
@@ -559,11 +452,11 @@ class KvStore:
             self._replace_unhashable(index, commands, results)
             digest = before
             hash_results(digest.update, results, keyspace.expired)
-        keyspace.expired_count += len(keyspace.expired)
+        keyspace.local.expired_count += len(keyspace.expired)
         keyspace.expired.clear()
-        if keyspace.sessions.expired:
-            digest.update(_RESULTS.encode(keyspace.sessions.expired))
-            keyspace.sessions.expired.clear()
+        if keyspace.system.sessions.expired:
+            hash_expired_sessions(digest.update, keyspace.system.sessions.expired)
+            keyspace.system.sessions.expired.clear()
         self.state_hash = digest.digest()
         self.applied_index = index
 
@@ -591,14 +484,8 @@ class KvStore:
             raise ProtocolError(f"opcode {opcode!r} is not known to this version")
 
     def _raise_alarm(self, index: int, command: Command, error: Exception) -> None:
-        """Remember a defect, without the data it happened on."""
-        place, trace = "", error.__traceback__
-        while trace is not None:
-            place = f"{trace.tb_frame.f_code.co_qualname}, line {trace.tb_lineno}"
-            trace = trace.tb_next
         if len(self.alarms) < ALARMS_MAX:
-            detail = f"{type(error).__name__} in {place}"
-            self.alarms.append(Alarm(index, command[0], detail, format_traceback(error)))
+            self.alarms.append(alarm_of(index, command[0], error))
 
     # ------------------------------------------------------------ reads
 
@@ -613,7 +500,7 @@ class KvStore:
     def execute_all(self, commands: Sequence[Command]) -> list[object]:
         """Answer commands that only read; one result each, in order."""
         keyspace, readers = self._keyspace, self._readers
-        keyspace.copied_bytes = 0
+        keyspace.batch.copied_bytes = 0
         results: list[object] = []
         position, count = 0, len(commands)
         while position < count:
@@ -672,30 +559,7 @@ class KvStore:
 
     def start_image(self) -> Image:
         """Freeze the whole state for a snapshot; writes may go on meanwhile."""
-        history = self._keyspace.history
-        return Image(
-            ImageMeta(
-                format=cluster_version.image_format(self.level),
-                level=self.level,
-                applied_index=self.applied_index,
-                log_time_ms=self.log_time_ms,
-                lease_time_ms=self.lease_time_ms,
-                revision=self.revision,
-                state_hash=self.state_hash,
-                key_count=self.key_count,
-                dataset_bytes=self.dataset_bytes,
-                dataset_bytes_max=self.dataset_bytes_max,
-                history=HistoryMeta(
-                    compacted=history.compacted,
-                    revisions_kept=history.revisions_kept,
-                    bytes_kept=history.bytes_kept,
-                    change_count=history.change_count,
-                    byte_count=history.byte_count,
-                ),
-            ),
-            self._keyspace.view(),
-            history.freeze(),
-        )
+        return Image.of(self._keyspace, self.applied_index, self.state_hash)
 
     def free_slice(self) -> bool:
         """Free a bounded part of the memory that flushes, compactions and large values left.
@@ -704,13 +568,13 @@ class KvStore:
             True while there is more to free.
         """
         self._unfreed_bytes = 0
-        more_sessions = self._keyspace.sessions.free_slice()
+        more_sessions = self._keyspace.system.sessions.free_slice()
         return self._keyspace.free_slice() or more_sessions
 
     @property
     def is_viewed(self) -> bool:
         """Whether an image or a sliced read is open, for the end of which some memory waits."""
-        return bool(self._keyspace.views)
+        return self._keyspace.is_viewed
 
     def retire(self) -> None:
         """Give up the content, so that `free_slice` can free it piece by piece.
@@ -718,24 +582,5 @@ class KvStore:
         For a store that another one has replaced; it takes nothing more.
         """
         self._failed = True
-        keyspace = self._keyspace
-        keyspace.flush()
-        keyspace.undo.clear()
-        keyspace.leases.undo.clear()
-        keyspace.sessions.retire()
-        keyspace.garbage.take_time(keyspace.history.change_count)
-        # Beyond its revision, which tells reads under way that there is nothing to be read.
-        keyspace.history.cut(keyspace.revision + 1)
-
-
-def _after_last_history_read(commands: Sequence[Command]) -> int:
-    """Return the position from which no command of a batch depends on the history.
-
-    An argument that equals such an opcode counts too, which errs on the safe side.
-    """
-    for position in range(len(commands), 0, -1):
-        command = commands[position - 1]
-        words = command if command and command[0] in _COMPOUND else command[:1]
-        if any(type(word) is int and word in _READS_HISTORY for word in words):
-            return position
-    return 0
+        self._keyspace.retire()
+        self._keyspace.system.sessions.retire()

@@ -19,7 +19,8 @@ from raftkv.config.schema import Limits
 from raftkv.errors import DamagedDataError
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import strings
-from raftkv.kv.state.keyspace import Keyspace, bucket_of
+from raftkv.kv.state.buckets import bucket_of
+from raftkv.kv.state.keyspace import Keyspace
 from tests.support.sim.clients.workload import LIMIT
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of

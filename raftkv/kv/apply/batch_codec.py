@@ -1,12 +1,11 @@
-"""A batch of commands to bytes and back: the payload of a log entry.
+"""Encodes and decodes a batch of commands, the payload of a log entry.
 
-Layout, little endian: version (1 byte, 2), three zero bytes, log time in ms
-(8), lease time in ms (8), seed (8), then a MessagePack array with one array a
-command. A batch without commands only moves time.
+Layout, little endian: version (1 byte, currently 2), three zero bytes, log time in ms (8), lease
+time in ms (8), seed (8), then a MessagePack array with one array per command. An empty batch only
+advances time. See docs/reference/store-formats.md.
 
-The leader encodes once; log, WAL and peers carry the bytes unopened; every
-node decodes at apply, but for a leader that still has what it encoded. Pure.
-Described in docs/reference/store-formats.md.
+The leader encodes a batch once; the log, the WAL and the peers treat it as opaque. Each node
+decodes it at apply, except a leader that still has the commands.
 """
 
 from __future__ import annotations
@@ -22,17 +21,16 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.opcodes import Command, Opcode
 
 BATCH_VERSION: Final = 2
-# The same but for what it leaves behind: what such batches change is not kept as history,
-# since some nodes applied them before there was any.
+# Same layout, but its changes are not kept as history, because some nodes applied such batches
+# before the history existed.
 BATCH_VERSION_WITHOUT_HISTORY: Final = 1
 _VERSIONS: Final = (BATCH_VERSION_WITHOUT_HISTORY, BATCH_VERSION)
 _HEADER: Final = struct.Struct("<B3xQQQ")
 HEADER_SIZE: Final = _HEADER.size
 _ENCODER: Final = msgspec.msgpack.Encoder()
-# Stands for a command with an argument of a type that no command takes. Its opcode is
-# no command's, and never will be.
+# Replaces a command that has an argument of an invalid type. No command will ever use this opcode.
 MALFORMED: Final[Command] = (-(2**63),)
-# What an argument may be; checked here for all, at next to no cost.
+# The valid argument types; the decoder checks them at almost no cost.
 _Argument = int | bytes | None
 _DECODER: Final = msgspec.msgpack.Decoder(list[tuple[_Argument, ...]])
 _ANY_DECODER: Final = msgspec.msgpack.Decoder(list[tuple[Any, ...]])
@@ -41,14 +39,14 @@ _ARGUMENT_TYPES: Final = frozenset((int, bytes, type(None)))
 
 
 class Batch(NamedTuple):
-    """One decoded payload.
+    """A decoded payload.
 
     Attributes:
-        log_time_ms: The leader's stamp for deadlines.
-        lease_time_ms: The leader's stamp for leases.
-        seed: 64 random bits for commands that choose.
-        commands: In the order of execution; may be empty.
-        keeps_history: The changes are kept as history.
+        log_time_ms: The leader's timestamp for key deadlines.
+        lease_time_ms: The leader's timestamp for leases and sessions.
+        seed: 64 random bits for commands that choose at random.
+        commands: In execution order; may be empty.
+        keeps_history: Whether the changes are kept as history.
     """
 
     log_time_ms: int
@@ -65,14 +63,9 @@ def encode_batch(
     commands: Sequence[Command],
     version: int = BATCH_VERSION,
 ) -> bytes:
-    """Return the payload for one log entry.
+    """Return the payload for one log entry; the times and the seed must fit 64 unsigned bits.
 
-    Args:
-        log_time_ms: 0 to 2**64 - 1, as the next two.
-        lease_time_ms: See `Batch`.
-        seed: See `Batch`.
-        commands: May be empty.
-        version: The older one where a member may not know this one.
+    Pass the older `version` while a member may not support the current one.
     """
     buffer = bytearray(_HEADER.pack(version, log_time_ms, lease_time_ms, seed))
     _ENCODER.encode_into(commands, buffer, HEADER_SIZE)
@@ -80,26 +73,25 @@ def encode_batch(
 
 
 def decodes_alike(commands: Sequence[Command]) -> bool:
-    """Whether decoding gives exactly the commands that were encoded.
+    """Whether the commands survive encoding and decoding unchanged.
 
-    So it is for all that parsers make; it would not be for an argument that a reader
-    sees as another type, as the member of an enumeration.
+    All parser output does. An enum member, for example, would come back as a plain integer.
     """
     return _ARGUMENT_TYPES.issuperset(map(type, chain.from_iterable(commands)))
 
 
 def decode_batch(payload: bytes | memoryview, commands: Sequence[Command] | None = None) -> Batch:
-    """Read what `encode_batch` wrote; nothing returned refers to `payload`.
+    """Decode a payload; the result holds no reference to it.
 
-    A command with an argument of a type that no command takes becomes `MALFORMED`,
-    which fails when it is executed, on every node alike.
+    A command with an argument of an invalid type becomes `MALFORMED`, which fails identically on
+    every node when it is executed.
 
     Args:
-        payload: Of a log entry.
-        commands: What was encoded, from a caller that has it: `decodes_alike`.
+        payload: The output of `encode_batch`.
+        commands: The original commands, to skip decoding; they must satisfy `decodes_alike`.
 
     Raises:
-        ProtocolError: Not a batch, or of a version this program does not know.
+        ProtocolError: The payload is not a batch, or has an unsupported version.
     """
     try:
         version, log_time_ms, lease_time_ms, seed = _HEADER.unpack_from(payload)
@@ -119,8 +111,8 @@ def decode_batch(payload: bytes | memoryview, commands: Sequence[Command] | None
 
 
 def _checked(command: Command) -> Command:
-    """Return a command as it is, or `MALFORMED` if none of this version looks like it."""
+    """Return the command, or `MALFORMED` if it has a known opcode and an invalid argument type."""
     if {*map(type, command)} <= _ARGUMENT_TYPES:
         return command
-    # An opcode of another version may take what this one does not know.
+    # An opcode of a later version may take types that this version does not know.
     return MALFORMED if type(command[0]) is int and command[0] in _OPCODES else command

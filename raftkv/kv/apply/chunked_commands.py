@@ -1,13 +1,11 @@
-"""Commands that are too large for one entry of the log: their words come in parts first.
+"""Commands that are too large for one log entry, and so arrive in chunks.
 
-One entry with a large value would hold up everybody on each node while it is copied, hashed and
-written. So the leader cuts such a command up and sends each part as an entry of its own, between
-those of others; nothing happens to the keys meanwhile. The last entry names the parts, and the
-command is carried out.
+One entry with a large value would stall every node while it is copied, hashed and written. So the
+leader (`replica.writes.chunked_proposals`) splits the command and logs each chunk as a PART entry
+of its own, interleaved with other entries. No key changes until a final WHOLE command executes it.
 
-Parts of which the rest never comes, because the leader died, are forgotten after a minute of log
-time. Pure. Layouts in the docstrings are part of the log format. The leader's side is
-`replica.writes.chunked_proposals`. Tests: tests/unit/kv/apply/test_chunked_commands.py.
+If the leader fails midway, the chunks are discarded after a minute of log time. The layouts in the
+handlers' docstrings are part of the log format.
 """
 
 from __future__ import annotations
@@ -26,10 +24,10 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
 
-# These limits decide what is forgotten, and so are part of the log format.
-# Log time for which the next part may be on its way.
+# These limits decide what is discarded, and so are part of the log format. This one is the log time
+# to wait for the next chunk.
 KEPT_MS: Final = 60_000
-# Commands whose parts are kept at a time; a leader sends one after the other.
+# Incomplete commands kept at a time; a leader sends only one at a time.
 KEPT_MAX: Final = 16
 
 TOO_LATE: Final = "ERR not executed: its parts were too long on their way"
@@ -39,136 +37,132 @@ _NEVER_WHOLE: Final = frozenset(
 _KNOWN: Final = frozenset(map(int, Opcode))
 
 
-class Joined:
-    """The words of a command, put together as its parts come."""
+class ChunkAssembler:
+    """Reassembles a command from its chunks."""
 
-    __slots__ = ("_long", "_words")
+    __slots__ = ("_args", "_long")
 
     def __init__(self) -> None:
-        """Begin without words."""
-        self._words: list[Any] = []
+        self._args: list[Any] = []
         self._long: GrowingBytes | None = None
 
-    def add(self, part: Command) -> None:
-        """Take the next part.
+    def add(self, chunk: Command) -> None:
+        """Append the next chunk.
 
         Raises:
-            TypeError: No leader of this version has made it.
+            TypeError: The chunk does not continue the previous one.
         """
-        _, _, missing, *words = part
+        _, _, missing, *args = chunk
         if self._long is not None:
-            word = words.pop(0)
-            if len(word) + (0 if words else missing) != self._long.missing:
-                raise TypeError("a part that does not follow the one before it")
-            self._long.add(word)
+            arg = args.pop(0)
+            if len(arg) + (0 if args else missing) != self._long.missing:
+                raise TypeError("the chunk does not continue the previous one")
+            self._long.add(arg)
             if self._long.missing:
                 return
-            self._words.append(self._long.finish())
+            self._args.append(self._long.finish())
             self._long = None
         if missing:
-            word = words.pop()
-            self._long = GrowingBytes(len(word) + missing)
-            self._long.add(word)
-        self._words += words
+            arg = args.pop()
+            self._long = GrowingBytes(len(arg) + missing)
+            self._long.add(arg)
+        self._args += args
 
     def finish(self) -> Command:
         """Return the whole command.
 
         Raises:
-            TypeError: Its end is missing.
+            TypeError: It is incomplete.
         """
         if self._long is not None:
-            raise TypeError("a command of which the end is missing")
-        return tuple(self._words)
+            raise TypeError("the chunked command is incomplete")
+        return tuple(self._args)
 
 
 def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator[Command]:
-    """Yield the parts of a command, each with about so many bytes of words.
+    """Split a command into PART commands.
 
     Args:
-        command: Whatever may be whole.
-        number: Names it; nobody may use it again.
-        bytes_max: Says how many the next part may have; at least 1.
+        command: Any command that WHOLE accepts.
+        number: Identifies the command; must never be reused.
+        bytes_max: Returns the approximate size of the next chunk; at least 1.
     """
-    words: list[Any] = []
+    args: list[Any] = []
     room = bytes_max()
-    for word in command:
+    for arg in command:
         position = 0
-        if type(word) is bytes:
-            while len(word) - position > room:
-                words.append(word[position : position + room])
+        if type(arg) is bytes:
+            while len(arg) - position > room:
+                args.append(arg[position : position + room])
                 position += room
-                yield (int(Opcode.PART), number, len(word) - position, *words)
-                words, room = [], bytes_max()
-            room -= len(word) - position
+                yield (int(Opcode.PART), number, len(arg) - position, *args)
+                args, room = [], bytes_max()
+            room -= len(arg) - position
         else:
             room -= 1
-        words.append(word[position:] if position else word)
+        args.append(arg[position:] if position else arg)
         if room <= 0:
-            yield (int(Opcode.PART), number, 0, *words)
-            words, room = [], bytes_max()
-    if words:
-        yield (int(Opcode.PART), number, 0, *words)
+            yield (int(Opcode.PART), number, 0, *args)
+            args, room = [], bytes_max()
+    if args:
+        yield (int(Opcode.PART), number, 0, *args)
 
 
-def take(keyspace: Keyspace, command: Command) -> object:
-    """(number, bytes of the last word that are still to come, word, ...)"""
+def store_chunk(keyspace: Keyspace, command: Command) -> object:
+    """(number, bytes of the last argument that are still to come, argument, ...)"""
     keep(keyspace, command, keyspace.log_time_ms + KEPT_MS)
     return "OK"
 
 
 def keep(keyspace: Keyspace, command: Command, ends_ms: int) -> None:
-    """Put a part behind those that have come, until a log time."""
+    """Append a chunk to its command, and keep the command until log time `ends_ms`."""
     number, missing = command[1], command[2]
     if type(number) is not int or type(missing) is not int or len(command) <= 3:
-        raise TypeError("no part of a command")
-    _, parts, joined = keyspace.parts.get(number, (0, (), Joined()))
-    others = {key: one for key, one in keyspace.parts.items() if key != number}
-    # If it does not fit, all nodes forget those before it, also one that has just begun.
-    keyspace.parts = others
-    joined.add(command)
+        raise TypeError("malformed command chunk")
+    _, chunks, assembler = keyspace.system.chunks.get(number, (0, (), ChunkAssembler()))
+    others = {key: one for key, one in keyspace.system.chunks.items() if key != number}
+    # If the chunk does not fit, every node discards the earlier ones, even a node that has just
+    # loaded them from a snapshot.
+    keyspace.system.chunks = others
+    assembler.add(command)
     while len(others) >= KEPT_MAX:
         del others[next(iter(others))]
-    keyspace.parts = {**others, number: (ends_ms, (*parts, command), joined)}
+    keyspace.system.chunks = {**others, number: (ends_ms, (*chunks, command), assembler)}
 
 
 def forget_late(keyspace: Keyspace) -> None:
-    """Forget what was left unfinished."""
+    """Discard incomplete commands whose time has run out."""
     now_ms = keyspace.log_time_ms
-    if any(ends_ms <= now_ms for ends_ms, *_ in keyspace.parts.values()):
-        keyspace.parts = {
-            number: kept for number, kept in keyspace.parts.items() if kept[0] > now_ms
+    if any(ends_ms <= now_ms for ends_ms, *_ in keyspace.system.chunks.values()):
+        keyspace.system.chunks = {
+            number: kept for number, kept in keyspace.system.chunks.items() if kept[0] > now_ms
         }
 
 
 def whole_with(handlers: Mapping[int, Handler]) -> Handler:
-    """Return the handler that carries out commands whose parts have come.
+    """Return the handler of WHOLE, which executes a reassembled command through `handlers`."""
 
-    Args:
-        handlers: Of all commands that the log may hold.
-    """
-
-    def carry_out(keyspace: Keyspace, command: Command) -> object:
+    def execute(keyspace: Keyspace, command: Command) -> object:
         """(number)"""
-        kept = keyspace.parts.get(command[1])
+        kept = keyspace.system.chunks.get(command[1])
         if kept is None:
             raise CommandError(TOO_LATE)
-        keyspace.parts = {
-            number: one for number, one in keyspace.parts.items() if number != command[1]
+        keyspace.system.chunks = {
+            number: one for number, one in keyspace.system.chunks.items() if number != command[1]
         }
-        keyspace.garbage.parts = list(kept[1])
+        keyspace.garbage.command_chunks = list(kept[1])
         whole = kept[2].finish()
         opcode = whole[0]
         handler = None if opcode in _NEVER_WHOLE else handlers.get(opcode)
         if handler is None:
             if type(opcode) is int and opcode in _KNOWN:
-                raise TypeError("a command that never comes in parts")
+                raise TypeError("this command cannot be chunked")
             raise ProtocolError(f"opcode {opcode!r} is not known to this version")
         if keyspace.dataset_bytes > keyspace.dataset_bound and opcode in GROWING_OPCODES:
             raise CommandError(OUT_OF_MEMORY)
         return handler(keyspace, whole)
 
-    return carry_out
+    return execute
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {Opcode.PART: take}
+HANDLERS: Final[dict[Opcode, Handler]] = {Opcode.PART: store_chunk}

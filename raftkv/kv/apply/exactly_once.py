@@ -1,16 +1,14 @@
-"""Commands on sessions: a write that is executed once, and what became of it.
+"""Session commands: exactly-once writes, and queries for their outcome.
 
-`execute_once` answers a copy from the session, and executes what was not seen yet. Its
-result is kept, an error too, in the same moment in which it takes effect: both are one
-command of a batch, so no crash comes between. A result that is too large to be kept is
-worth nothing as a promise: what it came from is undone, and that is the result.
+`execute_once` executes a new write, and answers a retry from the session. The result, even an
+error, is stored by the same command that makes the change, so a crash cannot separate them. If the
+result is too large to store, the write is rolled back and that error is stored instead.
 
-From level 4 on, a session belongs to the user who opened it. The field *session* is its id if
-user 0 asks, and otherwise what `session_of_user` returns. Such a session keeps results without
-database prefixes, for OUTCOME; ONCE always returns stored names, as any command does.
+From cluster version 4, a session belongs to the user who opened it. The *session* field is the
+plain id for user 0, and otherwise the value of `session_of_user`. Such a session stores results
+without database prefixes, for OUTCOME; ONCE always returns stored key names, like any command.
 
-The layouts in the docstrings are part of the log format. Called by `store` only.
-Tests: tests/unit/kv/apply/test_exactly_once.py.
+The layouts in the handlers' docstrings are part of the log format.
 """
 
 from __future__ import annotations
@@ -58,7 +56,7 @@ RESULT_TOO_LARGE: Final = ErrorReply(
     f"NOTAPPLIED result exceeds what a session keeps ({RESULT_BYTES_MAX} bytes)"
 )
 
-# Fields in front of the command that ONCE holds.
+# Number of fields before the wrapped command in ONCE.
 ONCE_HEAD: Final = 4
 
 _SESSION_OF_USER: Final = struct.Struct("<qQ")
@@ -77,7 +75,7 @@ _INSIDE: Final[dict[int, Handler]] = {
 
 
 def session_of_user(session_id: int, user: int) -> bytes:
-    """Return the field that names a session, and the number of the user who asks."""
+    """Pack a session id and the requesting user's number into one command field."""
     return _SESSION_OF_USER.pack(session_id, user)
 
 
@@ -87,16 +85,16 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     inner = command[ONCE_HEAD:]
     handler = _INSIDE.get(inner[0])
     if handler is None:
-        raise _refusal(inner[0])
+        raise _opcode_error(inner[0])
     if not 0 < lowest <= number:
         raise TypeError("a number below the lowest unfinished one")
-    sessions = keyspace.sessions
+    sessions = keyspace.system.sessions
     session = _renewed(keyspace, command[1])
     sessions.free_below(session, lowest)
     kept = _answer_of(session, number)
     if kept is not None:
         answer = FENCED_REPLY if kept[0] is FENCED else kept[0]
-        return answer if session.owner is None else _renamed(inner, answer, to_stored=True)
+        return answer if session.owner is None else _rename_keys(inner, answer, to_stored=True)
     if not sessions.has_room(session, number):
         raise CommandError(WINDOW_FULL)
     result: object
@@ -106,7 +104,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
             if keyspace.dataset_bytes > keyspace.dataset_bound and inner[0] in GROWING_OPCODES:
                 raise CommandError(OUT_OF_MEMORY)
             result = handler(keyspace, inner)
-            if keyspace.usage.written > WRITTEN_BYTES_FREE:
+            if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
                 transactions.charge_result(keyspace, inner, result)
         except AbortError as error:
             keyspace.roll_back(revision)
@@ -117,7 +115,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     except MACHINE_ERRORS:
         raise
     except Exception:
-        # The store undoes the command and answers so; a copy is to be answered alike.
+        # The store rolls the command back and returns this error; a retry must get the same.
         sessions.keep(session, number, INTERNAL_ERROR)
         raise
     if size_bytes > RESULT_BYTES_MAX:
@@ -130,22 +128,22 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     kept_result = result
     if session.owner is not None and isinstance(result, list):
         # OUTCOME does not know the command, so it could not tell keys from values.
-        kept_result = _renamed(inner, result, to_stored=False)
+        kept_result = _rename_keys(inner, result, to_stored=False)
         if kept_result is not result:
             size_bytes = size_of(kept_result)
     sessions.keep(session, number, kept_result, size_bytes)
     return result
 
 
-def _renamed(command: Command, result: Any, *, to_stored: bool) -> Any:
-    """Give the keys in a result their clients' names, or their stored names again."""
+def _rename_keys(command: Command, result: Any, *, to_stored: bool) -> Any:
+    """Convert the keys in a result to client names, or back to stored names."""
     opcode = command[0]
     if opcode == _RANDOM_KEY and type(result) is bytes and len(command) > 2:
         return prefix_of(command[2]) + result if to_stored else client_name(result)
     if not isinstance(result, list) or not result:
         return result
     if opcode in _POPS or opcode in _STREAM_READS:
-        # Keys are the last names in these commands, so they win over a group of the same name.
+        # Keys come last in these commands, so they override a consumer group of the same name.
         stored = {client_name(field): field for field in command if type(field) is bytes}
         names = stored if to_stored else {name: own for own, name in stored.items()}
         return popped(result, names) if opcode in _POPS else streams_read(result, names)
@@ -156,15 +154,15 @@ def _renamed(command: Command, result: Any, *, to_stored: bool) -> Any:
     if opcode == Opcode.TXN:
         count = len(result[1]) if len(result) == 3 and isinstance(result[1], list) else 0
         branches = [commands[:count], commands[len(commands) - count :]]
-    return of_transaction(result, branches, partial(_renamed, to_stored=to_stored))
+    return of_transaction(result, branches, partial(_rename_keys, to_stored=to_stored))
 
 
 def outcome(keyspace: Keyspace, command: Command) -> object:
-    """(session, number; from level 4, the client's database unless it is 0)"""
+    """(session, number; from cluster version 4, the client's database unless it is 0)"""
     number = command[2]
     if number < 1:
         raise TypeError("no number of a write")
-    sessions = keyspace.sessions
+    sessions = keyspace.system.sessions
     session = _renewed(keyspace, command[1])
     kept = _answer_of(session, number)
     if kept is None:
@@ -180,9 +178,9 @@ def outcome(keyspace: Keyspace, command: Command) -> object:
 
 
 def _own_session(keyspace: Keyspace, field: object) -> Session | None:
-    """Return the live session that a command names, if there is one.
+    """Return the live session that a command names, if any.
 
-    One whose owner was deleted counts as ended, so that a client which logs in as a new user of
+    A session whose owner was deleted counts as expired, so that a client logged in as a new user of
     the same name opens another.
 
     Raises:
@@ -191,54 +189,54 @@ def _own_session(keyspace: Keyspace, field: object) -> Session | None:
     session_id, user = field, 0
     if type(field) is bytes and len(field) == _SESSION_OF_USER.size:
         session_id, user = _SESSION_OF_USER.unpack(field)
-    session = keyspace.sessions.find(session_id, keyspace.lease_time_ms)
+    session = keyspace.system.sessions.find(session_id, keyspace.lease_time_ms)
     if session is None or session.owner is None or session.owner == user:
         return session
-    names = {one.number: name for name, one in keyspace.users.by_name.items()}
+    names = {one.number: name for name, one in keyspace.system.users.by_name.items()}
     if session.owner in names:
-        keyspace.note_denied(names.get(user, b""), Refusal(SESSION, b"%d" % session.id))
+        keyspace.local.note_denied(names.get(user, b""), Refusal(SESSION, b"%d" % session.id))
         raise CommandError(NOT_THE_OWNER)
     return None
 
 
 def _renewed(keyspace: Keyspace, field: object) -> Session:
-    """Return a live session, which lives for its whole time from now on.
+    """Return a live session after restarting its TTL.
 
     Raises:
-        CommandError: It is dead, there never was one, or it belongs to another user.
+        CommandError: It is expired or unknown, or belongs to another user.
     """
     lease_time_ms = keyspace.lease_time_ms
     session = _own_session(keyspace, field)
     if session is None:
         raise CommandError(EXPIRED)
-    keyspace.sessions.renew(session, lease_time_ms)
+    keyspace.system.sessions.renew(session, lease_time_ms)
     return session
 
 
 def _answer_of(session: Session, number: int) -> tuple[object, int] | None:
-    """Return what is kept of a number, or None if it was not seen yet.
+    """Return the stored result and size for a write number, or None if the number is new.
 
     Raises:
-        CommandError: It is forgotten.
+        CommandError: The result has already been dropped.
     """
     if number < session.lowest:
         raise CommandError(EXPIRED)
     return session.answers.get(number)
 
 
-def _refusal(opcode: object) -> Exception:
-    """Return what a command that is not executed once raises, on every node alike."""
+def _opcode_error(opcode: object) -> Exception:
+    """Return the exception for an opcode that ONCE may not wrap."""
     if isinstance(opcode, int) and opcode in _KNOWN_OPCODES:
-        return TypeError("a command that is not executed once")
+        return TypeError("this command is not allowed in ONCE")
     return ProtocolError(f"opcode {opcode!r} is not known to this version")
 
 
 def open_session(keyspace: Keyspace, command: Command) -> object:
-    """(ttl in ms; from level 4, the number of its owner)"""
+    """(ttl in ms; from cluster version 4, the owner's user number)"""
     ttl_ms, owner = command[1], command[2] if len(command) > 2 else None
     if type(ttl_ms) is not int or ttl_ms < 1:
         raise TypeError("no time to live")
-    session = keyspace.sessions.open(ttl_ms, keyspace.lease_time_ms, owner)
+    session = keyspace.system.sessions.open(ttl_ms, keyspace.lease_time_ms, owner)
     if session is None:
         raise CommandError(TOO_MANY_SESSIONS)
     return session.id
@@ -249,7 +247,7 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
     session = _own_session(keyspace, command[1])
     if session is None:
         return 0
-    keyspace.sessions.renew(session, keyspace.lease_time_ms)
+    keyspace.system.sessions.renew(session, keyspace.lease_time_ms)
     return 1
 
 
@@ -258,17 +256,17 @@ def close_session(keyspace: Keyspace, command: Command) -> object:
     session = _own_session(keyspace, command[1])
     if session is None:
         return 0
-    keyspace.sessions.drop(session)
+    keyspace.system.sessions.drop(session)
     return 1
 
 
 def session_info(keyspace: Keyspace, command: Command) -> object:
-    """(session; a plain id is of a user who may see all)"""
+    """(session; a plain id means that the user may see all sessions)"""
     field = command[1]
     if type(field) is bytes:
         session = _own_session(keyspace, field)
     else:
-        session = keyspace.sessions.find(field, keyspace.lease_time_ms)
+        session = keyspace.system.sessions.find(field, keyspace.lease_time_ms)
     if session is None:
         return NoList()
     answers = session.answers.values()
@@ -287,8 +285,8 @@ def session_info(keyspace: Keyspace, command: Command) -> object:
 
 
 def session_list(keyspace: Keyspace, command: Command) -> object:
-    """(from level 4, the number of a user who may not see the sessions of others)"""
-    sessions, lease_time_ms = keyspace.sessions, keyspace.lease_time_ms
+    """(from cluster version 4, the user's number if other users' sessions must be hidden)"""
+    sessions, lease_time_ms = keyspace.system.sessions, keyspace.lease_time_ms
     return [
         session.id
         for session in sessions.by_id.values()

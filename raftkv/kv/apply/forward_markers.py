@@ -1,12 +1,11 @@
-"""Marks in the log, by which a node finds out what became of requests that it forwarded.
+"""Log markers by which a node learns the outcome of the requests it forwarded.
 
-The leader puts one in front of the commands that it carries out for another node. If its reply is
-lost, that node applies the same entry some time, and has the results; or it applies an entry of
-a later leader first, and knows that the commands were never carried out.
+The leader logs a marker before the commands that it executes for another node. If the leader's
+reply is lost, that node either applies the same entry and so has the results, or first applies an
+entry of a later leader and so knows that the commands never ran. `server.pipeline.forwarding` reads
+the markers.
 
-Pure. Layouts in the docstrings are part of the log format. Whoever reads them:
-`server.pipeline.forwarding`.
-Tests: tests/unit/server/pipeline/test_forwarding.py.
+The layouts in the handlers' docstrings are part of the log format.
 """
 
 from __future__ import annotations
@@ -17,25 +16,25 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
 
-# Behind the name of a forward, where the log has not the results of all its requests.
+# Suffix of a marker whose entry does not hold the results of all the forwarded requests.
 PART: Final = b" part"
-# Limit: what a script has answered is kept in the log for the node of its client up to this size.
+# Limit: size up to which a script's reply is logged for the node that forwarded it.
 ANSWER_BYTES_MAX: Final = 64 * 1024
-# Stands for a larger one.
+# Logged in place of a larger reply.
 NOT_KEPT: Final = ErrorReply("UNKNOWN result too large for the log")
 
 
 def name_of(node: str, number: int) -> bytes:
-    """Return what names the requests of a forward, also among the results of an entry."""
+    """Return the marker for a forward; it also appears among the entry's results."""
     return b"%b %d" % (node.encode(), number)
 
 
 def mark(keyspace: Keyspace, command: Command) -> object:
-    """(name of the forward)"""
+    """(marker)"""
     name = command[1]
     if type(name) is not bytes:
-        raise TypeError("no name of a forward")
-    keyspace.marks.append(name)
+        raise TypeError("a forward marker must be bytes")
+    keyspace.local.forward_markers.append(name)
     return name
 
 

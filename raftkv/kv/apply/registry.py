@@ -1,8 +1,7 @@
-"""All types of value and all commands: the one place that knows every family.
+"""The registry of all value types and command families.
 
-To add a type: a module with its `Collection` and its handlers, and its name here.
-A test finds what is missing in the image, the codec, or the pages on formats.
-Used by `store` and `image_loader`.
+To add a type, write a module with its `Collection` and its handlers, and list it here. A test
+reports what is missing in the snapshot format, the codec or the format documentation.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ from raftkv.kv.scripts import eval as scripts
 from raftkv.kv.scripts import functions
 from raftkv.kv.state.collection import Collection
 
-# By type code, as in images.
+# By snapshot type code.
 COLLECTIONS: Final[dict[int, type[Collection]]] = {
     family.type_code: family
     for family in (
@@ -57,7 +56,7 @@ COLLECTIONS: Final[dict[int, type[Collection]]] = {
     )
 }
 
-# Those whose requests are read here, too; the server reads those of the others.
+# Families that also provide parsers; the server parses requests for the others.
 _DATA: Final = (
     strings, counters, generic, expire, scan, hashes, hash_expire, sets, lists,
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
@@ -65,12 +64,12 @@ _DATA: Final = (
 )  # fmt: skip
 _ALL: Final = (*_DATA, mvcc_reads, leases)
 
-# What makes commands of requests, by the name of these in capitals.
+# Request parsers by uppercase command name.
 PARSERS: Final[dict[bytes, Parser]] = {
     name: parser for family in _DATA for name, parser in family.PARSERS.items()
 }
 
-# What carries commands out.
+# Command handlers by opcode.
 HANDLERS: Final[dict[Opcode, Handler]] = {
     opcode: handler for family in _ALL for opcode, handler in family.HANDLERS.items()
 }

@@ -1,28 +1,37 @@
-"""Feeds the results of an entry into the state hash.
+"""The state hash: a rolling digest of every applied entry and its results.
 
-The hash covers the MessagePack encoding of `[results, expired keys]`, in which a long string is
-replaced by its length and its ends. This is part of the log format. The encoding is produced in
-pieces, because a short request can ask for gigabytes of results.
-
-Pure. Used by `store`. Tests: tests/unit/kv/test_store.py, tests/unit/kv/test_old_logs.py.
+It covers the entry's index, the times, the revision, the payload, and the MessagePack encoding of
+`[results, expired keys]`, in which a long string is replaced by its length and its two ends. This
+is part of the log format. Results are encoded in pieces, because a short request can produce
+gigabytes of them.
 """
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable
+from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
 
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.utf8 import utf8_result
+from raftkv.kv.state.keyspace import Keyspace
 
-# Limit: bytes of one value that the hash looks at, at either end. The whole value came from a
-# payload, and is in an earlier hash.
+STATE_HASH_BYTES: Final = 16
+# Limit: bytes hashed at each end of a value. The whole value came from a payload, which an earlier
+# hash covers.
 HASHED_VALUE_BYTES: Final = 256
 # Limit: elements that are encoded at once.
 _PIECE_ELEMENTS: Final = 4096
 
+# hashlib releases the GIL for longer input, and while another thread is busy, getting it back
+# costs more than the hash.
+_DIGEST_SLICE_BYTES: Final = 2047
+
+_ENTRY_PREFIX: Final = struct.Struct("<QQQQI")
+_SKIP_PREFIX: Final = struct.Struct("<Q4s")
 _SMALL_TYPES: Final = frozenset((int, float, str, type(None), ErrorReply))
 _FLAT_TYPES: Final = _SMALL_TYPES | {bytes, bool}
 _ARRAY_OF_TWO: Final = b"\x92"
@@ -33,6 +42,33 @@ Update = Callable[[bytes], object]
 
 class _TooManyError(Exception):
     """Results have too many elements to be encoded at once."""
+
+
+def hash_skipped(previous: bytes, index: int) -> bytes:
+    """Return the state hash after an entry that holds no batch."""
+    digest = blake2b(previous, digest_size=STATE_HASH_BYTES)
+    digest.update(_SKIP_PREFIX.pack(index, b"skip"))
+    return digest.digest()
+
+
+def begin_digest(
+    previous: bytes, index: int, keyspace: Keyspace, payload: bytes | memoryview
+) -> blake2b:
+    """Start the digest of a batch that has been executed; its results come next."""
+    digest = blake2b(previous, digest_size=STATE_HASH_BYTES)
+    digest.update(
+        _ENTRY_PREFIX.pack(
+            index, keyspace.log_time_ms, keyspace.lease_time_ms, keyspace.revision, len(payload)
+        )
+    )
+    view = memoryview(payload)
+    for position in range(0, len(view), _DIGEST_SLICE_BYTES):
+        digest.update(view[position : position + _DIGEST_SLICE_BYTES])
+    return digest
+
+
+def hash_expired_sessions(update: Update, session_ids: list[int]) -> None:
+    update(_encode(session_ids))
 
 
 def hash_results(update: Update, results: list[Any], expired: list[bytes]) -> None:
@@ -50,10 +86,10 @@ def hash_results(update: Update, results: list[Any], expired: list[bytes]) -> No
 
 
 def _outline(items: list[Any], room: int) -> list[Any]:
-    """Return a list with the length and the ends of each long string in its place.
+    """Return the list with each long string replaced by its length and its two ends.
 
     Raises:
-        _TooManyError: With the lists inside it, it may have more than `room` elements.
+        _TooManyError: Counting nested lists, it may have more than `room` elements.
     """
     if len(items) > room:
         raise _TooManyError
@@ -97,7 +133,7 @@ def _encoded(value: list[Any] | tuple[Any, ...]) -> bytes:
     try:
         return _encode(value)
     except UnicodeEncodeError:
-        # 0.2.0 stopped at such an entry without a hash, so this holds at every level.
+        # 0.2.0 stopped at such an entry without a hash, so this applies at every cluster version.
         return _encode(utf8_result(list(value)))
 
 

@@ -1,14 +1,12 @@
-"""Several commands as one: EXEC, TXN, and the revisions that they are decided by.
+"""Transactions: EXEC, TXN and the logged effects of scripts.
 
-A transaction is one command of a batch with its commands inside, so it is atomic
-and isolated because a batch is. Whether it runs is decided here, at apply, by
-replicated facts alone; all that it changes gets one revision, and one that
-changes nothing takes none. An error that a command inside declares is one of its
-results. An unexpected failure undoes the whole, as `store` does with any command. From level 4,
-so does needing too much memory (`usage`).
+A transaction is a single command that contains others, so it is atomic and isolated like any
+command. Its conditions are evaluated at apply, on replicated state only. All its changes share one
+revision; if it changes nothing, it takes none. A `CommandError` from an inner command becomes one
+of its results. An unexpected exception rolls back the whole transaction, and from cluster version 4
+so does exceeding the limits in `entry_memory`.
 
-The layouts in the docstrings are part of the log format; no transaction is inside
-another. Called by `store` only. Tests: tests/unit/kv/apply/test_transactions.py.
+Transactions do not nest. The layouts in the handlers' docstrings are part of the log format.
 """
 
 from __future__ import annotations
@@ -37,8 +35,9 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
 )
 from raftkv.kv.commands.strings import Handler, string_of
+from raftkv.kv.state.entries import CREATE_REVISION, MODIFY_REVISION, VERSION, Entry
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import UNLIMITED
 from raftkv.kv.state.sessions import unpack_result
 from raftkv.types import NoList
@@ -49,28 +48,28 @@ _COMPARISONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     Comparison.LESS: operator.lt,
     Comparison.GREATER: operator.gt,
 }
-# Where in an entry the number is that a compare looks at.
+# The entry field that each compare target reads.
 _POSITIONS: Final[dict[int, int]] = {
-    CompareTarget.CREATE_REVISION: 2,
-    CompareTarget.MODIFY_REVISION: 3,
-    CompareTarget.VERSION: 4,
+    CompareTarget.CREATE_REVISION: CREATE_REVISION,
+    CompareTarget.MODIFY_REVISION: MODIFY_REVISION,
+    CompareTarget.VERSION: VERSION,
 }
 ABORTED_PREFIX: Final = "EXECABORT Transaction discarded because of: "
 _ABORTED: Final = ABORTED_PREFIX + OUT_OF_MEMORY
 OVERSHOOT: Final = "OOM it would exceed 'maxmemory' by more than 64 MiB."
-# They count the results of the commands inside them, or have none that could be a copy.
+# These charge the results of their inner commands, or have no result that could be a copy.
 _CHARGED_INSIDE: Final = frozenset(
     map(int, (Opcode.EXEC, Opcode.TXN, Opcode.SCRIPTED, Opcode.EVAL, Opcode.EVAL_RO))
 )
-# They have changed what `Keyspace.roll_back` does not restore.
+# These change state that `Keyspace.roll_back` does not restore.
 _NEVER_ABORTED: Final = frozenset(map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.WHOLE)))
 _SCRIPTED: Final = int(Opcode.SCRIPTED)
 _RESULT: Final = msgspec.msgpack.Decoder()
-# Words of one compare: key, target, comparison, operand.
+# Arguments per compare: key, target, comparison, operand.
 _COMPARE_SIZE: Final = 4
 _KNOWN_OPCODES: Final = frozenset(map(int, Opcode))
-# Not nested, not the leader's own, and nothing that looks at many keys: thousands of
-# them in one entry would hold up every node.
+# Excluded: nested transactions, the leader's own commands, session commands, and commands that scan
+# many keys, since thousands of those in one entry would stall every node.
 _NEVER_INSIDE: Final = frozenset(
     (
         *(Opcode.EXEC, Opcode.TXN, Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET),
@@ -82,7 +81,7 @@ _NEVER_INSIDE: Final = frozenset(
 def execute(keyspace: Keyspace, command: Command) -> object:
     """(number of watched keys, key, modify revision or 0, ..., commands)
 
-    Commands are their number, then the size of the first, its opcode and arguments, and so on.
+    *commands* is their count, then for each its length, opcode and arguments.
     """
     watched_end = 2 + 2 * command[1]
     for position in range(2, watched_end, 2):
@@ -95,7 +94,7 @@ def execute(keyspace: Keyspace, command: Command) -> object:
 def execute_branch(keyspace: Keyspace, command: Command) -> object:
     """(number of compares, key, CompareTarget, Comparison, operand, ..., commands, commands)
 
-    Commands as in EXEC: first those for when all compares hold, then the others.
+    *commands* as in EXEC: first the branch for when all compares hold, then the other.
     """
     compares_end = 2 + _COMPARE_SIZE * command[1]
     chosen, end = _commands_at(command, compares_end)
@@ -109,18 +108,18 @@ def execute_branch(keyspace: Keyspace, command: Command) -> object:
 
 
 def repeat_script(keyspace: Keyspace, command: Command, *, is_inside: bool = False) -> object:
-    """(result as for an image, in MessagePack, commands)
+    """(packed result in MessagePack, commands)
 
-    Commands as in EXEC: what a script changed that ran when the entry was made. Its client
-    gets the reply of that run, so from level 4 no limit may refuse the changes here.
+    *commands* as in EXEC: the effects of a script that the leader ran as a dry run. The client gets
+    that run's reply, so from cluster version 4 no limit may refuse the effects here.
     """
     commands, _ = _commands_at(command, 2)
-    is_old = keyspace.level < cluster_version.VERSION_4
+    is_old = keyspace.cluster_version < cluster_version.VERSION_4
     if is_old:
         _check_room(keyspace, commands)
     if is_old or not is_inside:
         # Expiry takes a revision, and a transaction has only one.
-        _remove_dead(keyspace, commands)
+        _remove_expired(keyspace, commands)
     _run(keyspace, commands, _discard)
     return unpack_result(_RESULT.decode(command[1]))[0]
 
@@ -131,11 +130,11 @@ def revisions(keyspace: Keyspace, command: Command) -> object:
 
 
 def _modify_revision(entry: Entry | None) -> int:
-    return 0 if entry is None else entry[3]
+    return 0 if entry is None else entry[MODIFY_REVISION]
 
 
 def commands_inside(command: Command) -> list[Command]:
-    """Return all commands of an EXEC, SCRIPTED or TXN, those of both branches."""
+    """Return the inner commands of an EXEC, SCRIPTED or TXN, including both branches."""
     if command[0] == Opcode.SCRIPTED:
         return _commands_at(command, 2)[0]
     if command[0] == Opcode.EXEC:
@@ -145,7 +144,7 @@ def commands_inside(command: Command) -> list[Command]:
 
 
 def _commands_at(command: Command, position: int) -> tuple[list[Command], int]:
-    """Return the commands that begin at `position`, and the position behind them."""
+    """Return the commands encoded at `position`, and the position after them."""
     commands: list[Command] = []
     position += 1
     for _ in repeat(None, command[position - 1]):
@@ -159,7 +158,7 @@ def _commands_at(command: Command, position: int) -> tuple[list[Command], int]:
 
 
 def _holds(keyspace: Keyspace, key: bytes, target: int, comparison: int, operand: Any) -> bool:
-    """Whether one compare holds. A key that is not there has revisions and version 0, no value."""
+    """Evaluate one compare. A missing key has no value, and 0 for its revisions and version."""
     entry = keyspace.find(key)
     compare = _COMPARISONS[comparison]
     if target == CompareTarget.VALUE:
@@ -179,12 +178,12 @@ def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
     """
     opcode = command[0]
     is_exempt = opcode in _CHARGED_INSIDE or opcode in _NEVER_ABORTED
-    if keyspace.level >= cluster_version.VERSION_4 and not is_exempt:
-        keyspace.usage.charge_result(result)
+    if keyspace.cluster_version >= cluster_version.VERSION_4 and not is_exempt:
+        keyspace.batch.usage.charge_result(result)
 
 
 def _check_room(keyspace: Keyspace, commands: list[Command]) -> None:
-    """Raise `CommandError` if the dataset is full and one of the commands may make it larger."""
+    """Raise `CommandError` if the dataset is at `maxmemory` and a command may add data."""
     if keyspace.dataset_bytes > keyspace.dataset_bound and any(
         command[0] in GROWING_OPCODES for command in commands
     ):
@@ -199,21 +198,22 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     """
     _check_room(keyspace, commands)
     results: list[object] = []
-    usage, written = keyspace.usage, keyspace.usage.written
-    revision, scripts, users = keyspace.revision, keyspace.scripts, keyspace.users
-    random_state = keyspace.random_state
-    # Before the limit is set: a rehearsal has more dead keys, and must not gain room from them.
-    _remove_dead(keyspace, commands)
-    # The rehearsal of a transaction with scripts has decided already.
-    is_rehearsed = any(command[0] == _SCRIPTED for command in commands)
-    is_limited = keyspace.level >= cluster_version.VERSION_4 and not is_rehearsed
-    most = keyspace.overshoot_limit() if is_limited else UNLIMITED
+    usage, written = keyspace.batch.usage, keyspace.batch.usage.written
+    revision, scripts, users = keyspace.revision, keyspace.system.scripts, keyspace.system.users
+    random_state = keyspace.batch.random_state
+    # Do this before computing the limit: a dry run holds more expired keys, and must not gain room
+    # from them.
+    _remove_expired(keyspace, commands)
+    # For a transaction with scripts, the dry run has already enforced the limit.
+    had_dry_run = any(command[0] == _SCRIPTED for command in commands)
+    is_limited = keyspace.cluster_version >= cluster_version.VERSION_4 and not had_dry_run
+    bytes_max = keyspace.overshoot_limit() if is_limited else UNLIMITED
 
     def collect(command: Command, result: object) -> None:
         held = keyspace.dataset_bytes
         if usage.written != written:
             held += usage.flushed_since(written)
-        if held > most:
+        if held > bytes_max:
             raise AbortError(OVERSHOOT)
         if usage.written > WRITTEN_BYTES_FREE:
             charge_result(keyspace, command, result)
@@ -223,24 +223,25 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
         _run(keyspace, commands, collect)
     except AbortError as error:
         keyspace.roll_back(revision)
-        keyspace.scripts, keyspace.users, keyspace.random_state = scripts, users, random_state
+        keyspace.system.scripts, keyspace.system.users, keyspace.batch.random_state = (
+            scripts,
+            users,
+            random_state,
+        )
         raise CommandError(ABORTED_PREFIX + error.message) from None
     return results
 
 
 def _discard(_command: Command, _result: object) -> None:
-    """Keep no result."""
+    """Ignore a result."""
 
 
 def _run(
     keyspace: Keyspace, commands: list[Command], collect: Callable[[Command, object], None]
 ) -> None:
-    """Execute commands under one revision for all that they change, after `_remove_dead`.
+    """Execute commands under one revision, passing each with its result to `collect`.
 
-    Args:
-        keyspace: Of the store.
-        commands: In order.
-        collect: Called with each command and its result.
+    Call `_remove_expired` first.
     """
     revokes = any(command[0] == Opcode.LEASE_REVOKE for command in commands)
     names = frozenset(_names(commands)) if revokes else frozenset()
@@ -249,7 +250,7 @@ def _run(
     for command in commands:
         handler = _INSIDE.get(command[0])
         if handler is None:
-            raise _refusal(command[0])
+            raise _opcode_error(command[0])
         try:
             result = handler(keyspace, command)
         except AbortError:
@@ -260,23 +261,24 @@ def _run(
         if command[0] == Opcode.LEASE_REVOKE and _remove_revoked(keyspace, command[1], names):
             keyspace.revision = before + 1
         if keyspace.revision != before:
-            # Each takes the next revision, and so all of them take the same one.
+            # Reset it, so that every command takes the same next revision.
             keyspace.revision = before
             changed = True
     if changed:
         keyspace.revision = before + 1
 
 
-def _remove_dead(keyspace: Keyspace, commands: list[Command]) -> None:
-    """Remove due keys first, under revisions of their own, all that the commands name included.
+def _remove_expired(keyspace: Keyspace, commands: list[Command]) -> None:
+    """Remove expired keys before a transaction starts, under revisions of their own.
 
-    One for each command beside those, because each may create a deadline: what is
-    due must not pile up. From level 4, the effects of scripts count as commands.
+    Removes every expired key that the commands name, and one more per command, because each may
+    create a deadline and expired keys must not pile up. From cluster version 4, the effects of
+    scripts count as commands.
     """
     if not commands or not keyspace.has_due():
         return
     count = len(commands)
-    if keyspace.level >= cluster_version.VERSION_4:
+    if keyspace.cluster_version >= cluster_version.VERSION_4:
         count += sum(command[2] for command in commands if command[0] == _SCRIPTED)
     keyspace.expire_due(count)
     if keyspace.has_due():
@@ -285,21 +287,17 @@ def _remove_dead(keyspace: Keyspace, commands: list[Command]) -> None:
 
 
 def _remove_revoked(keyspace: Keyspace, lease_id: int, names: frozenset[bytes]) -> bool:
-    """Remove the keys of a lease revoked here that the commands name, as DEL would.
+    """Delete the keys in `names` that were bound to a lease which this transaction revoked.
 
-    They have no revision of their own: what comes behind may make them again.
-
-    Args:
-        keyspace: Of the store.
-        lease_id: Of the lease. One that was over before has none of these keys any more.
-        names: What the commands name.
+    They get no revision of their own, because a later command may create them again. If the lease
+    had ended before the transaction, these keys are already gone.
 
     Returns:
-        Whether there were any.
+        Whether any key was deleted.
     """
     if keyspace.leases.find(lease_id, keyspace.lease_time_ms) is not None:
-        return False  # The user may not revoke it.
-    # Costs what the smaller of the two has: a transaction may revoke thousands.
+        return False  # The user was not allowed to revoke it.
+    # The intersection costs only the smaller set; a transaction may revoke thousands of leases.
     lost = keyspace.leases.keys_of(lease_id) & names
     for name in sorted(lost):
         keyspace.remove(name)
@@ -307,15 +305,15 @@ def _remove_revoked(keyspace: Keyspace, lease_id: int, names: frozenset[bytes]) 
 
 
 def _names(commands: list[Command]) -> Iterator[bytes]:
-    """Yield all words of commands which may be keys."""
+    """Yield every argument that could be a key."""
     for command in commands:
-        yield from (word for word in command[1:] if type(word) is bytes)
+        yield from (arg for arg in command[1:] if type(arg) is bytes)
 
 
-def _refusal(opcode: object) -> Exception:
-    """Return what a command that may not be inside raises, on every node alike."""
+def _opcode_error(opcode: object) -> Exception:
+    """Return the exception for an opcode that is not allowed in a transaction."""
     if isinstance(opcode, int) and opcode in _KNOWN_OPCODES:
-        return TypeError("a command that no transaction takes")
+        return TypeError("this command is not allowed in a transaction")
     return ProtocolError(f"opcode {opcode!r} is not known to this version")
 
 

@@ -44,7 +44,7 @@ class UnpreparedError(CommandError):
 
 def set_user(keyspace: Keyspace, command: Command) -> object:
     """Operands: name, rule, ..."""
-    keyspace.users = keyspace.users.with_rules(command[1], command[2:])
+    keyspace.system.users = keyspace.system.users.with_rules(command[1], command[2:])
     return "OK"
 
 
@@ -54,14 +54,14 @@ def delete_users(keyspace: Keyspace, command: Command) -> object:
     Returns:
         The number of users deleted.
     """
-    before = len(keyspace.users.by_name)
-    keyspace.users = keyspace.users.without(command[1:])
-    return before - len(keyspace.users.by_name)
+    before = len(keyspace.system.users.by_name)
+    keyspace.system.users = keyspace.system.users.without(command[1:])
+    return before - len(keyspace.system.users.by_name)
 
 
 def get_user(keyspace: Keyspace, command: Command) -> object:
     """Operands: name."""
-    user = keyspace.users.by_name.get(command[1])
+    user = keyspace.system.users.by_name.get(command[1])
     if user is None:
         return None
     charge(keyspace, len(user.selectors), len(user.rules()))
@@ -86,15 +86,15 @@ def _described(selector: Selector) -> tuple[object, ...]:
 
 def list_users(keyspace: Keyspace, _command: Command) -> object:
     """Operands: none."""
-    users = keyspace.users
+    users = keyspace.system.users
     charge(keyspace, len(users.by_name), users.size)
     return [b"user %b %b" % (name, users.by_name[name].rules()) for name in sorted(users.by_name)]
 
 
 def list_user_names(keyspace: Keyspace, _command: Command) -> object:
     """Operands: none."""
-    charge(keyspace, len(keyspace.users.by_name))
-    return sorted(keyspace.users.by_name)
+    charge(keyspace, len(keyspace.system.users.by_name))
+    return sorted(keyspace.system.users.by_name)
 
 
 def dry_run(keyspace: Keyspace, command: Command) -> object:
@@ -104,16 +104,18 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
         "OK" if the user may send the request, otherwise the reason for the denial.
     """
     _, name, *args = command
-    user = keyspace.users.by_name.get(name)
+    user = keyspace.system.users.by_name.get(name)
     if user is None:
-        raise CommandError(f"ERR User '{quoted(name, keyspace.level)}' not found")
+        raise CommandError(f"ERR User '{quoted(name, keyspace.cluster_version)}' not found")
     arity = _ARITIES.get(name_of(args))
     if arity is None:
-        raise CommandError(f"ERR Command '{quoted(args[0], keyspace.level)}' not found")
+        raise CommandError(f"ERR Command '{quoted(args[0], keyspace.cluster_version)}' not found")
     if len(args) != arity if arity > 0 else len(args) < -arity:
         known = name_of(args).lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
-    checker = Judge(user) if keyspace.level >= cluster_version.VERSION_4 else Level3Judge(user)
+    checker = (
+        Judge(user) if keyspace.cluster_version >= cluster_version.VERSION_4 else Level3Judge(user)
+    )
     refusal = checker.refusal(args)
     return "OK" if refusal is None else refusal.explanation
 

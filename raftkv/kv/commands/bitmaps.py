@@ -15,6 +15,7 @@ from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, Parser, check_key, integer_argument
 from raftkv.kv.catalog.opcodes import BitfieldKind, BitOperation, Command, Opcode, Overflow
 from raftkv.kv.commands.strings import Handler, put_string, string_of
+from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
 BAD_POSITION: Final = "ERR bit offset is not an integer or out of range"
@@ -68,7 +69,7 @@ def setbit(keyspace: Keyspace, command: Command) -> object:
     before = int(bool(value[position >> 3] & mask))
     if bit != before:
         value[position >> 3] ^= mask
-    put_string(keyspace, key, bytes(value), 0 if entry is None else entry[1])
+    put_string(keyspace, key, bytes(value), 0 if entry is None else entry[DEADLINE])
     return before
 
 
@@ -316,7 +317,7 @@ def bitfield(keyspace: Keyspace, command: Command) -> object:
         value = bytearray(before.ljust((max(ends) + 7) >> 3, b"\0"))
     results = [_execute_field(value, field) for field in fields]
     if ends:
-        put_string(keyspace, key, bytes(value), 0 if entry is None else entry[1])
+        put_string(keyspace, key, bytes(value), 0 if entry is None else entry[DEADLINE])
     return results
 
 

@@ -24,6 +24,7 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler, put_string, string_of
+from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
 INFINITE_SUM: Final = "ERR increment would produce NaN or Infinity"
@@ -67,7 +68,7 @@ def incrby(keyspace: Keyspace, command: Command) -> object:
     number += increment
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError(SUM_OVERFLOW)
-    put_string(keyspace, key, b"%d" % number, 0 if entry is None else entry[1])
+    put_string(keyspace, key, b"%d" % number, 0 if entry is None else entry[DEADLINE])
     return number
 
 
@@ -88,7 +89,7 @@ def incrbyfloat(keyspace: Keyspace, command: Command) -> object:
     entry = keyspace.find_for_write(key)
     before = string_of(entry)
     value = add_decimals(b"0" if before is None else before, increment_text)
-    put_string(keyspace, key, value, 0 if entry is None else entry[1])
+    put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE])
     return value
 
 

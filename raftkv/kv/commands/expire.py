@@ -20,8 +20,8 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import Command, ExpireFlag, Extension, Opcode
 from raftkv.kv.commands.strings import Handler, deadline_after, string_of
-from raftkv.kv.state.entries import own_deadline, with_deadline
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, with_deadline
+from raftkv.kv.state.keyspace import Keyspace
 
 EXPIRE_NX_CONFLICT: Final = "ERR NX and XX, GT or LT options at the same time are not compatible"
 EXPIRE_GT_CONFLICT: Final = "ERR GT and LT options at the same time are not compatible"
@@ -86,7 +86,7 @@ def expire(keyspace: Keyspace, command: Command) -> object:
     elif deadline_ms == current_ms:
         return 1
     else:
-        keyspace.put(key, *with_deadline(entry[0], deadline_ms), revision, shares=True)
+        keyspace.put(key, *with_deadline(entry[VALUE], deadline_ms), revision, shares=True)
     keyspace.revision = revision
     return 1
 
@@ -110,16 +110,16 @@ def expire_if(keyspace: Keyspace, command: Command) -> object:
     if entry is None or string_of(entry) != compared:
         return 0
     base_ms = keyspace.log_time_ms
-    if extension != Extension.REPLACE and not entry[1]:
+    if extension != Extension.REPLACE and not entry[DEADLINE]:
         return 0
     if extension == Extension.ADD:
-        base_ms = entry[1]
+        base_ms = entry[DEADLINE]
     deadline_ms = deadline_after(base_ms, ttl_ms, b"pexpire")
     revision = keyspace.revision + 1
     if deadline_ms <= keyspace.log_time_ms:
         keyspace.remove(key)
     else:
-        keyspace.put(key, entry[0], deadline_ms, revision)
+        keyspace.put(key, entry[VALUE], deadline_ms, revision)
     keyspace.revision = revision
     return 1
 
@@ -131,7 +131,7 @@ def persist(keyspace: Keyspace, command: Command) -> object:
     if entry is None or not own_deadline(entry):
         return 0
     revision = keyspace.revision + 1
-    keyspace.put(key, *with_deadline(entry[0], 0), revision, shares=True)
+    keyspace.put(key, *with_deadline(entry[VALUE], 0), revision, shares=True)
     keyspace.revision = revision
     return 1
 
@@ -140,7 +140,7 @@ def _deadline_of(entry: Entry | None) -> int:
     """Return the key's deadline, `NO_KEY` or `NO_DEADLINE`."""
     if entry is None:
         return NO_KEY
-    return (entry[1] and own_deadline(entry)) or NO_DEADLINE
+    return (entry[DEADLINE] and own_deadline(entry)) or NO_DEADLINE
 
 
 def ttl(keyspace: Keyspace, command: Command) -> object:

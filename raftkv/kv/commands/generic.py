@@ -33,7 +33,8 @@ from raftkv.kv.catalog.databases import (
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.database_counts import held_keys
-from raftkv.kv.state.keyspace import Keyspace, Value, bucket_of
+from raftkv.kv.state.entries import DEADLINE, VALUE, Value
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import bytes_of
 
 # Limit: SWAPDB renames every key of both databases, and blocks other clients meanwhile.
@@ -115,7 +116,7 @@ def exists(keyspace: Keyspace, command: Command) -> object:
 def type_of(keyspace: Keyspace, command: Command) -> object:
     """Operands: key."""
     entry = keyspace.find(command[1])
-    return "none" if entry is None else type_name(entry[0])
+    return "none" if entry is None else type_name(entry[VALUE])
 
 
 def _parse_two_keys(opcode: Opcode) -> Parser:
@@ -202,7 +203,7 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     live = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
     if sum(map(len, live)) > SWAPPED_MAX:
         raise CommandError(TOO_MANY_TO_SWAP)
-    if keyspace.level >= cluster_version.VERSION_4 and 0 in databases:
+    if keyspace.cluster_version >= cluster_version.VERSION_4 and 0 in databases:
         if any(client_name(key).startswith(MARK) for keys in live for key in keys):
             raise CommandError(RESERVED_NAME)
     revision = keyspace.revision
@@ -211,12 +212,12 @@ def swap(keyspace: Keyspace, command: Command) -> object:
         for key in sorted(keys):
             entry = keyspace.find(key)
             assert entry is not None
-            lease_id = keyspace.leases.lease_of(bucket_of(key), key)
+            lease_id = keyspace.lease_of(key)
             moved.append((prefix_of(database) + bare(key), entry, lease_id))
             keyspace.remove(key, keeps_value=True)
     for key, entry, lease_id in moved:
         keyspace.find_for_write(key)
-        keyspace.put(key, entry[0], entry[1], revision + 1)
+        keyspace.put(key, entry[VALUE], entry[DEADLINE], revision + 1)
         if lease_id:
             keyspace.bind(key, lease_id)
     keyspace.revision = revision + bool(moved)
@@ -268,7 +269,7 @@ def copy(keyspace: Keyspace, command: Command) -> object:
     revision = keyspace.revision + 1
     # The copy does not inherit the source's lease.
     keyspace.release(target)
-    keyspace.put(target, entry[0], entry[1], revision)
+    keyspace.put(target, entry[VALUE], entry[DEADLINE], revision)
     keyspace.revision = revision
     return 1
 
@@ -280,10 +281,10 @@ def _move(keyspace: Keyspace, source: bytes, target: bytes) -> None:
     if entry is None:
         raise AssertionError("the source of a move is gone")
     revision = keyspace.revision + 1
-    lease_id = keyspace.leases.lease_of(bucket_of(source), source)
+    lease_id = keyspace.lease_of(source)
     keyspace.remove(source, keeps_value=True)
     keyspace.release(target)
-    keyspace.put(target, entry[0], entry[1], revision)
+    keyspace.put(target, entry[VALUE], entry[DEADLINE], revision)
     if lease_id:
         keyspace.bind(target, lease_id)
     keyspace.revision = revision
@@ -308,7 +309,7 @@ def object_encoding(keyspace: Keyspace, command: Command) -> object:
     entry = keyspace.find(command[1])
     if entry is None:
         return None
-    value = entry[0]
+    value = entry[VALUE]
     if type(value) is not bytes:
         return value.encoding
     if len(value) <= 20 and parse_integer(value) is not None:
@@ -331,7 +332,7 @@ def object_idletime(keyspace: Keyspace, command: Command) -> object:
     """
     if keyspace.find(command[1]) is None:
         return None
-    if keyspace.level < cluster_version.SAID:
+    if keyspace.cluster_version < cluster_version.SAID:
         # Older members return this error, and results are part of the state hash.
         raise CommandError(NO_IDLE_TIME)
     return 0
@@ -381,7 +382,7 @@ def memory_usage(keyspace: Keyspace, command: Command) -> object:
     """Operands: key."""
     key = command[1]
     entry = keyspace.find(key)
-    return None if entry is None else bytes_of(key, entry[0], entry[1])
+    return None if entry is None else bytes_of(key, entry[VALUE], entry[DEADLINE])
 
 
 def memory_help(_keyspace: Keyspace, _command: Command) -> object:

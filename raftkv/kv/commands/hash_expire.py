@@ -25,7 +25,8 @@ from raftkv.kv.commands.expire import is_allowed
 from raftkv.kv.commands.hash_expire_value import change_expiring, with_times
 from raftkv.kv.commands.hashes import Hash, hash_of
 from raftkv.kv.commands.strings import Handler
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.entries import Entry
+from raftkv.kv.state.keyspace import Keyspace
 
 # Source: t_hash.c of Redis 7.4 and 8.0.
 NO_FIELDS: Final = "ERR Mandatory argument FIELDS is missing or not at the right position"

@@ -46,7 +46,8 @@ from raftkv.kv.state.collection import (
     charge,
     scan_page,
 )
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Couples, Pairs
 
 FIELD_NOT_AN_INTEGER: Final = "ERR hash value is not an integer"
@@ -144,7 +145,7 @@ def hash_of(keyspace: Keyspace, entry: Entry | None) -> Hash:
     """
     if entry is None:
         return _EMPTY
-    value = entry[0]
+    value = entry[VALUE]
     if type(value) is not Hash:
         if not isinstance(value, Hash):
             raise CommandError(WRONG_TYPE)

@@ -11,6 +11,7 @@ from raftkv.kv.algorithms.hyperloglog import REGISTERS, estimate, merged, sketch
 from raftkv.kv.catalog.arguments import Parser, parse_key_and_elements, parse_keys
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.strings import Handler, put_string, string_of
+from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
 _EMPTY: Final = sketch_of(bytes(REGISTERS))
@@ -26,7 +27,7 @@ def pfadd(keyspace: Keyspace, command: Command) -> object:
         if hll is not None:
             return 0
         changed = _EMPTY
-    put_string(keyspace, key, changed, 0 if entry is None else entry[1])
+    put_string(keyspace, key, changed, 0 if entry is None else entry[DEADLINE])
     return 1
 
 
@@ -42,7 +43,7 @@ def pfmerge(keyspace: Keyspace, command: Command) -> object:
     found = [string_of(keyspace.find_for_write(key)) for key in keys]
     registers = merged([hll for hll in found if hll is not None])
     entry = keyspace.find_for_write(keys[0])
-    put_string(keyspace, keys[0], sketch_of(registers), 0 if entry is None else entry[1])
+    put_string(keyspace, keys[0], sketch_of(registers), 0 if entry is None else entry[DEADLINE])
     return OK
 
 

@@ -48,7 +48,7 @@ def grant(keyspace: Keyspace, command: Command) -> object:
 
 def _free_id(keyspace: Keyspace) -> int:
     while True:
-        keyspace.random_state, number = next_random(keyspace.random_state)
+        keyspace.batch.random_state, number = next_random(keyspace.batch.random_state)
         lease_id = number % LEASE_ID_MAX + 1
         if lease_id not in keyspace.leases.held:
             return lease_id
@@ -80,9 +80,9 @@ def revoke(keyspace: Keyspace, command: Command) -> object:
     lease_id = command[1]
     _require_lease(keyspace, lease_id)
     if len(command) > 2:
-        user = keyspace.users.by_name.get(command[2])
+        user = keyspace.system.users.by_name.get(command[2])
         if user is None or not may_write_all(user, keyspace.leases.keys_of(lease_id)):
-            keyspace.note_denied(command[2], Refusal(LEASE, b"%d" % lease_id))
+            keyspace.local.note_denied(command[2], Refusal(LEASE, b"%d" % lease_id))
             raise CommandError(MAY_NOT_REVOKE)
     keyspace.revoke(lease_id)
     return len(keyspace.leases.keys_of(lease_id))

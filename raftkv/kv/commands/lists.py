@@ -33,7 +33,8 @@ from raftkv.kv.catalog.opcodes import OK, Command, ListFlag, Opcode
 from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part, change, charge, positions_of
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NoList
 
 OUT_OF_RANGE: Final = "ERR index out of range"
@@ -139,7 +140,7 @@ def list_of(entry: Entry | None) -> List:
     """
     if entry is None:
         return _EMPTY
-    value = entry[0]
+    value = entry[VALUE]
     if type(value) is not List:
         raise CommandError(WRONG_TYPE)
     return value

@@ -19,7 +19,7 @@ from raftkv.kv.commands.stream_value import Stream
 from raftkv.kv.commands.streams import shown as shown_entries
 from raftkv.kv.commands.strings import Handler, string_of
 from raftkv.kv.state.collection import Collection, charge
-from raftkv.kv.state.entries import Entry, Value
+from raftkv.kv.state.entries import VALUE, Entry, Value
 from raftkv.kv.state.history import CompactedError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Couples, Members, NoList, Pairs
@@ -59,11 +59,11 @@ def check_revision(keyspace: Keyspace, revision: int) -> None:
 def get(keyspace: Keyspace, command: Command) -> object:
     """Operands: key."""
     entry = keyspace.find(command[1])
-    if keyspace.level == cluster_version.WITHOUT_HISTORY:
+    if keyspace.cluster_version == cluster_version.WITHOUT_HISTORY:
         # The oldest members return this form, and results are part of the state hash.
         return _describe_legacy(entry)
-    if entry is not None and isinstance(entry[0], Collection):
-        charge(keyspace, entry[0].size * entry[0].width, entry[0].content_bytes)
+    if entry is not None and isinstance(entry[VALUE], Collection):
+        charge(keyspace, entry[VALUE].size * entry[VALUE].width, entry[VALUE].content_bytes)
     return _describe(entry, keyspace.log_time_ms)
 
 

@@ -16,12 +16,13 @@ from typing import Final, TypeAlias
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import PREFIXES_END, PREFIXES_START, prefix_in
 from raftkv.kv.catalog.opcodes import Command, Opcode, RangeReadFlag
-from raftkv.kv.commands.key_order import follow
 from raftkv.kv.commands.mvcc_reads import check_revision, value_result
 from raftkv.kv.commands.scan import SlicedHandler
-from raftkv.kv.state.entries import Entry, value_bytes
+from raftkv.kv.state import key_order
+from raftkv.kv.state.buckets import BUCKET_COUNT
+from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, value_bytes
 from raftkv.kv.state.history import Chunk
-from raftkv.kv.state.keyspace import BUCKET_COUNT, Keyspace
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Pairs
 
 # Limit: keys per page, regardless of LIMIT.
@@ -74,7 +75,7 @@ class _Past:
 
     def has(self, key: bytes, entry: Entry) -> bool:
         """Whether the key with this entry is live for this read."""
-        return not 0 < entry[1] <= self.now_ms and key not in self.lost
+        return not 0 < entry[DEADLINE] <= self.now_ms and key not in self.lost
 
     def follow(self, spare: int) -> Generator[None, None, None]:
         """Undo all changes up to the current revision. The result is valid until the caller yields.
@@ -145,7 +146,7 @@ def key_range(keyspace: Keyspace, command: Command) -> Generator[None, None, obj
     yield
     if wanted is not None:
         check_revision(keyspace, wanted)
-    yield from follow(keyspace)
+    yield from key_order.follow(keyspace, check_revision)
     past = _Past(keyspace, wanted, _spans(start, end, flags))
     if flags & RangeReadFlag.COUNT:
         return (yield from _count(keyspace, past))
@@ -167,7 +168,7 @@ def _page(keyspace: Keyspace, past: _Past, limit: int, flags: int) -> Generator[
                 following = key
                 break
             items.append(key if flags & RangeReadFlag.KEYS_ONLY else _item(key, entry, past.now_ms))
-            size += len(key) + value_bytes(entry[0])
+            size += len(key) + value_bytes(entry[VALUE])
         yield
     return Pairs(
         (
@@ -187,13 +188,13 @@ def _item(key: bytes, entry: Entry, now_ms: int) -> list[object]:
 def _count(keyspace: Keyspace, past: _Past) -> Generator[None, None, int]:
     """Count the keys of a range, by binary search where possible."""
     lists = yield from _lists(keyspace, past)
-    expired = keyspace.deadlines.bisect_left((past.now_ms + 1, b"")) if past.now_ms else 0
+    expired = keyspace.due_count(past.now_ms) if past.now_ms else 0
     if expired <= DEAD_KEYS_MAX and not past.lost:
         count = past.count
         for keys in lists[:BUCKET_COUNT]:
             for start, end in past.spans:
                 count += (bisect_left(keys, end) if end else len(keys)) - bisect_left(keys, start)
-        due = [one[1] for one in islice(keyspace.deadlines, expired) if len(one) == 2]
+        due = keyspace.due_keys(past.now_ms) if expired else ()
         return count - sum(map(past.covers, due))
     count = 0
     position: bytes | None = b""
@@ -214,9 +215,9 @@ def _lists(keyspace: Keyspace, past: _Past) -> Generator[None, None, list[list[b
     spare = 0
     while True:
         newest = keyspace.revision
-        lists = yield from follow(keyspace, spare)
+        lists = yield from key_order.follow(keyspace, check_revision, spare)
         yield from past.follow(spare)
-        if keyspace.key_order is not None and keyspace.key_order[0] == keyspace.revision:
+        if key_order.is_current(keyspace):
             return [*lists, *past.gone]
         # Each fell behind while the other caught up. Allow both to finish in one slice next time.
         spare = 2 * (keyspace.revision - newest)

@@ -15,7 +15,6 @@ from bisect import bisect_left
 from collections.abc import Callable, Generator
 from itertools import count
 from typing import Final, TypeAlias
-from zlib import crc32
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError, ProtocolError
@@ -34,13 +33,15 @@ from raftkv.kv.catalog.databases import DATABASES, MARK, database_of, prefix_in,
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.generic import type_name
 from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.buckets import BUCKET_COUNT, SLOT_SHIFT
 from raftkv.kv.state.database_counts import (
     expiring_count,
     flush_database,
     has_others,
     key_counts,
 )
-from raftkv.kv.state.keyspace import BUCKET_COUNT, SLOT_SHIFT, Keyspace
+from raftkv.kv.state.entries import DEADLINE, VALUE
+from raftkv.kv.state.keyspace import Keyspace
 
 SlicedHandler: TypeAlias = Callable[[Keyspace, Command], Generator[None, None, object]]
 
@@ -50,9 +51,6 @@ SCAN_KEYS_MAX: Final = 10_000
 # Limit: after hashing this many keys, a SCAN call stops at the end of the bucket. With a million
 # keys in the store, that is one bucket per call.
 SCAN_HASHED_KEYS_MAX: Final = 768
-
-# Limit: buckets whose scan order is cached for the next call, at about 50 bytes per key.
-SCAN_ORDERS_MAX: Final = 32
 
 # Limit: keys examined per slice of a sliced read, rounded up to the end of a bucket.
 SLICE_KEYS: Final = 768
@@ -112,11 +110,11 @@ def scan(keyspace: Keyspace, command: Command) -> object:
     room = min(count, SCAN_KEYS_MAX)
     hashed = 0
     while number < BUCKET_COUNT and room > 0 and hashed < SCAN_HASHED_KEYS_MAX:
-        bucket = keyspace.buckets[number]
+        bucket = keyspace.bucket(number)
         if bucket:
-            if number not in keyspace.orders:
+            if not keyspace.has_scan_order(number):
                 hashed += len(bucket)
-            hashes, keys = _order_of(keyspace, number)
+            hashes, keys = keyspace.scan_order(number)
             first = bisect_left(hashes, first_hash)
             end = min(first + room, len(keys))
             # Return keys with equal hashes together: a cursor cannot point between them.
@@ -126,11 +124,11 @@ def scan(keyspace: Keyspace, command: Command) -> object:
             found += [
                 key
                 for key in keys[first:end]
-                if not 0 < bucket[key][1] <= now_ms
+                if not 0 < bucket[key][DEADLINE] <= now_ms
                 and not (lease_expired and keyspace.find(key) is None)
                 and (matches is None or matches(key))
                 and not (hidden and key.startswith(hidden))
-                and (wanted_type is None or type_name(bucket[key][0]).encode() == wanted_type)
+                and (wanted_type is None or type_name(bucket[key][VALUE]).encode() == wanted_type)
                 and (not key_filter or key_filter[0](key))
             ]
             if end < len(keys):
@@ -148,22 +146,9 @@ def _hidden_prefixes(keyspace: Keyspace, pattern: bytes | None) -> tuple[bytes, 
     an earlier release stored in database 0 is matched only by a pattern that starts with `MARK`.
     """
     pattern = pattern or b""
-    if keyspace.databases is None or prefix_in(pattern):
+    if not keyspace.indexes_databases or prefix_in(pattern):
         return ()
     return _OTHER_DATABASES if pattern.startswith(MARK) else (MARK,)
-
-
-def _order_of(keyspace: Keyspace, number: int) -> tuple[list[int], list[bytes]]:
-    """Return the hashes and keys of a bucket in scan order."""
-    order = keyspace.orders.get(number)
-    if order is None:
-        bucket = keyspace.buckets[number]
-        pairs = sorted(zip(map(crc32, bucket), bucket, strict=True))
-        order = [pair[0] for pair in pairs], [pair[1] for pair in pairs]
-        if len(keyspace.orders) >= SCAN_ORDERS_MAX:
-            del keyspace.orders[next(iter(keyspace.orders))]
-        keyspace.orders[number] = order
-    return order
 
 
 def parse_pattern(arguments: list[bytes], _limits: Limits) -> Command:
@@ -187,7 +172,7 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
             found += [
                 key
                 for key, entry in bucket.items()
-                if not 0 < entry[1] <= now_ms
+                if not 0 < entry[DEADLINE] <= now_ms
                 and matches(key)
                 and not (hidden and key.startswith(hidden))
                 and (not key_filter or key_filter[0](key))
@@ -216,7 +201,7 @@ def count_keys_in_slot(keyspace: Keyspace, command: Command) -> Generator[None, 
             bucket = view.take_next_held()
             for key, entry in bucket.items():
                 if (is_home or b"{" in key) and key_slot(key) == slot:
-                    count += not 0 < entry[1] <= now_ms
+                    count += not 0 < entry[DEADLINE] <= now_ms
             examined += len(bucket)
             if examined >= SLICE_KEYS:
                 examined = 0
@@ -235,7 +220,11 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
     """Operands: 64-bit seed, then optionally the database (default 0)."""
     state, *rest = command[1:]
     if rest or has_others(keyspace):
-        choose = _sampled_key if keyspace.level >= cluster_version.VERSION_4 else _legacy_random_key
+        choose = (
+            _sampled_key
+            if keyspace.cluster_version >= cluster_version.VERSION_4
+            else _legacy_random_key
+        )
         return choose(keyspace, state, rest[0] if rest else 0)
     total = keyspace.entry_count()
     if not keyspace.key_count():
@@ -247,7 +236,7 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
             return key
     # Nearly all keys are expired but not yet removed: take the first live one.
     for number in range(BUCKET_COUNT):
-        for key in _order_of(keyspace, number)[1]:
+        for key in keyspace.scan_order(number)[1]:
             if keyspace.find(key) is not None:
                 return key
     return None
@@ -260,7 +249,7 @@ def _sampled_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
     found: list[bytes] = []
     examined = 0
     for step in range(BUCKET_COUNT):
-        bucket = keyspace.buckets[(first + step) % BUCKET_COUNT]
+        bucket = keyspace.bucket((first + step) % BUCKET_COUNT)
         if database:
             keys = [key for key in bucket if key.startswith(prefix)]
         else:
@@ -277,7 +266,7 @@ def _legacy_random_key(keyspace: Keyspace, seed: int, database: int) -> bytes | 
     """Choose a key as log entries before cluster version 4 do. Nearby seeds give the same key."""
     first = seed % BUCKET_COUNT
     for number in (*range(first, BUCKET_COUNT), *range(first)):
-        keys = [key for key in keyspace.buckets[number] if database_of(key) == database]
+        keys = [key for key in keyspace.bucket(number) if database_of(key) == database]
         live = sorted(key for key in keys if keyspace.find(key) is not None)
         if live:
             chosen: bytes = live[seed // BUCKET_COUNT % len(live)]
@@ -287,9 +276,10 @@ def _legacy_random_key(keyspace: Keyspace, seed: int, database: int) -> bytes | 
 
 def _key_at(keyspace: Keyspace, position: int) -> bytes:
     """Return the key at `position` in scan order, counting across all buckets."""
-    for number, bucket in enumerate(keyspace.buckets):
+    for number in range(BUCKET_COUNT):
+        bucket = keyspace.bucket(number)
         if position < len(bucket):
-            return _order_of(keyspace, number)[1][position]
+            return keyspace.scan_order(number)[1][position]
         position -= len(bucket)
     raise AssertionError("there are fewer keys than counted")
 
@@ -341,7 +331,7 @@ def checkpoint(keyspace: Keyspace, command: Command) -> object:
 
     No operands; changes no replicated state.
     """
-    keyspace.at_checkpoint = True
+    keyspace.local.at_checkpoint = True
     return OK
 
 
@@ -363,7 +353,7 @@ def set_cluster_version(keyspace: Keyspace, command: Command) -> object:
     (_, version) = command
     if version > cluster_version.NEWEST:
         raise ProtocolError(f"level {version} is not known to this version")
-    keyspace.level = max(keyspace.level, version)
+    keyspace.raise_cluster_version(version)
     return OK
 
 

@@ -40,7 +40,8 @@ from raftkv.kv.state.collection import (
     scan_page,
     store_result,
 )
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members
 
 # Redis reports a set of integers up to this size as `intset`.
@@ -126,7 +127,7 @@ def set_of(entry: Entry | None) -> Set:
     """
     if entry is None:
         return _EMPTY
-    value = entry[0]
+    value = entry[VALUE]
     if type(value) is not Set:
         raise CommandError(WRONG_TYPE)
     return value
@@ -173,7 +174,7 @@ def spop(keyspace: Keyspace, command: Command) -> object:
     before = set_of(entry)
     if not before.size:
         return None if count is None else Members()
-    keyspace.random_state, seed = next_random(keyspace.random_state)
+    keyspace.batch.random_state, seed = next_random(keyspace.batch.random_state)
     wanted = 1 if count is None else count
     if not wanted:
         return Members()

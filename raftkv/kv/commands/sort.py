@@ -30,7 +30,8 @@ from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import WRONG_TYPE, charge, store_result
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.keyspace import Keyspace
 
 NOT_A_SCORE: Final = "ERR One or more scores can't be converted into double"
 # The pattern that stands for the element itself.
@@ -112,7 +113,7 @@ def _rows(keyspace: Keyspace, args: Command, *, stores: bool) -> list[bytes | No
     elements = _elements_of(entry)
     size = len(elements)
     charge(keyspace, size)
-    is_set = entry is not None and type(entry[0]) is Set
+    is_set = entry is not None and type(entry[VALUE]) is Set
     if by is None or b"*" in by:
         elements = _sorted(keyspace, elements, by, flags)
     elif is_set and stores:
@@ -131,7 +132,7 @@ def _rows(keyspace: Keyspace, args: Command, *, stores: bool) -> list[bytes | No
 def _elements_of(entry: Entry | None) -> list[bytes]:
     if entry is None:
         return []
-    value = entry[0]
+    value = entry[VALUE]
     if type(value) is List:
         return value.part(0, value.size)
     if type(value) is Set:
@@ -186,12 +187,15 @@ def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
         return None
     postfix, _, field = rest.partition(b"->")
     key = prefix + element + (postfix if field else rest)
-    if prefix_in(key) != prefix_in(prefix) and keyspace.level >= cluster_version.VERSION_4:
+    if (
+        prefix_in(key) != prefix_in(prefix)
+        and keyspace.cluster_version >= cluster_version.VERSION_4
+    ):
         return None  # In database 0, the element supplied another database's prefix.
     entry = keyspace.find(key)
     if entry is None:
         return None
-    value = entry[0]
+    value = entry[VALUE]
     if not field:
         return value if type(value) is bytes else None
     return value.at(keyspace.log_time_ms).get(field) if isinstance(value, Hash) else None

@@ -28,6 +28,7 @@ from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet, couples
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import WRONG_TYPE, charge, store_result
+from raftkv.kv.state.entries import VALUE
 from raftkv.kv.state.keyspace import Keyspace
 
 NOT_A_WEIGHT: Final = "ERR weight value is not a float"
@@ -69,7 +70,7 @@ def _sources(keyspace: Keyspace, keys: tuple[bytes, ...], weights: list[float]) 
     sources = []
     for key, weight in zip(keys, weights, strict=True):
         entry = keyspace.find(key)
-        value = SortedSet.empty() if entry is None else entry[0]
+        value = SortedSet.empty() if entry is None else entry[VALUE]
         if type(value) is not SortedSet and type(value) is not Set:
             raise CommandError(WRONG_TYPE)
         sources.append(Source(value, weight))

@@ -213,7 +213,7 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
     Rank bounds are integers, other bounds are text. With REVERSE, ranks count from the highest.
     """
     value = sorted_set_of(keyspace.find(command[1]))
-    first, end = _selected(value, command[2:], keyspace.level)
+    first, end = _selected(value, command[2:], keyspace.cluster_version)
     if first == end:
         return []
     charge(keyspace, 2 * (end - first), (end - first) * (value.content_bytes // value.size))
@@ -229,7 +229,7 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
 def zrangestore(keyspace: Keyspace, command: Command) -> object:
     """Operands: target, source, RangeKind, RangeFlag bits, low, high, offset, limit or -1."""
     value = sorted_set_of(keyspace.find(command[2]))
-    ranked: list[Ranked] = value.part(*_selected(value, command[3:], keyspace.level))
+    ranked: list[Ranked] = value.part(*_selected(value, command[3:], keyspace.cluster_version))
     chosen = SortedSet.of({member: score for score, member in ranked})
     return store_result(keyspace, command[1], chosen)
 
@@ -246,7 +246,9 @@ def _parse_plain(opcode: Opcode, kind: RangeKind) -> Parser:
 def zcount(keyspace: Keyspace, command: Command) -> object:
     """Operands: key, RangeKind, low, high."""
     _, key, kind, low, high = command
-    first, end = _ranks(sorted_set_of(keyspace.find(key)), kind, low, high, keyspace.level)
+    first, end = _ranks(
+        sorted_set_of(keyspace.find(key)), kind, low, high, keyspace.cluster_version
+    )
     return end - first
 
 
@@ -255,7 +257,7 @@ def zremrange(keyspace: Keyspace, command: Command) -> object:
     _, key, kind, low, high = command
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
-    first, end = _ranks(before, kind, low, high, keyspace.level)
+    first, end = _ranks(before, kind, low, high, keyspace.cluster_version)
     if first < end:
         change(keyspace, key, entry, before.without_ranks(first, end))
     return end - first

@@ -48,7 +48,8 @@ from raftkv.kv.state.collection import (
     charge,
     scan_page,
 )
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Couples, NoList
 
 Ranked = tuple[float, bytes]
@@ -186,7 +187,7 @@ def sorted_set_of(entry: Entry | None) -> SortedSet:
     """
     if entry is None:
         return _EMPTY
-    value = entry[0]
+    value = entry[VALUE]
     if type(value) is not SortedSet:
         raise CommandError(WRONG_TYPE)
     return value
@@ -245,7 +246,7 @@ def _check_zadd(flags: ZaddFlag, pairs: int) -> None:
 
 def _update(keyspace: Keyspace) -> persistent_list.Update:
     """Return the function that updates `SortedSet.order` in the current cluster version."""
-    if keyspace.level < cluster_version.VERSION_4:
+    if keyspace.cluster_version < cluster_version.VERSION_4:
         return legacy_persistent_list.updated_in_runs
     return persistent_list.updated
 

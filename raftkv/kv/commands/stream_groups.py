@@ -99,13 +99,13 @@ _INFO_HELP: Final = (
 
 
 def _no_group(text: str, keyspace: Keyspace, key: bytes, name: bytes) -> CommandError:
-    version = keyspace.level
+    version = keyspace.cluster_version
     return CommandError(text.format(key=quoted_key(key, version), group=quoted(name, version)))
 
 
 def _update(keyspace: Keyspace) -> persistent_list.Update:
     """Return the function that updates pending entry lists in the current cluster version."""
-    if keyspace.level < cluster_version.VERSION_4:
+    if keyspace.cluster_version < cluster_version.VERSION_4:
         return legacy_persistent_list.updated_singly
     return persistent_list.updated
 
@@ -466,7 +466,7 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
     changed = group._replace(last=max(group.last, last))
     if added and consumer not in group.consumers:
         changed = changed.with_seen(consumer, now_ms)
-    if gone != added or keyspace.level < cluster_version.VERSION_4:
+    if gone != added or keyspace.cluster_version < cluster_version.VERSION_4:
         changed = changed.updated(gone, added, _update(keyspace))
     if changed != group:
         _store_group(keyspace, key, name, changed)

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part
-from raftkv.kv.state.keyspace import Entry
+from raftkv.kv.state.entries import VALUE, Entry
 
 Id: TypeAlias = tuple[int, int]
 # Milliseconds, sequence number, and alternating fields and values.
@@ -382,7 +382,7 @@ def stream_of(entry: Entry | None) -> Stream | None:
     """
     if entry is None:
         return None
-    value = entry[0]
+    value = entry[VALUE]
     if type(value) is not Stream:
         raise CommandError(WRONG_TYPE)
     return value

@@ -1,11 +1,10 @@
 """String commands (GET, SET, APPEND, ...), with the semantics of Redis 7.
 
-INCR and its variants are in `counters`. Consecutive plain SETs and GETs take `apply.fast_path`.
+INCR and its variants are in `counters`. Consecutive plain SETs and GETs take `state.hot_loops`.
 """
 
 from __future__ import annotations
 
-from binascii import crc_hqx
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
@@ -28,13 +27,14 @@ from raftkv.kv.catalog.arguments import (
     takes_expiry,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, GetexFlag, Opcode, SetFlag, ValueCondition
-from raftkv.kv.state.entries import own_deadline
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
+from raftkv.kv.state.entries import WRONG_TYPE as WRONG_TYPE
+from raftkv.kv.state.hot_loops import get, mget
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Pairs
 
 Handler: TypeAlias = Callable[[Keyspace, Command], object]
 
-WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 NOT_A_FLOAT: Final = "ERR value is not a valid float"
 OFFSET_ERROR: Final = "ERR offset is out of range"
 LENGTH_OR_RANGES: Final = "ERR If you want both the length and indexes, please just use IDX."
@@ -67,7 +67,7 @@ def string_of(entry: Entry | None) -> bytes | None:
     """
     if entry is None:
         return None
-    value = entry[0]
+    value = entry[VALUE]
     if type(value) is not bytes:
         raise CommandError(WRONG_TYPE)
     return value
@@ -186,43 +186,6 @@ def set_with(keyspace: Keyspace, command: Command) -> object:
     return 1 if flags & _INTEGER else OK
 
 
-def get(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
-    key = command[1]
-    entry = keyspace.buckets[crc_hqx(key, 0) >> 4 & 1023].get(key)
-    if entry is None or 0 < entry[1] <= keyspace.log_time_ms:
-        keyspace.misses += 1
-        return None
-    if not keyspace.leases.bound:
-        keyspace.hits += 1
-    elif keyspace.find(key) is None:
-        return None
-    value = entry[0]
-    if type(value) is not bytes:
-        raise CommandError(WRONG_TYPE)
-    return value
-
-
-def mget(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ..."""
-    buckets, log_time_ms = keyspace.buckets, keyspace.log_time_ms
-    lease_expired = keyspace.leases.has_dead(keyspace.lease_time_ms)
-    values: list[bytes | None] = []
-    for key in command[1:]:
-        entry = buckets[crc_hqx(key, 0) >> 4 & 1023].get(key)
-        if (
-            entry is None
-            or 0 < entry[1] <= log_time_ms
-            or (lease_expired and not keyspace.find(key))
-        ):
-            values.append(None)
-        else:
-            # A key of another type counts as missing here, as in Redis.
-            values.append(entry[0] if entry[0].__class__ is bytes else None)
-    keyspace.note_found(values)
-    return values
-
-
 def _parse_pairs(opcode: Opcode, name: str) -> Parser:
     number = int(opcode)
 
@@ -331,7 +294,7 @@ def getex(keyspace: Keyspace, command: Command) -> object:
         deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, b"getex")
     elif flags & GetexFlag.PERSIST:
         deadline_ms = 0
-    if deadline_ms is None or deadline_ms == entry[1]:
+    if deadline_ms is None or deadline_ms == entry[DEADLINE]:
         return value
     if 0 < deadline_ms <= keyspace.log_time_ms:
         _remove(keyspace, key)
@@ -454,7 +417,7 @@ def append(keyspace: Keyspace, command: Command) -> object:
     if len(before) + len(tail) > bytes_max:
         raise CommandError(STRING_TOO_LONG)
     value = before + tail
-    put_string(keyspace, key, value, entry[1])
+    put_string(keyspace, key, value, entry[DEADLINE])
     return len(value)
 
 
@@ -476,10 +439,10 @@ def getrange(keyspace: Keyspace, command: Command) -> object:
     last = max(last + size, 0) if last < 0 else last
     length = min(last + 1, size) - first
     if 0 < length < size:
-        copied = keyspace.copied_bytes
+        copied = keyspace.batch.copied_bytes
         if copied and copied + length > COPIED_BYTES_MAX:
             raise CommandError(TOO_MUCH_COPIED)
-        keyspace.copied_bytes = copied + length
+        keyspace.batch.copied_bytes = copied + length
     return value[first : last + 1]
 
 
@@ -504,7 +467,7 @@ def setrange(keyspace: Keyspace, command: Command) -> object:
     if end > bytes_max:
         raise CommandError(STRING_TOO_LONG)
     value = before[:position].ljust(position, b"\0") + piece + before[end:]
-    put_string(keyspace, key, value, 0 if entry is None else entry[1])
+    put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE])
     return len(value)
 
 

@@ -187,9 +187,9 @@ class Calls:
         self.was_full = keyspace.dataset_bytes > keyspace.dataset_bound
         self._may_grow = not self.was_full
         self._dataset_bytes_max = keyspace.overshoot_limit()
-        self._written, self.published_bytes = keyspace.usage.written, 0
+        self._written, self.published_bytes = keyspace.batch.usage.written, 0
         self.protocol = 2
-        self._chance = keyspace.random_state & _CHANCE_MASK
+        self._chance = keyspace.batch.random_state & _CHANCE_MASK
         self._judge = None
         self._fatal = self.broken = None
         self._limit_ms = budget.time_ms
@@ -211,7 +211,9 @@ class Calls:
     def _allow_growth(self) -> None:
         """Let the script go on at `maxmemory`; before level 4, apply would refuse its effects."""
         assert self._keyspace is not None
-        self._may_grow = self._may_grow or self._keyspace.level >= cluster_version.VERSION_4
+        self._may_grow = (
+            self._may_grow or self._keyspace.cluster_version >= cluster_version.VERSION_4
+        )
 
     def limit_to(self, user: int) -> None:
         """Let the script do only what a user may do, by the newest rights.
@@ -220,7 +222,7 @@ class Calls:
             CommandError: He is gone.
         """
         assert self._keyspace is not None
-        self._judges.follow(self._keyspace.users)
+        self._judges.follow(self._keyspace.system.users)
         self._judge = self._judges.find(user)
         self._user = self._judges.name_of(user) or b""
         if self._judge is None:
@@ -335,7 +337,7 @@ class Calls:
             request_keys.qualify(words, database) if database and word.name not in _WHOLE else words
         )
         if judge is not None and (refusal := judge.refusal(stored)) is not None:
-            keyspace.note_denied(self._user, refusal)
+            keyspace.local.note_denied(self._user, refusal)
             raise CommandError(_DENIED[refusal.reason])
         if word.name in _OWN:
             return self._do_own(keyspace, word.name, words)
@@ -370,40 +372,40 @@ class Calls:
     def _take(self, keyspace: Keyspace, command: Command) -> object:
         """Carry out a command and note what it has changed."""
         opcode = command[0]
-        copied = keyspace.copied_bytes
+        copied = keyspace.batch.copied_bytes
         if opcode not in _WRITES:
             # Reads are not in the log, so they must leave the count of the entry as it is.
-            keyspace.copied_bytes = 0
+            keyspace.batch.copied_bytes = 0
             try:
                 if opcode in SLICED_HANDLERS:
                     return self._walk(SLICED_HANDLERS[Opcode(opcode)](keyspace, command))
                 return HANDLERS[opcode](keyspace, command)
             finally:
-                keyspace.copied_bytes = copied
+                keyspace.batch.copied_bytes = copied
         if not self.may_write:
             raise CommandError(_ONLY_READS)
         if not self._may_grow:
             self._check_room(opcode)
         if cluster_version.BEGAN.get(opcode, 0) > self.level:
             raise CommandError(TOO_EARLY)
-        chance = keyspace.random_state
+        chance = keyspace.batch.random_state
         try:
             result = HANDLERS[opcode](keyspace, command)
         except CommandError as error:
-            keyspace.copied_bytes = copied
+            keyspace.batch.copied_bytes = copied
             if error.message == TOO_MUCH_ASKED:
                 raise OverError(TOO_MUCH_ASKED + _UNDONE) from None
             raise
         if keyspace.revision == self._before:
             # Nothing has changed, so there is nothing that the others would have to repeat.
-            keyspace.random_state, keyspace.copied_bytes = chance, copied
+            keyspace.batch.random_state, keyspace.batch.copied_bytes = chance, copied
             return result
         keyspace.revision = self._before
         self.has_changed = True
         self.note(command)
         held = keyspace.dataset_bytes
-        if keyspace.usage.written != self._written:
-            held += keyspace.usage.flushed_since(self._written)
+        if keyspace.batch.usage.written != self._written:
+            held += keyspace.batch.usage.flushed_since(self._written)
         if held > self._dataset_bytes_max:
             raise OverError(_OVERSHOOT)
         return result

@@ -47,8 +47,9 @@ from raftkv.kv.lua.effects import (
     Scripting,
 )
 from raftkv.kv.scripts.eval import with_user
-from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED, WRITTEN_BYTES_FREE, AbortError, Usage
+from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED, WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.savepoints import Savepoint
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX, pack_result, size_of
 
 _COMPACT: Final = int(Opcode.COMPACT)
@@ -62,22 +63,6 @@ _SCRIPTS: Final = frozenset(map(int, (Opcode.EVAL, Opcode.EVAL_RO)))
 SCRIPTING_OPCODES: Final = _SCRIPTS | {_EXEC, _ONCE}
 # Fields of EXEC in front of its watches.
 _EXEC_HEAD: Final = 2
-# What commands change besides keys, leases and sessions, which know how to take it back.
-_FIELDS: Final = (
-    "at_checkpoint",
-    "dataset_bound",
-    "dataset_bytes_max",
-    "expired",
-    "lease_time_ms",
-    "level",
-    "log_time_ms",
-    "parts",
-    "random_state",
-    "ready",
-    "scripts",
-    "usage",
-    "users",
-)
 # Expired leases and their keys count for these until they are removed.
 _LEASE_REFUSALS: Final = (LEASE_EXISTS, TOO_MANY_KEYS, TOO_MANY_LEASES)
 # How the errors begin by which a command is refused for the memory, time or room that it needs.
@@ -162,36 +147,23 @@ class Rehearsal:
             level: At which it will be written.
             report: Hears of failures that nobody expected.
         """
-        log_time_ms, lease_time_ms, seed = stamp
         self._keyspace = keyspace
         self._handlers = handlers
         self._scripting = scripting
         self._report = report
-        self._saved = tuple(getattr(keyspace, name) for name in _FIELDS)
-        self._saved_sessions = keyspace.sessions.save()
-        self._revision = keyspace.revision
         self._level = level
-        self._intervals = keyspace.undo_intervals
-        self._undo: list[Any] = []
-        self._lease_undo: list[Any] = []
-        keyspace.log_time_ms = max(log_time_ms, keyspace.log_time_ms)
-        keyspace.lease_time_ms = max(lease_time_ms, keyspace.lease_time_ms)
-        keyspace.random_state = seed
-        keyspace.copied_bytes = 0
-        keyspace.usage = Usage()
-        keyspace.ready = {}
-        keyspace.expired = []
-        keyspace.run_script = scripting.run
+        self._savepoint = Savepoint(keyspace, stamp)
+        keyspace.batch.run_script = scripting.run
         scripting.begin(level)
 
     def expire_due(self, keys_max: int) -> None:
         """Remove due keys, no more than the entry will, and the same sessions and parts."""
         keyspace = self._keyspace
         keyspace.expire_due(keys_max)
-        keyspace.sessions.expire_due(keyspace.lease_time_ms)
-        keyspace.sessions.expired.clear()
+        keyspace.system.sessions.expire_due(keyspace.lease_time_ms)
+        keyspace.system.sessions.expired.clear()
         chunked_commands.forget_late(keyspace)
-        self._keep_undo()
+        self._savepoint.end_command()
 
     @property
     def reply_bytes(self) -> int:
@@ -220,20 +192,20 @@ class Rehearsal:
         scripting.expect(
             0 if is_script else RESULT_BYTES_MAX, _bytes_beside(command) if holds_scripts else 0
         )
-        copied, usage = keyspace.copied_bytes, keyspace.usage.save()
-        published, random_state = len(scripting.messages), keyspace.random_state
-        scripts, users = keyspace.scripts, keyspace.users
+        copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
+        published, random_state = len(scripting.messages), keyspace.batch.random_state
+        scripts, users = keyspace.system.scripts, keyspace.system.users
         result = self._carry_out(command)
-        self._keep_undo()
+        self._savepoint.end_command()
         if is_script:
             return self._logged_script(result, keeps_answer=keeps_answer)
         if type(result) is ErrorReply and self._must_pin(command, result):
             if opcode == _WHOLE:
                 # Its parts must be consumed, so nothing may follow it in this entry instead.
                 return Rehearsed(command, size=_FILLS_ENTRY)
-            keyspace.copied_bytes, keyspace.random_state = copied, random_state
-            keyspace.scripts, keyspace.users = scripts, users
-            keyspace.usage.restore(usage)
+            keyspace.batch.copied_bytes, keyspace.batch.random_state = copied, random_state
+            keyspace.system.scripts, keyspace.system.users = scripts, users
+            keyspace.batch.usage.restore(usage)
             del scripting.messages[published:]
             return Rehearsed(_refused(command, result))
         if isinstance(result, list) and keyspace.has_due():
@@ -252,7 +224,7 @@ class Rehearsal:
         done = self._scripting.done[0] if self._scripting.done else NOTHING_DONE
         if keeps_answer:
             return _answered(done, result)
-        if self._keyspace.level < cluster_version.VERSION_4:
+        if self._keyspace.cluster_version < cluster_version.VERSION_4:
             return Rehearsed(_repeating(done.effects), True, result, done.size)
         return Rehearsed((_SCRIPTED, _NO_ANSWER, *_counted(done.effects)), True, result, done.size)
 
@@ -269,14 +241,8 @@ class Rehearsal:
 
     def close(self) -> None:
         """Take everything back."""
-        keyspace = self._keyspace
-        keyspace.run_script = None
-        self._keep_undo()
-        keyspace.undo, keyspace.leases.undo = self._undo, self._lease_undo
-        keyspace.roll_back(self._revision)
-        for name, value in zip(_FIELDS, self._saved, strict=True):
-            setattr(keyspace, name, value)
-        keyspace.sessions.restore(self._saved_sessions)
+        self._keyspace.batch.run_script = None
+        self._savepoint.roll_back()
 
     def _carry_out(self, command: Command) -> object:
         """Do what the store will do with the command; see `KvStore.apply`."""
@@ -286,7 +252,7 @@ class Rehearsal:
             if keyspace.dataset_bytes > keyspace.dataset_bound and command[0] in GROWING_OPCODES:
                 return ErrorReply(OUT_OF_MEMORY)
             result = self._handlers[command[0]](keyspace, command)
-            if keyspace.usage.written > WRITTEN_BYTES_FREE:
+            if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
                 charge_result(keyspace, command, result)
         except AbortError as error:
             keyspace.roll_back(revision)
@@ -300,19 +266,6 @@ class Rehearsal:
             self._report(command, error)
             return INTERNAL_ERROR
         return result
-
-    def _keep_undo(self) -> None:
-        """Put away how to take a command back, which itself may take back only its own."""
-        undo, lease_undo = self._keyspace.undo, self._keyspace.leases.undo
-        if undo:
-            self._undo += undo
-            undo.clear()
-            if self._keyspace.undo_intervals != self._intervals:
-                self._intervals = self._keyspace.undo_intervals
-                self._keyspace.drop_intermediate(self._undo)
-        if lease_undo:
-            self._lease_undo += lease_undo
-            lease_undo.clear()
 
 
 def _bytes_beside(command: Command) -> int:

@@ -25,6 +25,7 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.scripts.eval import Budget, UndoneError
 from raftkv.kv.state.entry_memory import AbortError
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.savepoints import NestedUndo
 from raftkv.kv.state.sessions import size_of
 
 if TYPE_CHECKING:
@@ -128,18 +129,18 @@ class Scripting:
             AbortError: The scripts of a transaction take too much together.
         """
         runner = self._runner()
-        calls, leases = runner.calls, keyspace.leases
+        calls = runner.calls
         calls.asker = self.asker
         budget = self._budget(keyspace, self.reply_bytes)
         if self._result_bytes_max:
             budget = budget._replace(time_ms=min(budget.time_ms, self._time_left_ms()))
-        revision, chance, known = keyspace.revision, keyspace.random_state, keyspace.scripts
-        copied, usage = keyspace.copied_bytes, keyspace.usage.save()
-        published, intervals = len(calls.messages), keyspace.undo_intervals
-        outer, outer_leases = keyspace.undo, leases.undo
-        if outer or outer_leases:
-            # What other commands of a transaction did is not for it to take back.
-            keyspace.undo, leases.undo = [], []
+        revision, chance, known = (
+            keyspace.revision,
+            keyspace.batch.random_state,
+            keyspace.system.scripts,
+        )
+        copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
+        published, nested_undo = len(calls.messages), NestedUndo(keyspace)
         stays = False
         result: object = None
         try:
@@ -155,17 +156,12 @@ class Scripting:
         finally:
             if not stays:
                 keyspace.roll_back(revision)
-                keyspace.random_state, keyspace.scripts = chance, known
-                keyspace.copied_bytes = copied
-                keyspace.usage.restore(usage)
+                keyspace.batch.random_state, keyspace.system.scripts = chance, known
+                keyspace.batch.copied_bytes = copied
+                keyspace.batch.usage.restore(usage)
                 del calls.messages[published:]
                 calls.forget()
-            if keyspace.undo is not outer:
-                outer += keyspace.undo
-                outer_leases += leases.undo
-                keyspace.undo, leases.undo = outer, outer_leases
-                if keyspace.undo_intervals != intervals:
-                    keyspace.drop_intermediate(outer)
+            nested_undo.close()
         keyspace.revision = revision + calls.has_changed
         size = calls.size
         if self._result_bytes_max:
@@ -208,15 +204,15 @@ class Scripting:
             CommandError: It failed, was ended, or wanted to write.
         """
         runner = self._runner()
-        budget = self._budget(keyspace, keyspace.copied_bytes)
+        budget = self._budget(keyspace, keyspace.batch.copied_bytes)
         result = runner.run(keyspace, command, budget, may_write=False)
-        keyspace.copied_bytes += runner.reply_bytes
+        keyspace.batch.copied_bytes += runner.reply_bytes
         return result
 
     def _budget(self, keyspace: Keyspace, held_bytes: int) -> Budget:
         """Return what a script may take whose client is already owed so many bytes."""
         _, limit_ms, old_limit_ms = self._clockwork
-        if old_limit_ms is not None and keyspace.level < cluster_version.VERSION_4:
+        if old_limit_ms is not None and keyspace.cluster_version < cluster_version.VERSION_4:
             limit_ms = min(limit_ms, old_limit_ms)
         room = self._limits.output_buffer_bytes_max - held_bytes
         return Budget(limit_ms, max(room, _SMALL_REPLY_BYTES))

@@ -139,7 +139,7 @@ class Runner:
         """Return a script as a function, and remember it."""
         calls = self.calls
         if kind == _DIGEST:
-            known = keyspace.scripts.find(text)
+            known = keyspace.system.scripts.find(text)
             if known is None and calls.level < cluster_version.SAID:
                 known = self._remembered.get(text)
             if known is None:
@@ -150,8 +150,8 @@ class Runner:
         if ready.flags is not None and kind != _LOAD:
             calls.declare(ready.flags)
         if writes and kind != _DIGEST:
-            if keyspace.scripts is not self._known:
-                self._known = keyspace.scripts
+            if keyspace.system.scripts is not self._known:
+                self._known = keyspace.system.scripts
                 self._kept.clear()
             if kind == _LOAD or text not in self._kept:
                 self._keep(keyspace, text, is_loaded=kind == _LOAD)
@@ -173,12 +173,12 @@ class Runner:
                 del self._remembered[next(iter(self._remembered))]
             self._remembered[digest_of(text)] = text
             return
-        before = keyspace.scripts
+        before = keyspace.system.scripts
         command = (int(Opcode.SCRIPT_LOAD), text, int(is_loaded))
         HANDLERS[Opcode.SCRIPT_LOAD](keyspace, command)
-        if keyspace.scripts is not before:
+        if keyspace.system.scripts is not before:
             self.calls.note(command)
-            self._known = keyspace.scripts
+            self._known = keyspace.system.scripts
             self._kept.clear()
         self._kept.add(text)
 
@@ -187,7 +187,7 @@ class Runner:
     def _function(self, runtime: Runtime, keyspace: Keyspace, name: bytes) -> Any:
         """Return a function of a library."""
         calls = self.calls
-        library = keyspace.scripts.functions.get(name.lower())
+        library = keyspace.system.scripts.functions.get(name.lower())
         if library is None:
             raise CommandError("ERR Function not found")
         found = runtime.load(library.text)[name.lower()]
@@ -217,7 +217,7 @@ class Runner:
                 calls.perform((int(Opcode.FUNCTION_FLUSH),))
             for text in read_payload(source, self._limits) if is_payload else (source,):
                 name = name_of(text)
-                if policy != b"REPLACE" and name in keyspace.scripts.libraries:
+                if policy != b"REPLACE" and name in keyspace.system.scripts.libraries:
                     shown = name.decode() if is_payload else f"'{name.decode()}'"
                     raise CommandError(f"ERR Library {shown} already exists")
                 functions = [

@@ -37,8 +37,8 @@ from raftkv.kv.rdb.reader import KINDS, TOO_LARGE, Reader, groups_of
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.collection import Collection, charge
-from raftkv.kv.state.entries import value_bytes, with_deadline
-from raftkv.kv.state.keyspace import Keyspace, Value
+from raftkv.kv.state.entries import VALUE, Value, value_bytes, with_deadline
+from raftkv.kv.state.keyspace import Keyspace
 
 WRONG_CHECKSUM: Final = "ERR DUMP payload version or checksum are wrong"
 BAD_DATA: Final = "ERR Bad data format"
@@ -255,7 +255,7 @@ def dump(keyspace: Keyspace, command: Command) -> object:
     entry = keyspace.find(command[1])
     if entry is None:
         return None
-    value = entry[0]
+    value = entry[VALUE]
     if isinstance(value, Hash):
         value = value.at(keyspace.log_time_ms).living()
     charge(keyspace, 0, value_bytes(value))

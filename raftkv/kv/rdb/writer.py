@@ -16,7 +16,7 @@ from raftkv.kv.commands.stream_value import LOWEST, Group, Stream, StreamEntry
 from raftkv.kv.rdb.hash_expire import MORTAL_HASH, TIME_BYTES
 from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STRING, VERY_LONG, ZSET
-from raftkv.kv.state.keyspace import Value
+from raftkv.kv.state.entries import Value
 
 # By the name of the type.
 _CODES: Final = {"list": LIST, "set": SET, "hash": HASH, "zset": ZSET}

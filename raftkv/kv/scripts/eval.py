@@ -56,30 +56,30 @@ def run(keyspace: Keyspace, command: Command) -> object:
     Raises:
         TypeError: The log holds a script, which no node may run.
     """
-    if keyspace.run_script is None:
+    if keyspace.batch.run_script is None:
         raise TypeError("a script in the log")
-    return keyspace.run_script(keyspace, command)
+    return keyspace.batch.run_script(keyspace, command)
 
 
 def load(keyspace: Keyspace, command: Command) -> object:
     """(text, 1 for SCRIPT LOAD or 0 for EVAL)"""
     _, text, is_loaded = command
     digest = digest_of(text)
-    scripts = keyspace.scripts
+    scripts = keyspace.system.scripts
     if digest in scripts.loaded or (not is_loaded and digest in scripts.passing):
         return digest
-    keyspace.scripts = scripts.with_text(digest, text, is_loaded=bool(is_loaded))
+    keyspace.system.scripts = scripts.with_text(digest, text, is_loaded=bool(is_loaded))
     return digest
 
 
 def exists(keyspace: Keyspace, command: Command) -> object:
     """(digest, ...)"""
-    return [int(keyspace.scripts.find(digest) is not None) for digest in command[1:]]
+    return [int(keyspace.system.scripts.find(digest) is not None) for digest in command[1:]]
 
 
 def flush(keyspace: Keyspace, _command: Command) -> object:
     """()"""
-    keyspace.scripts = keyspace.scripts.without_texts()
+    keyspace.system.scripts = keyspace.system.scripts.without_texts()
     return "OK"
 
 

@@ -78,22 +78,22 @@ def _shown(word: bytes) -> str:
 def load(keyspace: Keyspace, command: Command) -> object:
     """(library: see `known_scripts.pack_library`); replaces the one of its name"""
     library = unpack_library(command[1])
-    keyspace.scripts = keyspace.scripts.with_library(library)
+    keyspace.system.scripts = keyspace.system.scripts.with_library(library)
     return library.name
 
 
 def delete(keyspace: Keyspace, command: Command) -> object:
     """(name)"""
-    if command[1] not in keyspace.scripts.libraries:
+    if command[1] not in keyspace.system.scripts.libraries:
         raise CommandError("ERR Library not found")
-    keyspace.scripts = keyspace.scripts.without_library(command[1])
+    keyspace.system.scripts = keyspace.system.scripts.without_library(command[1])
     return "OK"
 
 
 def flush(keyspace: Keyspace, _command: Command) -> object:
     """()"""
-    for name in keyspace.scripts.libraries:
-        keyspace.scripts = keyspace.scripts.without_library(name)
+    for name in keyspace.system.scripts.libraries:
+        keyspace.system.scripts = keyspace.system.scripts.without_library(name)
     return "OK"
 
 
@@ -101,7 +101,7 @@ def listed(keyspace: Keyspace, command: Command) -> object:
     """(pattern or nil, 1 with their code or 0)"""
     _, pattern, has_code = command
     matches = compile_pattern(b"*" if pattern is None else pattern)
-    found = [one for one in keyspace.scripts.libraries.values() if matches(one.name)]
+    found = [one for one in keyspace.system.scripts.libraries.values() if matches(one.name)]
     charge(keyspace, sum(len(library.functions) for library in found))
     if has_code:
         charge(keyspace, 0, sum(len(library.text) for library in found))
@@ -119,7 +119,7 @@ def _described(library: Library, *, has_code: bool) -> Pairs:
 
 def dump(keyspace: Keyspace, _command: Command) -> object:
     """()"""
-    libraries = keyspace.scripts.libraries.values()
+    libraries = keyspace.system.scripts.libraries.values()
     charge(keyspace, 0, sum(len(library.text) for library in libraries))
     parts = (bytes((_LIBRARY_CODE,)) + write_string(library.text) for library in libraries)
     return seal(b"".join(parts), _VERSION)
@@ -127,7 +127,7 @@ def dump(keyspace: Keyspace, _command: Command) -> object:
 
 def stats(keyspace: Keyspace, _command: Command) -> object:
     """()"""
-    scripts = keyspace.scripts
+    scripts = keyspace.system.scripts
     counts = (
         *(b"libraries_count", len(scripts.libraries)),
         *(b"functions_count", len(scripts.functions)),

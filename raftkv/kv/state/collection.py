@@ -1,12 +1,8 @@
-"""What hashes, lists, sets and sorted sets have in common as values of keys.
+"""The base class of hashes, lists, sets, sorted sets and streams, and helpers for their commands.
 
-A value is immutable, as the bytes of a string are: a command makes a new one that
-shares nearly everything with the old. So an undo, a frozen view, a copy under
-another name and a former revision cost nothing but the reference.
-
-Owns the interface which `generic`, `keyspace`, `image` and `image_loader` work
-with, so that none of them has to know a type; one module a type derives from it.
-Pure.
+Values are immutable: a command builds a new one that shares almost all nodes with the old. Undo
+records, views, copies and past revisions therefore cost only a reference. Generic commands, the
+keyspace and snapshots use only this interface.
 """
 
 from __future__ import annotations
@@ -19,26 +15,26 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_map
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.catalog.opcodes import Command
-from raftkv.kv.state.keyspace import Entry, Keyspace
+from raftkv.kv.state.entries import DEADLINE, Entry
+from raftkv.kv.state.entries import WRONG_TYPE as WRONG_TYPE
+from raftkv.kv.state.keyspace import Keyspace
 
-WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 TOO_MUCH_ASKED: Final = "ERR elements asked for in one pipeline exceed 64 MiB"
 
-# Limit: what the elements in the results of one batch or run of reads may take,
-# besides one result of any size.
+# Limit: total size of the elements returned by one batch or run of reads. The first result may have
+# any size.
 RESULT_BYTES_MAX: Final = 64 * 1024 * 1024
-# What an element counts for there: its place in a list and in the reply.
+# Accounted overhead of a returned element, in the result list and in the reply.
 _RESULT_ELEMENT_BYTES: Final = 32
 
-# Limit: elements on one page of a scan, to the end of those with one hash.
+# Limit: elements per scan page; elements with the same hash are never split.
 SCAN_ELEMENTS_MAX: Final = 10_000
 
-# Limit: items and bytes which one part of a collection has in an image.
+# Limit: items and bytes in one part of a collection in a snapshot.
 PART_ELEMENTS: Final = 1024
 PART_BYTES: Final = 256 * 1024
 
-# Up to these sizes Redis keeps a collection in one piece, by default.
-# Source: redis.conf of Redis 7, "ADVANCED CONFIG".
+# Redis' default thresholds for the listpack encoding (redis.conf of Redis 7, "ADVANCED CONFIG").
 LISTPACK_ENTRIES_MAX: Final = 128
 LISTPACK_BYTES_MAX: Final = 64
 
@@ -46,23 +42,23 @@ Part: TypeAlias = list[Any]
 
 
 class Collection(ABC):
-    """A value that has elements; never empty in the store.
+    """A value that has elements.
 
     Attributes:
-        content_bytes: Bytes of all elements.
-        root: The elements, as the type keeps them.
-        due_ms: Log time at which the first element is over; 0 for never.
+        content_bytes: Total bytes of the elements.
+        root: The type's own data structure.
+        due_ms: Log time at which the earliest element expires; 0 for never.
     """
 
     __slots__ = ("content_bytes", "root")
 
-    # As TYPE answers.
+    # As returned by TYPE.
     type_name: ClassVar[str]
-    # In images.
+    # As written to snapshots.
     type_code: ClassVar[int]
-    # Items that make one element in `elements`.
+    # Number of items per element in `elements`.
     width: ClassVar[int]
-    # Estimated bytes of memory for an element besides its own.
+    # Estimated memory overhead per element.
     overhead_bytes: ClassVar[int]
     due_ms: int = 0
 
@@ -73,7 +69,7 @@ class Collection(ABC):
     @classmethod
     @abstractmethod
     def empty(cls) -> Collection:
-        """Return the value to which an image adds parts."""
+        """Return an empty value, to be `extended` from a snapshot."""
         ...
 
     @property
@@ -85,51 +81,51 @@ class Collection(ABC):
     @property
     @abstractmethod
     def encoding(self) -> bytes:
-        """What Redis would call the way of keeping it."""
+        """The encoding that Redis' OBJECT ENCODING would report."""
         ...
 
     @abstractmethod
     def elements(self) -> Iterator[Part]:
-        """Yield the items that an image keeps, in order, as lists of a few hundred elements."""
+        """Yield the items to store in a snapshot, in order, a few hundred elements at a time."""
         ...
 
     @abstractmethod
     def extended(self, part: Part) -> Collection:
-        """Return the value with a part of an image added; uses the value up.
+        """Return the value with a snapshot part appended; `self` is unusable afterwards.
 
         Raises:
-            ValueError, TypeError: The part cannot be of this type.
+            ValueError, TypeError: The part is invalid for this type.
         """
         ...
 
     @staticmethod
     def bytes_in(element: Part) -> int:
-        """Return how many bytes the items of an element have."""
+        """Return the total length of an element's byte strings."""
         return sum(len(item) for item in element if type(item) is bytes)
 
     def own_deadline(self, deadline_ms: int) -> int:
-        """Return the deadline that the key was given, where its entry has `deadline_ms`."""
+        """Return the deadline set on the key itself, given the deadline in its entry."""
         return deadline_ms
 
     def with_deadline(self, deadline_ms: int) -> tuple[Collection, int]:
-        """Return the value for a key that is given a deadline, and when that is dead.
+        """Return the value and entry deadline for a key whose own deadline is `deadline_ms`.
 
-        Ends the loading of an image, too.
+        Also finalizes a value loaded from a snapshot.
         """
         return self, deadline_ms
 
     def roots(self) -> tuple[object, ...]:
-        """Return the trees it is made of, for freeing them piece by piece.
+        """Return the roots of the value's trees, for lazy free.
 
-        What has `children` is a branch of a tree, anything else is a leaf.
+        A node with a `children` attribute is a branch; any other is a leaf.
         """
         return (self.root,)
 
 
 def parts_of(value: Collection) -> Iterator[tuple[Part, int]]:
-    """Cut a value into parts that fit the pieces of an image; nearly always one.
+    """Split a value into parts that each fit a snapshot piece; usually just one.
 
-    Where the cuts are depends on the elements only.
+    The boundaries depend only on the elements.
 
     Yields:
         Each part and the bytes of its elements.
@@ -153,13 +149,13 @@ def parts_of(value: Collection) -> Iterator[tuple[Part, int]]:
 
 
 def charge(keyspace: Keyspace, elements: int, content_bytes: int = 0) -> None:
-    """Count elements that go into a result.
+    """Account for elements that are copied into a result.
 
     Raises:
-        CommandError: Those of one batch, or run of reads, are too many.
+        CommandError: The batch, or run of reads, has exceeded `RESULT_BYTES_MAX`.
     """
-    copied = keyspace.copied_bytes
-    keyspace.copied_bytes = asked = copied + elements * _RESULT_ELEMENT_BYTES + content_bytes
+    copied = keyspace.batch.copied_bytes
+    keyspace.batch.copied_bytes = asked = copied + elements * _RESULT_ELEMENT_BYTES + content_bytes
     if copied and asked > RESULT_BYTES_MAX:
         raise CommandError(TOO_MUCH_ASKED)
 
@@ -171,19 +167,19 @@ def change(
     value: Collection,
     revision: int | None = None,
 ) -> None:
-    """Put `value` instead of the one in `entry`, or remove the key when it is empty.
+    """Store the new version of a collection, or remove the key if it is empty.
 
     Args:
-        keyspace: Gets the change under a new revision.
-        key: A live key, or none.
+        keyspace: The keyspace to change.
+        key: A live or missing key.
         entry: What `find_for_write` returned for it.
-        value: Shares its parts with the value before.
-        revision: That of an earlier change of the same command, if there is one.
+        value: The new value, which shares nodes with the old one.
+        revision: Revision of an earlier change by the same command; by default the next one.
     """
     if revision is None:
         revision = keyspace.revision + 1
     if value.size:
-        keyspace.put(key, value, 0 if entry is None else entry[1], revision, shares=True)
+        keyspace.put(key, value, 0 if entry is None else entry[DEADLINE], revision, shares=True)
     elif entry is not None:
         keyspace.remove(key)
     else:
@@ -192,10 +188,10 @@ def change(
 
 
 def store_result(keyspace: Keyspace, target: bytes, value: Collection) -> int:
-    """Put a computed value at a key instead of whatever is there; remove that if it is empty.
+    """Replace `target` with a computed value, or remove it if the value is empty.
 
     Returns:
-        Number of elements.
+        The number of elements.
     """
     entry = keyspace.find_for_write(target)
     revision = keyspace.revision + 1
@@ -211,11 +207,7 @@ def store_result(keyspace: Keyspace, target: bytes, value: Collection) -> int:
 
 
 def positions_of(first: int, last: int, size: int) -> tuple[int, int]:
-    """Turn an inclusive range, counted from the end where negative, into slice bounds.
-
-    Returns:
-        First position and the one behind the last; equal when nothing is inside.
-    """
+    """Convert an inclusive range, negative from the end, to slice bounds; (0, 0) if it is empty."""
     if first < 0:
         first = max(first + size, 0)
     if last < 0:
@@ -225,17 +217,17 @@ def positions_of(first: int, last: int, size: int) -> tuple[int, int]:
 
 
 def scan_page(root: persistent_map.Node, command: Command) -> tuple[bytes, list[bytes]]:
-    """Carry out HSCAN, SSCAN or ZSCAN on a map.
+    """Execute HSCAN, SSCAN or ZSCAN on a map.
 
     Args:
-        root: The map; empty where there is no key.
-        command: As the docstring of the handler says.
+        root: The map; empty if the key is missing.
+        command: (opcode, key, cursor, pattern, count, error text from the parser).
 
     Returns:
-        The next cursor and the keys of the map on this page.
+        The next cursor and the map's keys on this page.
 
     Raises:
-        CommandError: The options or the pattern are wrong.
+        CommandError: The options or the pattern are invalid.
     """
     _, _, cursor, pattern, count, error_text = command
     if not persistent_map.size_of(root):

@@ -1,7 +1,6 @@
-"""How many keys each database has, and the end of all of one.
+"""Per-database key counts and FLUSHDB.
 
-The keys that are held are counted by `database_index`; dead ones are left out here. Called by
-`scan` and `generic`.
+`database_index` counts all stored keys; the counts here exclude expired ones.
 """
 
 from __future__ import annotations
@@ -9,30 +8,31 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.kv.catalog.databases import database_of
+from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.database_index import NAMED_MAX
-from raftkv.kv.state.keyspace import Keyspace, bucket_of
+from raftkv.kv.state.keyspace import Keyspace
 
-# Deadlines that one question looks at.
+# Limit: deadlines sampled by `expiring_count`.
 _SAMPLED_MAX: Final = 20_000
-# So many keys are removed one by one, which the history can tell.
+# Up to this many keys are removed one by one, so that the history records each removal.
 _REMOVED_SINGLY_MAX: Final = 1024
 
 
 def key_counts(keyspace: Keyspace) -> dict[int, int]:
-    """Return the number of live keys of each database that has any."""
+    """Return the number of live keys in each non-empty database."""
     if keyspace.databases is None:
         return {0: keyspace.key_count()}
     counts = keyspace.databases.counts.copy()
     due = keyspace.deadlines.irange(None, (keyspace.log_time_ms + 1, b""))
-    # A third part says that only a field of it is over.
-    dead = {key for _, key, *fields in due if not fields}
-    for key in dead | keyspace.lost_keys():
+    # An item with a third element is the expiredline of a hash field, not of the key.
+    expired = {key for _, key, *fields in due if not fields}
+    for key in expired | keyspace.lost_keys():
         counts[database_of(key)] -= 1
     return counts
 
 
 def expiring_count(keyspace: Keyspace, database: int) -> int:
-    """Return about how many keys of a database have a deadline."""
+    """Estimate the number of keys in a database that have a expiredline."""
     if not has_others(keyspace):
         return 0 if database else keyspace.expiring_count()
     deadlines = keyspace.deadlines
@@ -43,15 +43,15 @@ def expiring_count(keyspace: Keyspace, database: int) -> int:
 
 
 def has_others(keyspace: Keyspace) -> bool:
-    """Whether a key of another database than 0 is held; the same on every node.
+    """Whether a key outside database 0 is stored.
 
-    Whether there is an index of databases is not, as it comes of all that a node has seen.
+    The answer is the same on every node, whereas the existence of the database index is not.
     """
     return keyspace.databases is not None and any(keyspace.databases.counts)
 
 
 def held_keys(keyspace: Keyspace, database: int) -> list[bytes]:
-    """Return the keys of a database, dead ones included, in an order that differs between nodes."""
+    """Return a database's keys, including expired ones; the order differs between nodes."""
     return keyspace.expect_databases().keys_of(database, keyspace.buckets)
 
 

@@ -1,12 +1,11 @@
-"""How many keys each database holds, and the names of the keys of small databases.
+"""The number of keys in each database, and the key names of small databases.
 
-The keys of all databases share the buckets of the keyspace. With this index, DBSIZE looks at none
-of them, and FLUSHDB and SWAPDB of a small database only at its own. A large database keeps no
-names, so that its keys take no more memory. No part of the replicated state: it follows from the
-keys, dead ones included.
+All databases share the keyspace's buckets. With this index, DBSIZE reads no bucket, and FLUSHDB and
+SWAPDB of a small database touch only its own keys. Large databases keep no names, to save memory.
 
-Owner: the keyspace, which has one only once there may be keys outside of database 0, and tells it
-of every key that comes or goes. Pure.
+The index is derived from the stored keys, including expired ones, and is not replicated. The
+keyspace creates it once there may be keys outside database 0, and reports every added or removed
+key.
 """
 
 from __future__ import annotations
@@ -16,27 +15,27 @@ from typing import Final
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.state.entries import Bucket
 
-# Limit: keys of a database whose names are kept.
+# Limit: size up to which a database keeps its key names.
 NAMED_MAX: Final = 16_384
 
 
 class DatabaseIndex:
-    """The keys of a store by database.
+    """A store's keys by database.
 
     Attributes:
-        counts: Number of keys of each database that has any.
+        counts: Number of keys in each non-empty database.
     """
 
     __slots__ = ("_names", "counts")
 
     def __init__(self) -> None:
         self.counts: dict[int, int] = {}
-        # Without the databases that are empty, or have outgrown `NAMED_MAX`.
+        # Omits databases that are empty or have outgrown `NAMED_MAX`.
         self._names: dict[int, set[bytes]] = {}
 
     @classmethod
     def of_database_0(cls, buckets: list[Bucket]) -> DatabaseIndex:
-        """Return the index of a store that has no keys in other databases."""
+        """Build the index of a store whose keys are all in database 0."""
         index = cls()
         count = sum(map(len, buckets))
         if count:
@@ -46,7 +45,6 @@ class DatabaseIndex:
         return index
 
     def add(self, key: bytes) -> None:
-        """Count a new key."""
         database = database_of(key)
         count = self.counts[database] = self.counts.get(database, 0) + 1
         if count == 1:
@@ -58,7 +56,6 @@ class DatabaseIndex:
                 del self._names[database]
 
     def remove(self, key: bytes) -> None:
-        """Forget a key that was counted."""
         database = database_of(key)
         self.counts[database] -= 1
         if not self.counts[database]:
@@ -75,9 +72,9 @@ class DatabaseIndex:
         return index
 
     def keys_of(self, database: int, buckets: list[Bucket]) -> list[bytes]:
-        """Return the keys of a database, in no particular order.
+        """Return a database's keys in no particular order.
 
-        Walks all buckets if it is large, or once after it has been large.
+        Scans all buckets if the database is large, and once more after it has shrunk.
         """
         if database not in self.counts:
             return []

@@ -1,7 +1,7 @@
-"""What a key has: its value, its deadline and its revisions.
+"""The keyspace entry: a key's value, deadline and revisions.
 
-Owns the shape of an entry, of what entries are kept in, and the rule by which one is
-counted in bytes. Pure.
+An entry is a plain tuple, because a class would cost time and memory for every key. Unpack it, or
+index it with the constants below.
 """
 
 from __future__ import annotations
@@ -10,36 +10,42 @@ from typing import Any, Final, TypeAlias
 
 from sortedcontainers import SortedList
 
-Value: TypeAlias = Any  # bytes for a string, else a `values.Collection`; immutable
-# (value, deadline in ms of log time or 0, create revision, modify revision, version)
+Value: TypeAlias = Any  # immutable: bytes for a string, otherwise a `collection.Collection`
 Entry: TypeAlias = tuple[Value, int, int, int, int]
-# A part of the key index.
+VALUE: Final = 0
+DEADLINE: Final = 1  # log time in ms at which the key expires, or 0 for never
+CREATE_REVISION: Final = 2
+MODIFY_REVISION: Final = 3
+VERSION: Final = 4
+
 Bucket: TypeAlias = dict[bytes, Entry]
-# (deadline, key) of every key that has one, and (deadline, key, FIELDS) of the first field of
-# every hash that has mortal ones; in order.
+# Sorted: (deadline, key) for every expiring key, and (deadline, key, FIELDS) for the earliest
+# expiring field of every hash.
 Deadlines: TypeAlias = "SortedList[tuple[int, bytes] | tuple[int, bytes, int]]"
 FIELDS: Final = 1
 
+WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
+
 
 def own_deadline(entry: Entry) -> int:
-    """Return the deadline that a key was given, 0 for none.
+    """Return the deadline that was set on the key itself, or 0.
 
-    The one in its entry is earlier where all fields of a hash are over before.
+    `entry[DEADLINE]` is earlier if the key is a hash whose fields all expire before that.
     """
-    value = entry[0]
-    return entry[1] if type(value) is bytes else int(value.own_deadline(entry[1]))
+    value = entry[VALUE]
+    return entry[DEADLINE] if type(value) is bytes else int(value.own_deadline(entry[DEADLINE]))
 
 
 def with_deadline(value: Value, deadline_ms: int) -> tuple[Value, int]:
-    """Return what an entry has of a value whose key is given a deadline, 0 for none."""
+    """Return the value and deadline to store for a key that expires at `deadline_ms` (0: never)."""
     return (value, deadline_ms) if type(value) is bytes else value.with_deadline(deadline_ms)
 
 
 def value_bytes(value: Value) -> int:
-    """Return what a value counts for: its bytes, or those of all elements and their places.
+    """Return the accounted size of a value: its bytes, plus an overhead per element.
 
-    A collection counts in whole, although it shares most parts with the one before it: in an
-    image it is written in whole.
+    A collection counts in full although it shares most nodes with its previous version, because a
+    snapshot writes each version in full.
     """
     if type(value) is bytes:
         return len(value)

@@ -1,11 +1,9 @@
-"""Counts the memory that one log entry makes a node hold beyond its dataset.
+"""Accounts for the memory that one log entry makes a node hold beyond its dataset.
 
 A short command can copy a long string, and a result or an undo record then keeps that copy alive
-until the entry ends. `Usage` counts these copies, so that the store can refuse a command before
-an entry exhausts the memory of every node. Which command is refused is part of the log format
-from level 4, so the counts depend on the log alone.
-
-Pure. Tests: tests/unit/kv/state/test_entry_memory.py.
+until the entry ends. `Usage` counts these copies, so that the store can refuse a command before an
+entry exhausts the memory of every node. From cluster version 4, which command is refused is part of
+the log format, so the counts depend on the log alone.
 """
 
 from __future__ import annotations
@@ -16,13 +14,14 @@ from raftkv.errors import CommandError
 
 # Values and results up to this size are not counted: the size of an entry bounds them.
 SMALL_BYTES: Final = 1024
-# Until an entry has written this much, its results only refer to what the store held before.
+# Results are counted only after an entry has written this much; until then they mostly refer to
+# values that the store holds anyway.
 WRITTEN_BYTES_FREE: Final = 64 * 1024 * 1024
-# Limit: strings that an entry may return after that.
+# Limit: bytes of strings that an entry may return after that.
 RETURNED_BYTES_MAX: Final = 64 * 1024 * 1024
 # Limit: how far one transaction or script may take the dataset past `maxmemory`.
 OVERSHOOT_BYTES_MAX: Final = 64 * 1024 * 1024
-# What the empty index counts for that a flush creates.
+# Accounted size of the empty buckets that a flush creates.
 FLUSH_BYTES: Final = 128 * 1024
 
 TOO_MUCH_RETURNED: Final = (
@@ -32,14 +31,14 @@ TOO_MUCH_RETURNED: Final = (
 
 
 class AbortError(CommandError):
-    """Refuses a command that has already changed something; all of it must be rolled back.
+    """Aborts a command that has already made changes, which must be rolled back.
 
     Inside a transaction, it aborts the whole transaction.
     """
 
 
-class Counts(NamedTuple):
-    """The attributes of `Usage` at one moment."""
+class SavedUsage(NamedTuple):
+    """A saved copy of the attributes of `Usage`."""
 
     written: int = 0
     returned: int = 0
@@ -47,32 +46,29 @@ class Counts(NamedTuple):
 
 
 class Usage:
-    """What the current entry has written and returned.
+    """What the current log entry has written and returned.
 
     Attributes:
-        written: Bytes of the large values that it has stored.
-        returned: Bytes of the large results that it has produced since `written` passed
+        written: Bytes of the large values it has stored.
+        returned: Bytes of the large results it has produced since `written` passed
             `WRITTEN_BYTES_FREE`.
-        written_before_flush: The value of `written` at its last flush. A transaction keeps what
-            it flushes until it ends.
+        written_before_flush: Value of `written` at the last flush. A transaction keeps flushed keys
+            in memory until it ends.
     """
 
     __slots__ = ("returned", "written", "written_before_flush")
 
     def __init__(self) -> None:
-        """Start at zero."""
         self.written = self.returned = self.written_before_flush = 0
 
-    def save(self) -> Counts:
-        """Return the counts, for `restore`."""
-        return Counts(self.written, self.returned, self.written_before_flush)
+    def save(self) -> SavedUsage:
+        return SavedUsage(self.written, self.returned, self.written_before_flush)
 
-    def restore(self, counts: Counts) -> None:
-        """Set the counts back, after a command that will not be in the log."""
+    def restore(self, counts: SavedUsage) -> None:
+        """Reset the counts after a command that will not be logged."""
         self.written, self.returned, self.written_before_flush = counts
 
     def note_flush(self) -> None:
-        """Count a flush."""
         self.written += FLUSH_BYTES
         self.written_before_flush = self.written
 
@@ -89,7 +85,7 @@ class Usage:
             self.returned += size
 
     def flushed_since(self, written: int) -> int:
-        """Return how much may have been written and flushed since `written` had that value."""
+        """Return an upper bound on the bytes written and then flushed since `written` was read."""
         return max(0, self.written_before_flush - written)
 
 

@@ -1,20 +1,16 @@
-"""The last changes of the store, by revision: what watches and reads of the past look at.
+"""The MVCC history: recent changes by revision, for watches and reads at past revisions.
 
-A change holds the entry before and the entry after, which never change themselves, so
-that it costs a tuple. Changes are kept in the order of their revisions, in sealed chunks;
-freezing the history for an image copies the list of chunks.
+A change references the immutable entries before and after it, so it costs one tuple. Changes are
+stored in revision order in sealed chunks; freezing the history for a snapshot copies only the list
+of chunks.
 
-The history is replicated state. What is in it, and from which revision on, follows from
-the log alone: the leader has old revisions dropped by a command of the log (`compact`),
-and `enforce` keeps every node within a multiple of the bounds which that command named,
-whatever the leader does. Where chunks begin and end shows nowhere.
+The history is replicated: its content follows from the log alone. The leader drops old revisions
+with a logged command (`compact`), and `enforce` keeps every node within a multiple of the bounds
+from that command even if the leader sends no more. Chunk boundaries are not observable. See ADR 24.
 
-Invariants: revisions do not fall from one change to the next; within one revision a key
-has one change; every change is above `compacted`; the entry after a change is the one
-before the next change of its key, or the one the store has now.
-
-Owner: the keyspace, which feeds it (`Keyspace.record`, and `strings.set_run` for plain
-SETs). Pure. Docs: ADR 24. Tests: tests/unit/kv/state/test_history.py.
+Invariants: revisions never decrease; a key has at most one change per revision; every change is
+above `compacted`; the entry after a change is the entry before the key's next change, or its
+current entry.
 """
 
 from __future__ import annotations
@@ -26,26 +22,25 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
-from raftkv.kv.state.entries import Entry, value_bytes
+from raftkv.kv.state.entries import VALUE, Entry, value_bytes
 
-# Changes after which a chunk is sealed. It may have nearly twice as many, by those of a
-# run of SETs, which ends after as many.
+# A chunk is sealed at this many changes. A run of SETs appends up to as many at once, so a chunk
+# may hold almost twice that.
 CHUNK_CHANGES: Final = 512
-# What a change counts for besides the bytes of its key and of the value before it: about
-# the memory of the tuples and numbers in it.
+# Accounted size of a change besides its key and previous value: roughly its tuples and integers.
 CHANGE_BYTES: Final = 160
 
-# Bounds of a history to which no leader has told its own.
+# Default bounds, until a leader logs its own.
 REVISIONS_KEPT: Final = 10_000
 BYTES_KEPT: Final = 64 * 1024 * 1024
-# Part of the log format, as all nodes have to drop the same: a history that outgrows its
-# bounds by this factor, and by these revisions beyond it, is cut back to them.
+# A history that exceeds its bounds by this factor (plus this many revisions) is trimmed to them.
+# Part of the log format, because all nodes must drop the same changes.
 HARD_BOUND_FACTOR: Final = 4
 HARD_BOUND_REVISIONS: Final = 4096
 
 
 class ChangeKind(enum.IntEnum):
-    """What happened to a key; part of the image format."""
+    """What happened to a key; the numbers are part of the snapshot format."""
 
     PUT = 0
     DELETE = 1
@@ -54,6 +49,7 @@ class ChangeKind(enum.IntEnum):
 
 # (revision, ChangeKind, key, entry before or None, entry after or None)
 Change: TypeAlias = tuple[int, int, bytes, Entry | None, Entry | None]
+BEFORE: Final = 3
 Chunk: TypeAlias = list[Change]
 
 PUT: Final = int(ChangeKind.PUT)
@@ -64,16 +60,16 @@ revision_of: Final = itemgetter(0)
 
 
 class Event(NamedTuple):
-    """One change of one key, as watchers get it.
+    """One change of one key, as delivered to watchers.
 
     Attributes:
-        revision: Of the command, transaction or expiry slice that made it.
-        position: Place among the events of its revision, from 1.
-        total: How many events its revision has.
-        kind: `ChangeKind.PUT`, also of a key whose deadline changed; DELETE; or EXPIRE.
-        key: Which has no other event of this revision.
-        entry: What the key has after it; None if it is gone.
-        previous: What it had before; None if it was not there.
+        revision: Revision of the command, transaction or expiry slice that made the change.
+        position: Position among the events of that revision, from 1.
+        total: Number of events in that revision.
+        kind: A `ChangeKind`; a changed deadline is a PUT.
+        key: The key, which has no other event in this revision.
+        entry: The entry after the change; None if the key was removed.
+        previous: The entry before the change; None if the key did not exist.
     """
 
     revision: int
@@ -86,11 +82,10 @@ class Event(NamedTuple):
 
 
 class CompactedError(Exception):
-    """A revision was asked for that is no longer held.
+    """The requested revision has been compacted.
 
     Attributes:
-        oldest: The oldest one at which the store can still be read; events are held of
-            those above it.
+        oldest: The oldest revision that can still be read; events exist only after it.
     """
 
     def __init__(self, oldest: int) -> None:
@@ -99,13 +94,13 @@ class CompactedError(Exception):
 
 
 def change_bytes(change: Change) -> int:
-    """Return what a change counts for in the bytes of a history."""
-    before = change[3]
+    """Return the accounted size of a change."""
+    _, _, key, before, _ = change
     if before is None:
-        return CHANGE_BYTES + len(change[2])
-    value = before[0]
+        return CHANGE_BYTES + len(key)
+    value = before[VALUE]
     size = len(value) if value.__class__ is bytes else value_bytes(value)
-    return CHANGE_BYTES + len(change[2]) + size
+    return CHANGE_BYTES + len(key) + size
 
 
 def _last_revision(chunk: Chunk) -> int:
@@ -113,21 +108,19 @@ def _last_revision(chunk: Chunk) -> int:
 
 
 class History:
-    """Changes in the order of their revisions.
+    """Changes in revision order.
 
     Attributes:
-        compacted: Changes at or below this revision are gone.
-        revision: Newest revision that is in it, also if nothing came of that one.
-        revisions_kept: Newest revisions that are kept, as the last leader said.
-        bytes_kept: Bytes that are kept, as the last leader said.
+        compacted: Changes at or below this revision have been dropped.
+        revision: The newest revision covered, even if it left no change.
+        revisions_kept: Bound on revisions, as last logged by a leader.
+        bytes_kept: Bound on `byte_count`, as last logged by a leader.
         change_count: Number of changes held.
-        byte_count: What they count for; see `change_bytes`.
-        recent: The chunk that is being filled; a run of SETs appends to it by itself,
-            and then calls `extended`.
-        dropped: Chunks that are out of the history; the keyspace frees them in slices.
-        dropped_plain: Such chunks in which no entry before a change is a collection.
-        dropped_bytes: What has left the history, or was flushed, since memory was last freed;
-            no part of the state.
+        byte_count: Their accounted size; see `change_bytes`.
+        recent: The open chunk. `hot_loops.set_run` appends to it directly, then calls `extended`.
+        dropped: Dropped chunks that await lazy free.
+        dropped_plain: Dropped chunks in which no previous value is a collection.
+        dropped_bytes: Bytes dropped or flushed since memory was last freed; not replicated.
     """
 
     __slots__ = (
@@ -150,7 +143,7 @@ class History:
     )
 
     def __init__(self, revision: int = 0) -> None:
-        """Begin without changes behind `revision`."""
+        """Create an empty history that starts after `revision`."""
         self.compacted = self.revision = revision
         self.revisions_kept = REVISIONS_KEPT
         self.bytes_kept = BYTES_KEPT
@@ -161,7 +154,7 @@ class History:
         self.dropped_plain: list[Chunk] = []
         self.dropped_bytes = 0
         self._is_cut_back = False
-        # Sealed, oldest first, none empty; what each counts for; and whether it is plain.
+        # Sealed chunks, oldest first and never empty; their sizes; whether each is plain.
         self._chunks: list[Chunk] = []
         self._chunk_bytes: list[int] = []
         self._chunk_is_plain: list[bool] = []
@@ -172,19 +165,12 @@ class History:
     def restored(
         cls, compacted: int, revision: int, chunks: list[Chunk], sizes: list[int]
     ) -> History:
-        """Return the history that an image stands for; called by `HistoryLoader`.
-
-        Args:
-            compacted: See the attribute.
-            revision: See the attribute.
-            chunks: All changes in order; none empty.
-            sizes: What each chunk counts for.
-        """
+        """Build a history from a snapshot's non-empty chunks, oldest first, and their sizes."""
         history = cls(compacted)
         history.revision = revision
         history._chunks = chunks
         history._chunk_bytes = sizes
-        history._chunk_is_plain = [False] * len(chunks)  # not known, and soon gone
+        history._chunk_is_plain = [False] * len(chunks)  # unknown, but soon dropped
         history.change_count = sum(map(len, chunks))
         history.byte_count = sum(sizes)
         return history
@@ -192,10 +178,10 @@ class History:
     # ------------------------------------------------------------ recording
 
     def add(self, change: Change) -> None:
-        """Take the next change; none of its key may have the same revision."""
+        """Append a change; its key must have no other change in the same revision."""
         size = change_bytes(change)
-        before = change[3]
-        if before is not None and before[0].__class__ is not bytes:
+        before = change[BEFORE]
+        if before is not None and before[VALUE].__class__ is not bytes:
             self._recent_is_plain = False
         recent = self.recent
         recent.append(change)
@@ -207,12 +193,12 @@ class History:
             self._seal()
 
     def extended(self, count: int, size: int, revision: int) -> None:
-        """Count what was appended to `recent`, strings only.
+        """Account for changes to strings that were appended to `recent` directly.
 
         Args:
             count: Number of changes.
-            size: What they count for.
-            revision: Of the last.
+            size: Their accounted size.
+            revision: Revision of the last one.
         """
         self.revision = revision
         self.change_count += count
@@ -222,7 +208,6 @@ class History:
             self._seal()
 
     def _seal(self) -> None:
-        """Close the chunk that is being filled."""
         if self.recent:
             self._chunks.append(self.recent)
             self._chunk_bytes.append(self._recent_bytes)
@@ -234,26 +219,21 @@ class History:
     # ------------------------------------------------------------ reading
 
     def check(self, revision: int) -> None:
-        """Check that the store can be read as of `revision`, and events be had behind it.
-
-        Raises:
-            CompactedError: It is too old.
-        """
+        """Raise `CompactedError` unless `revision` and the events after it can still be read."""
         if revision < self.compacted:
             raise CompactedError(self.compacted)
 
     def events(self, after_revision: int, limit: int) -> list[Event]:
-        """Return the oldest events behind a revision.
+        """Return the oldest events after a revision.
 
-        Whole revisions only, and at least one if there is one, so that the last may take
-        the list beyond `limit`.
+        Returns whole revisions only, so the last one may take the list past `limit`.
 
         Args:
-            after_revision: Up to which the caller has seen all.
-            limit: Number of events, at least 1, from which on no revision is added.
+            after_revision: The last revision that the caller has seen.
+            limit: No further revision is added once there are this many events; at least 1.
 
         Raises:
-            CompactedError: Events behind that revision are gone.
+            CompactedError: Events after that revision have been dropped.
         """
         changes = self.stretch(after_revision, limit)
         return [
@@ -261,12 +241,10 @@ class History:
         ]
 
     def stretch(self, after_revision: int, limit: int) -> Chunk:
-        """Return the oldest changes behind a revision: as `events`, without their places.
-
-        Fewer than `limit` are all that there are.
+        """Like `events`, but return plain changes; fewer than `limit` means there are no more.
 
         Raises:
-            CompactedError: Changes behind that revision are gone.
+            CompactedError: Changes after that revision have been dropped.
         """
         self.check(after_revision)
         found: Chunk = []
@@ -276,7 +254,7 @@ class History:
             if len(chunk) - first < room:
                 found += chunk[first:] if first else chunk
                 continue
-            # To the end of the revision that reaches the limit, perhaps in later chunks.
+            # Finish the revision that reaches the limit, which may continue in later chunks.
             last = chunk[first + room - 1][0] if room > 0 else found[-1][0]
             end = bisect_right(chunk, last, key=revision_of)
             found += chunk[first:end]
@@ -285,26 +263,26 @@ class History:
         return found
 
     def _chunks_after(self, revision: int) -> Iterator[Chunk]:
-        """Yield the chunks that have changes behind a revision."""
+        """Yield the chunks that hold changes after a revision."""
         first = bisect_right(self._chunks, revision, key=_last_revision)
         for position in range(first, len(self._chunks)):
             yield self._chunks[position]
         yield self.recent
 
     def freeze(self) -> list[Chunk]:
-        """Return all changes as they are now, oldest first, in chunks nobody changes."""
+        """Return all current changes, oldest first, in chunks that will not be modified."""
         self._seal()
         return self._chunks.copy()
 
     # ------------------------------------------------------------ compaction
 
     def bound(self, revisions_kept: int, bytes_kept: int) -> None:
-        """Take the bounds of the leader."""
+        """Adopt the bounds logged by the leader."""
         self.revisions_kept = revisions_kept
         self.bytes_kept = bytes_kept
 
     def target(self, revisions_kept: int, bytes_kept: int) -> int:
-        """Return the revision up to which to compact, so that both bounds are kept."""
+        """Return the revision up to which to compact in order to meet both bounds."""
         target = max(self.compacted, self.revision - revisions_kept)
         excess = self.byte_count - bytes_kept
         sizes = [*self._chunk_bytes, self._recent_bytes]
@@ -323,7 +301,7 @@ class History:
         return target
 
     def enforce(self) -> None:
-        """Cut back to the bounds what has outgrown them far, whatever the leader does."""
+        """Trim the history to its bounds if it exceeds the hard bounds; runs after each entry."""
         is_cut_back, self._is_cut_back = self._is_cut_back, False
         if (
             is_cut_back
@@ -334,15 +312,15 @@ class History:
             self.compact(self.target(self.revisions_kept, self.bytes_kept))
 
     def enforce_early(self) -> None:
-        """Cut back to the bounds in the middle of an entry.
+        """Trim the history to its bounds in the middle of an entry.
 
-        `enforce` then leaves at the end of the entry what it would have left without this call.
+        The `enforce` at the end of the entry then leaves what it would have left without this call.
         """
         self.compact(self.target(self.revisions_kept, self.bytes_kept))
         self._is_cut_back = True
 
     def compact(self, revision: int) -> None:
-        """Drop the changes up to `revision`, that included; harmless when repeated."""
+        """Drop the changes up to and including `revision`; idempotent."""
         revision = min(revision, self.revision)
         if revision <= self.compacted:
             return
@@ -358,7 +336,7 @@ class History:
             self._forget(chunk, size, is_plain=is_plain)
         del self._chunks[:whole], self._chunk_bytes[:whole], self._chunk_is_plain[:whole]
         if self._chunks and self._chunks[0][0][0] <= revision:
-            # A new list: an image may go on reading this one.
+            # Build a new list, because a snapshot may still be reading this one.
             chunk = self._chunks[0]
             end = bisect_right(chunk, revision, key=revision_of)
             size = sum(map(change_bytes, chunk[:end]))
@@ -373,7 +351,7 @@ class History:
         self.dropped_bytes += size
 
     def cut(self, revision: int) -> None:
-        """Drop everything, as `revision` has changed more than a history can tell."""
+        """Drop all changes, because those of `revision` were not recorded, as after a flush."""
         self.revision = revision
         self._is_cut_back = False
         self.compact(revision)

@@ -1,13 +1,11 @@
-"""What is gone from the store and not yet from memory, and is freed in slices.
+"""Lazy free: releases the memory of removed data in bounded slices.
 
-A flush leaves all dicts of the store behind at once, a value may have a million elements,
-and thousands of changes leave the history together: freed at once, each would hold up the
-node. So they are kept here, and `free_slice` takes a bounded part of them apart at a time.
+A flush drops all buckets at once, a value may have a million elements, and thousands of changes
+leave the history together. Freeing any of these in one go would stall the node, so they are queued
+here and `free_slice` takes them apart gradually.
 
-Invariant: a husk is freed only when nothing else holds it, and by `free_slice` none while a
-view is open.
-
-Pure. Owned by `keyspace`. Tests: tests/unit/kv/state/test_lazyfree.py, test_slice_costs.py.
+Invariant: a node of a collection is taken apart only when nothing else references it, and
+`free_slice` takes none apart while a view is open.
 """
 
 from __future__ import annotations
@@ -17,55 +15,54 @@ from itertools import repeat
 from sys import getrefcount
 from typing import Any, Final
 
-from raftkv.kv.state.entries import Bucket, Deadlines, Value
-from raftkv.kv.state.history import CHUNK_CHANGES, Change, Chunk
+from raftkv.kv.state.entries import VALUE, Bucket, Deadlines, Value
+from raftkv.kv.state.history import BEFORE, CHUNK_CHANGES, Change, Chunk
 from raftkv.kv.state.leases import Bindings, LeaseKeys, free_keys
 
-# Limit: dropping this many entries takes a millisecond or two, if no cache has them.
+# Limit: entries per slice. Freeing this many takes 1-2 ms with a cold CPU cache.
 FREE_SLICE_KEYS: Final = 512
-# What it costs to let go of an entry; of an element of a collection; of eight elements
-# that something else holds, too.
+# Relative cost of freeing an entry, an element of a collection, and eight elements that are still
+# referenced elsewhere.
 _ENTRY: Final = 8
 _ELEMENT: Final = 4
 _EIGHT_HELD: Final = 1
-# The same of an entry in the last bucket of a flush. Each arena of Python's allocator holds
-# entries of every bucket, so that only these free it, and giving it back takes 0.1 ms.
+# Cost of an entry in the last bucket of a flush. Each arena of Python's allocator holds entries
+# from every bucket, so only these last entries release arenas, at 0.1 ms each.
 _LAST_ENTRY: Final = 160
-# For so many changes that wait to be freed a slice is longer by another one, up to a limit:
-# what writes leave behind must not come faster than it goes, be it ten milliseconds beside
-# a hundred of writing. What came at once, as by a flush, has time.
+# A slice grows by its base size for every this many queued changes, up to a maximum factor. Freeing
+# must keep up with writes, even if that takes 10 ms per 100 ms of writing. Changes that were
+# dropped in bulk, as by a flush, do not count.
 _BACKLOG_CHANGES: Final = 512
 _SLICE_FACTOR_MAX: Final = 32
 _NO_LIMIT: Final = 1 << 62
 FREE_SLICE_DEADLINES: Final = 1024
-FREE_SLICE_PARTS: Final = 8
+FREE_SLICE_COMMAND_CHUNKS: Final = 8
 # Limit: a value with more elements than this is freed by `free_slice`.
 _FREED_AT_ONCE: Final = 64
-# References to an object that a local variable alone holds, and to one that is in one
-# collection besides, as `getrefcount` counts.
+# What `getrefcount` returns for an object held only by a local variable, and for one that is also
+# in one container.
 _REFERENCES_OF_A_LOCAL: Final = 2
 _REFERENCES_OF_AN_ELEMENT: Final = 3
 
 
 class Garbage:
-    """What flushes, large values and the history left behind.
+    """Queues of memory dropped by flushes, by the removal of large values and by the history.
 
     Attributes:
-        flushed: What each flush replaced, which open views may still read.
-        husks: Parts of large values that are gone.
-        parts: Those in which the last large command came.
-        unread: Chunks of changes that an image held and did not come to read.
-        small: Changes that have left the history, before which there was a collection of
-            few elements.
-        withheld: The same with collections of many, which wait until no view is open.
+        flushed: What each flush replaced; open views may still read it.
+        nodes: Tree nodes of large values that were removed.
+        command_chunks: The chunks in which the last large command arrived.
+        unread: History chunks that an abandoned snapshot did not read.
+        small: Changes dropped from the history whose previous value is a small collection.
+        withheld: The same for large collections; these wait until no view is open.
     """
 
     __slots__ = (
-        "_at_leisure",
-        "_is_new",
+        "_exempt_changes",
+        "_skips_slice",
+        "command_chunks",
         "flushed",
-        "husks",
-        "parts",
+        "nodes",
         "small",
         "unread",
         "withheld",
@@ -73,145 +70,144 @@ class Garbage:
 
     def __init__(self) -> None:
         self.flushed: list[tuple[list[Bucket], Deadlines, Bindings, LeaseKeys]] = []
-        self.husks: list[Any] = []
-        self.parts: list[tuple[Any, ...]] = []
+        self.nodes: list[Any] = []
+        self.command_chunks: list[tuple[Any, ...]] = []
         self.unread: list[Chunk] = []
         self.small: deque[Change] = deque()
         self.withheld: deque[Change] = deque()
-        self._at_leisure = 0
-        self._is_new = False
+        self._exempt_changes = 0
+        self._skips_slice = False
 
-    def take_time(self, changes: int) -> None:
-        """Let so many changes that leave the history at once not hurry what follows.
+    def exempt_from_backlog(self, changes: int) -> None:
+        """Exempt changes that leave the history in bulk from the backlog that enlarges slices.
 
-        And nothing is freed right now: what makes them leave takes a slice's time itself. But
-        a flush in every turn must not put off what the one before it left behind.
+        Also skips the next slice, because dropping them has used up its time. It is not skipped if
+        an earlier flush is still queued, or a flush in every turn would stop all freeing.
         """
-        self._at_leisure += changes
-        self._is_new = len(self.flushed) <= 1
+        self._exempt_changes += changes
+        self._skips_slice = len(self.flushed) <= 1
 
-    def leave_flushed(
+    def discard_flushed(
         self, buckets: list[Bucket], deadlines: Deadlines, bindings: Bindings, lease_keys: LeaseKeys
     ) -> None:
-        """Take charge of what a flush replaced, but for dicts in which there was nothing.
+        """Queue what a flush replaced, except for empty buckets.
 
         Args:
-            buckets: Of the store, which stay as they are: open views may read them.
-            deadlines: Of its keys, to be taken apart.
-            bindings: Of its leases, likewise.
-            lease_keys: Likewise.
+            buckets: The old buckets; the list is not modified, because open views may read it.
+            deadlines: The old deadline index, which is consumed.
+            bindings: The old lease bindings, which are consumed.
+            lease_keys: The old keys of each lease, which are consumed.
         """
         filled = [bucket for bucket in buckets if bucket]
         self.flushed.append((filled, deadlines, bindings, lease_keys))
 
     def discard(self, value: Value) -> None:
-        """Take charge of the parts of a collection that is gone, unless they are few."""
+        """Queue the nodes of a removed collection, unless it is small."""
         if value.size > _FREED_AT_ONCE:
-            self.husks += value.roots()
+            self.nodes += value.roots()
 
     def free_slice(
         self, dropped: list[Chunk], dropped_plain: list[Chunk], *, is_viewed: bool
     ) -> bool:
-        """Free a bounded part.
+        """Free a bounded amount of memory.
 
-        Dicts that a view still reads live on until it lets go of them. While it may still
-        hold a large collection, letting go of that here would free nothing, and all of it
-        would be freed at once later; of anything else it holds little, and under load much
-        leaves the history while it is open.
+        Buckets that a view still reads survive until it releases them. Large collections wait while
+        a view is open: it may reference them, so releasing them here would free nothing now and
+        everything at once later. All else is freed regardless, because a view retains little of it,
+        and under load much leaves the history while a view is open.
 
         Args:
-            dropped: Chunks that are out of the history, which are freed, too.
-            dropped_plain: Such chunks without collections, which nobody has to look through.
-            is_viewed: A view is open.
+            dropped: Chunks dropped from the history, which are freed too.
+            dropped_plain: Dropped chunks that hold no collections and need no inspection.
+            is_viewed: Whether a view is open.
 
         Returns:
             True while there is more to free.
         """
-        if self._is_new:
-            self._is_new = False
+        if self._skips_slice:
+            self._skips_slice = False
             return True
         backlog = len(self.small) + (0 if is_viewed else len(self.withheld))
         backlog += CHUNK_CHANGES * (len(dropped) + len(dropped_plain))
-        backlog = max(0, backlog - self._at_leisure)
+        backlog = max(0, backlog - self._exempt_changes)
         limit = FREE_SLICE_KEYS * _ENTRY * min(1 + backlog // _BACKLOG_CHANGES, _SLICE_FACTOR_MAX)
-        # Half of what a slice can free: soon they count like all others.
-        self._at_leisure = max(0, self._at_leisure - FREE_SLICE_KEYS // 2)
-        # Changes first: what one of them holds would count as held elsewhere. What is behind
-        # them gets a share of every slice all the same.
+        # The exemption shrinks by half a slice per call, so these changes soon count like others.
+        self._exempt_changes = max(0, self._exempt_changes - FREE_SLICE_KEYS // 2)
+        # Free changes first, or the values they reference would count as still in use. The later
+        # queues still get a share of every slice.
         freed = min(self._free_changes(dropped, dropped_plain, limit), limit * 2 // 3)
         if not is_viewed:
-            freed = self._free_withheld(self._free_husks(freed, limit), limit)
+            freed = self._free_withheld(self._free_nodes(freed, limit), limit)
         self._free_flushed(min(freed, limit * 5 // 6), limit, is_viewed=is_viewed)
-        if self.parts:
-            del self.parts[-FREE_SLICE_PARTS:]
+        if self.command_chunks:
+            del self.command_chunks[-FREE_SLICE_COMMAND_CHUNKS:]
             return True
         more = self.flushed or self.unread or self.small or dropped or dropped_plain
-        return bool(more or (not is_viewed and (self.husks or self.withheld)))
+        return bool(more or (not is_viewed and (self.nodes or self.withheld)))
 
     def free_now(
         self, dropped: list[Chunk], dropped_plain: list[Chunk], *, everything: bool
     ) -> None:
-        """Free at once; memory matters more than the delay, or than an open view.
+        """Free immediately, when memory matters more than latency or an open view.
 
         Args:
-            dropped: Chunks that were removed from the history.
-            dropped_plain: Such chunks that hold no collections.
-            everything: All of it. Otherwise two slices of changes, which is enough for copies
-                of long strings.
+            dropped: Chunks dropped from the history.
+            dropped_plain: Dropped chunks that hold no collections.
+            everything: Empty all queues. Otherwise free two slices of changes, which is enough for
+                copies of long strings.
         """
         self._free_changes(dropped, dropped_plain, 2 * FREE_SLICE_KEYS * _ENTRY)
         while everything and self.free_slice(dropped, dropped_plain, is_viewed=False):
             pass
 
-    def free_husks(self) -> None:
-        """Free all parts of values that nothing else holds."""
-        self._free_husks(0, _NO_LIMIT)
+    def free_nodes(self) -> None:
+        """Free all queued nodes that nothing else references."""
+        self._free_nodes(0, _NO_LIMIT)
 
     def _free_changes(self, dropped: list[Chunk], dropped_plain: list[Chunk], limit: int) -> int:
-        """Free changes that have left the history; return how much was freed."""
+        """Free changes dropped from the history; return the cost."""
         freed = 0
         while dropped_plain and freed < limit:
             freed += _ENTRY * len(dropped_plain.pop())
-        # Oldest first: what a change made is held by the one behind it.
+        # Oldest first: the entry that a change wrote is also referenced by the key's next change.
         for chunks in (self.unread, dropped):
             while chunks and freed < limit:
                 chunk = chunks.pop(0)
                 freed += _ENTRY * len(chunk)
-                self._keep_collections(chunk)
+                self._queue_collections(chunk)
                 del chunk
         while self.small and freed < limit:
-            before = self.small.popleft()[3]
+            before = self.small.popleft()[BEFORE]
             assert before is not None
-            freed += _ENTRY + before[0].size
+            freed += _ENTRY + before[VALUE].size
             del before
         return freed
 
     def _free_withheld(self, freed: int, limit: int) -> int:
-        """Free changes with large collections; return what was freed in all."""
+        """Free changes that hold large collections; return `freed` plus the cost."""
         while self.withheld and freed < limit:
-            before = self.withheld.popleft()[3]
+            before = self.withheld.popleft()[BEFORE]
             assert before is not None
-            self.discard(before[0])
+            self.discard(before[VALUE])
             del before
-            freed = self._free_husks(freed + _ENTRY, limit)
+            freed = self._free_nodes(freed + _ENTRY, limit)
         return freed
 
-    def _keep_collections(self, chunk: Chunk) -> None:
-        """Sort what is to be freed with care, or later, out of a chunk."""
+    def _queue_collections(self, chunk: Chunk) -> None:
+        """Move the changes that hold collections from a chunk to their own queues."""
         for change in chunk:
-            before = change[3]
-            if before is not None and before[0].__class__ is not bytes:
-                is_large = before[0].size > _FREED_AT_ONCE
+            before = change[BEFORE]
+            if before is not None and before[VALUE].__class__ is not bytes:
+                is_large = before[VALUE].size > _FREED_AT_ONCE
                 (self.withheld if is_large else self.small).append(change)
 
     def _free_flushed(self, freed: int, limit: int, *, is_viewed: bool) -> None:
-        """Free what flushes left behind."""
         while self.flushed and freed < limit:
             buckets, deadlines, bindings, lease_keys = self.flushed[-1]
             if buckets:
                 freed = self._free_entries(buckets, freed, limit)
                 if not is_viewed:
-                    freed = self._free_husks(freed, limit)
+                    freed = self._free_nodes(freed, limit)
             elif deadlines:
                 for _ in repeat(None, min(FREE_SLICE_DEADLINES, len(deadlines))):
                     deadlines.pop()
@@ -224,9 +220,9 @@ class Garbage:
                 self.flushed.pop()
 
     def _free_entries(self, buckets: list[Bucket], freed: int, limit: int) -> int:
-        """Free entries of the last of these buckets; return what was freed in all.
+        """Free entries of the last bucket in the list; return `freed` plus the cost.
 
-        A bucket that a view still reads is left to that.
+        A bucket that a view still reads is left to the view.
         """
         bucket = buckets[-1]
         is_read = getrefcount(bucket) > _REFERENCES_OF_AN_ELEMENT
@@ -239,33 +235,33 @@ class Garbage:
         else:
             entries = [bucket.popitem()[1] for _ in repeat(None, count)]
         for entry in entries:
-            if entry[0].__class__ is not bytes:
-                self.husks += entry[0].roots()
+            if entry[VALUE].__class__ is not bytes:
+                self.nodes += entry[VALUE].roots()
         return freed + cost * (1 + len(entries))
 
-    def _free_husks(self, freed: int, limit: int) -> int:
-        """Free parts of values, branches before their children; return what was freed in all.
+    def _free_nodes(self, freed: int, limit: int) -> int:
+        """Free tree nodes, branches before their children; return `freed` plus the cost.
 
-        A part that something else holds, another value or the history, is left to that.
+        A node that another value or the history references is skipped.
         """
-        husks = self.husks
-        while husks and freed < limit:
-            part = husks.pop()
-            if getrefcount(part) > _REFERENCES_OF_A_LOCAL:
+        nodes = self.nodes
+        while nodes and freed < limit:
+            node = nodes.pop()
+            if getrefcount(node) > _REFERENCES_OF_A_LOCAL:
                 freed += 1
                 continue
-            children = getattr(part, "children", None)
+            children = getattr(node, "children", None)
             if children is None:
-                freed += _ENTRY + _cost_of(part)
+                freed += _ENTRY + _cost_of(node)
             else:
-                husks += children
+                nodes += children
                 freed += _ENTRY
-            del part, children
+            del node, children
         return freed
 
 
 def _cost_of(leaf: Any) -> int:
-    """Guess from one element whether the others are held by another version of the value."""
+    """Estimate a leaf's cost, checking on one element whether another version shares them."""
     for element in leaf:
         if getrefcount(element) > _REFERENCES_OF_AN_ELEMENT:
             return len(leaf) // 8 * _EIGHT_HELD

@@ -1,18 +1,15 @@
-"""Leases: who holds which keys, and until when in lease time.
+"""Leases and the keys bound to them.
 
-A lease is a time to live that many keys share and that its owner renews. Its
-deadline is in lease time, which counts only what passed while some leader led
-(docs/adr: two replicated times), so that an election never shortens it. A key is
-bound to one lease at most; it is lost for every command on every node exactly when
-the deadline of its lease is at or before the lease time of the batch. A lease that
-is revoked has the deadline 0.
+A lease is a TTL that many keys share and that its owner renews. Its deadline is in lease time,
+which advances only while there is a leader, so an election never shortens a lease. A key is bound
+to at most one lease. It is *lost*, for every command on every node, exactly when its lease's
+deadline is at or before the batch's lease time. A revoked lease has deadline 0.
 
-Owns leases and bindings, and how to take their changes back; knows neither values
-nor revisions. `keyspace` removes the keys of a dead lease in slices; until they
-are gone the lease is kept, and takes no part in anything. Pure.
+This module knows neither values nor revisions. The keyspace removes the keys of an expired lease in
+slices; until then the lease is kept but invisible to commands.
 
-Invariants: a bound key is in its bucket's dict and in the set of its lease, and
-nowhere else; nothing depends on the order of a set.
+Invariants: a bound key appears in its bucket's bindings and in its lease's set, and nowhere else;
+no result depends on the order of a set.
 """
 
 from __future__ import annotations
@@ -23,16 +20,16 @@ from typing import Final, NamedTuple, TypeAlias
 
 from sortedcontainers import SortedList
 
-# The greatest number that every client keeps exactly, also one that knows only floats.
+# The largest integer that clients with only floating-point numbers represent exactly.
 LEASE_ID_MAX: Final = 2**53 - 1
 TTL_MS_MIN: Final = 100
 TTL_MS_MAX: Final = 365 * 24 * 3600 * 1000
 
 _REVOKED_MS: Final = 0
-# What an image can hold.
+# The largest time that a snapshot can hold.
 _TIME_MS_MAX: Final = 2**63 - 1
 
-# By bucket of the key, as the entries: key -> id of its lease.
+# Key -> lease id, split into the same buckets as the entries.
 Bindings: TypeAlias = list[dict[bytes, int]]
 LeaseKeys: TypeAlias = dict[int, set[bytes]]
 
@@ -41,8 +38,8 @@ class Lease(NamedTuple):
     """One lease.
 
     Attributes:
-        ttl_ms: What a renewal gives.
-        deadline_ms: Lease time at which it is dead; 0 when it was revoked.
+        ttl_ms: Lifetime granted by each renewal.
+        deadline_ms: Lease time at which it expires; 0 if it was revoked.
     """
 
     ttl_ms: int
@@ -50,29 +47,29 @@ class Lease(NamedTuple):
 
 
 def is_possible(lease_id: int, lease: Lease) -> bool:
-    """Whether numbers are in the range of those that an image can hold."""
+    """Whether the id and the times are in the range that a snapshot can hold."""
     times_fit = 0 < lease.ttl_ms <= _TIME_MS_MAX and 0 <= lease.deadline_ms <= _TIME_MS_MAX
     return 0 < lease_id <= LEASE_ID_MAX and times_fit
 
 
-class Lost(NamedTuple):
-    """How many keys were dead for their lease only, as of a moment.
+class LostCount(NamedTuple):
+    """The number of keys that had expired only through their lease at the given times.
 
     Attributes:
-        lease_time_ms: Of the moment.
-        log_time_ms: Of the moment.
-        keys: How many, of those that are there now.
-        mortal: How many of them have a deadline, too.
+        lease_time_ms: Lease time of the count.
+        log_time_ms: Log time of the count.
+        keys: Lost keys that have not been removed since.
+        expiring: How many of them also have a deadline.
     """
 
     lease_time_ms: int
     log_time_ms: int
     keys: int
-    mortal: int
+    expiring: int
 
 
 class _Rebound(NamedTuple):
-    """Undo: a key was bound to this lease, or to none (0)."""
+    """Undo record: the key's previous lease, or 0."""
 
     number: int
     key: bytes
@@ -80,14 +77,14 @@ class _Rebound(NamedTuple):
 
 
 class _Changed(NamedTuple):
-    """Undo: a lease was this, or was not there."""
+    """Undo record: the previous state of a lease, or None if it did not exist."""
 
     lease_id: int
     lease: Lease | None
 
 
 class _Released(NamedTuple):
-    """Undo: all keys were released at once."""
+    """Undo record: the bindings before a flush."""
 
     bindings: Bindings
     keys: LeaseKeys
@@ -95,13 +92,13 @@ class _Released(NamedTuple):
 
 
 class LeaseView:
-    """All leases and bindings as they were at one moment, while changes go on.
+    """A point-in-time view of all leases and bindings.
 
     Attributes:
-        held: The leases by id.
-        ids: In ascending order.
-        bindings: Of the bucket taken last: key -> id of its lease.
-        lease_time_ms: Of that moment.
+        held: Leases by id.
+        ids: Their ids in ascending order.
+        bindings: Key -> lease id, for the bucket that was read last.
+        lease_time_ms: Lease time when the view was opened.
     """
 
     __slots__ = ("_bindings", "_leases", "_next", "_replaced", "bindings", "held", "ids",
@@ -109,7 +106,7 @@ class LeaseView:
 
     def __init__(self, leases: Leases, lease_time_ms: int) -> None:
         self._leases = leases
-        # A view of none costs nothing: most stores have no key with a lease.
+        # Most stores have no leased keys; the view then costs nothing.
         self._bindings = leases.bindings if leases.bound else []
         self._next = 0
         self._replaced: dict[int, dict[bytes, int]] = {}
@@ -119,12 +116,12 @@ class LeaseView:
         self.lease_time_ms = lease_time_ms
 
     def note(self, bindings: Bindings, number: int, key: bytes, before: int) -> None:
-        """Remember a binding that is about to be replaced, unless it is newer than the view."""
+        """Save a binding that is about to be replaced, if the view still has to read it."""
         if number >= self._next and bindings is self._bindings:
             self._replaced.setdefault(number, {}).setdefault(key, before)
 
     def take_next(self) -> None:
-        """Go on to the next bucket: `bindings` are those that it had."""
+        """Advance `bindings` to the next bucket."""
         if not self._bindings:
             return
         number = self._next
@@ -137,7 +134,7 @@ class LeaseView:
                 self.bindings.pop(key, None)
 
     def lost_keys(self) -> list[bytes]:
-        """Return the keys of the bucket whose lease was dead."""
+        """Return the current bucket's keys whose lease had expired."""
         return [
             key
             for key, lease_id in self.bindings.items()
@@ -145,7 +142,7 @@ class LeaseView:
         ]
 
     def close(self) -> None:
-        """Let go of everything; harmless when repeated."""
+        """Release everything; idempotent."""
         self._leases.views = [view for view in self._leases.views if view is not self]
         self._bindings = []
         self._replaced.clear()
@@ -155,22 +152,21 @@ class Leases:
     """All leases of one store.
 
     Attributes:
-        held: By id, dead ones included until their keys are gone.
-        ids: Of these, in ascending order.
-        due: (deadline, id) of each.
-        keys: By id, of leases that have any.
-        bindings: The same by key.
-        bound: How many keys have a lease; falsy in most stores.
-        undo: Changes of the command being executed, oldest first.
-        counted: The lost keys as of an earlier moment, if they were counted; kept by
-            `keyspace`.
-        views: The open ones.
+        held: Leases by id, including expired ones until their keys are removed.
+        ids: Their ids in ascending order.
+        due: Their (deadline, id) pairs in ascending order.
+        keys: Bound keys by lease id, for leases that have any.
+        bindings: The inverse of `keys`.
+        bound: Number of bound keys; 0 in most stores.
+        undo: Undo records of the running command, oldest first.
+        counted: The last count of lost keys, if still valid; see `lost_keys`.
+        views: Open views.
     """
 
     __slots__ = ("bindings", "bound", "counted", "due", "held", "ids", "keys", "undo", "views")
 
     def __init__(self, bucket_count: int) -> None:
-        # Why not a SortedDict: copying 50,000 leases for a view would take ten milliseconds.
+        # Not a SortedDict: copying 50,000 leases for a view would take 10 ms.
         self.held: dict[int, Lease] = {}
         self.ids: SortedList[int] = SortedList()
         self.due: SortedList[tuple[int, int]] = SortedList()
@@ -178,64 +174,58 @@ class Leases:
         self.bindings: Bindings = [{} for _ in range(bucket_count)]
         self.bound = 0
         self.undo: list[_Rebound | _Changed | _Released] = []
-        self.counted: Lost | None = None
+        self.counted: LostCount | None = None
         self.views: list[LeaseView] = []
 
     # ------------------------------------------------------------ reading
 
     def find(self, lease_id: int, lease_time_ms: int) -> Lease | None:
-        """Return a lease that lives."""
+        """Return the lease unless it is unknown or expired."""
         lease = self.held.get(lease_id)
         return lease if lease is not None and lease.deadline_ms > lease_time_ms else None
 
     def keys_of(self, lease_id: int) -> set[bytes]:
-        """Return the keys bound to a lease; not to be changed."""
+        """Return the keys bound to a lease; do not modify the set."""
         return self.keys.get(lease_id, set())
 
     def lease_of(self, number: int, key: bytes) -> int:
-        """Return the id of the lease a key is bound to, 0 for none."""
+        """Return the id of the lease of a key in bucket `number`, or 0."""
         return self.bindings[number].get(key, 0)
 
     def is_lost(self, number: int, key: bytes, lease_time_ms: int) -> bool:
-        """Whether a key is bound to a lease that is dead.
-
-        Args:
-            number: Bucket of the key.
-            key: Of the keyspace, there or not.
-            lease_time_ms: Of the batch.
-        """
+        """Whether a key in bucket `number` is bound to an expired lease."""
         lease_id = self.bindings[number].get(key)
         return lease_id is not None and self.held[lease_id].deadline_ms <= lease_time_ms
 
     def has_dead(self, lease_time_ms: int) -> bool:
-        """Whether a lease that is held is dead."""
+        """Whether an expired lease awaits removal."""
         due = self.due
         return bool(due) and due[0][0] <= lease_time_ms
 
     def dead_ids(self, lease_time_ms: int, after_ms: int = -1) -> list[int]:
-        """Return the leases that are dead, in the order in which their keys are removed.
+        """Return the ids of expired leases, in the order in which their keys are removed.
 
         Args:
-            lease_time_ms: Of the batch.
-            after_ms: Those only that were not dead at this lease time.
+            lease_time_ms: The current lease time.
+            after_ms: Omit leases that had already expired at this lease time.
         """
         first, last = (after_ms + 1, 0), (lease_time_ms, LEASE_ID_MAX)
         return [lease_id for _, lease_id in self.due.irange(first, last)]
 
     def first_keys(self, lease_id: int, count: int) -> list[bytes]:
-        """Return the first keys of a lease, in their order."""
+        """Return the `count` smallest keys of a lease, sorted."""
         keys = self.keys_of(lease_id)
-        # Each is the faster one there, and takes some milliseconds at ten thousand keys.
+        # Use whichever is faster; both take a few milliseconds for 10,000 keys.
         return nsmallest(count, keys) if count * 4 < len(keys) else sorted(keys)[:count]
 
     def ids_after(self, lease_id: int, count: int, lease_time_ms: int) -> list[int]:
-        """Return the ids of living leases above `lease_id`, ascending, at most `count`."""
+        """Return up to `count` ids of live leases above `lease_id`, in ascending order."""
         above = self.ids.irange(lease_id, inclusive=(False, True))
         living = (one for one in above if self.held[one].deadline_ms > lease_time_ms)
         return list(islice(living, count))
 
     def view(self, lease_time_ms: int) -> LeaseView:
-        """Freeze everything as it is; the caller closes the view."""
+        """Freeze the current state; the caller must close the view."""
         view = LeaseView(self, lease_time_ms)
         self.views = [*self.views, view]
         return view
@@ -243,10 +233,10 @@ class Leases:
     # ------------------------------------------------------------ changing
 
     def set(self, lease_id: int, lease: Lease) -> None:
-        """Create a lease or give it another deadline.
+        """Create a lease or change its deadline.
 
         Raises:
-            TypeError: A faulty leader has put something else into the log.
+            TypeError: A faulty leader logged invalid arguments.
         """
         if {*map(type, (lease_id, *lease))} != {int} or not lease.deadline_ms:
             raise TypeError("a lease of a wrong type")
@@ -255,31 +245,30 @@ class Leases:
         self._change(lease_id, lease)
 
     def load(self, lease_id: int, lease: Lease) -> None:
-        """Take a lease of an image, which may be revoked."""
+        """Add a lease from a snapshot; it may be revoked."""
         self._change(lease_id, lease)
 
     def revoke(self, lease_id: int) -> None:
-        """Let a lease be dead from now on."""
         self._change(lease_id, Lease(self.held[lease_id].ttl_ms, _REVOKED_MS))
 
     def drop(self, lease_id: int) -> None:
-        """Forget a lease that has no keys."""
+        """Remove a lease that has no keys."""
         self._change(lease_id, None)
 
     def bind(self, number: int, key: bytes, lease_id: int) -> None:
-        """Bind a key that exists to a lease, instead of any other."""
+        """Bind an existing key to a lease, replacing any earlier binding."""
         self._rebind(number, key, lease_id)
 
     def unbind(self, number: int, key: bytes) -> None:
-        """Release a key; harmless where it has no lease."""
+        """Unbind a key from its lease, if it has one."""
         if key in self.bindings[number]:
             self._rebind(number, key, 0)
 
     def release_all(self) -> tuple[Bindings, LeaseKeys]:
-        """Release every key at once.
+        """Unbind all keys at once.
 
         Returns:
-            What has to be freed in pieces, none of which is in use when no view is open.
+            The old bindings and key sets, for lazy free; only open views still use them.
         """
         if not self.bound:
             return [], {}
@@ -292,7 +281,7 @@ class Leases:
         return before.bindings, before.keys
 
     def roll_back(self) -> None:
-        """Take back all changes noted in `undo`."""
+        """Revert all changes in `undo`."""
         undo, self.undo = self.undo, []
         for one in reversed(undo):
             if isinstance(one, _Rebound):
@@ -341,7 +330,7 @@ class Leases:
 
 
 def free_keys(keys: LeaseKeys, count: int) -> int:
-    """Let go of the keys of some leases that nobody uses; return how much that was."""
+    """Free whole key sets until about `count` keys are gone; return the number freed."""
     freed = 0
     while keys and freed < count:
         freed += 1 + len(keys.popitem()[1])

@@ -1,36 +1,27 @@
-"""What keys and values count for: the memory that a store accounts for.
+"""The accounted size of keys and values, to which `maxmemory` applies.
 
-Fixed numbers instead of measured ones, because a limit on them is enforced when an
-entry of the log is applied, and must be enforced alike on every node, whatever the
-Python and the machine. They are close to what CPython 3.11 takes on 64 bits.
+The sizes are constants rather than measurements, because the limit is enforced when a log entry is
+applied, and must act identically on every Python version and machine. They approximate 64-bit
+CPython 3.11.
 
-A key counts for its bytes and those of its value, 290 for its entry (the headers of
-key and value, 33 each; the entry, 96; a revision, 32; its share of a bucket, 96), and
-112 more for a deadline. The value of a collection counts for the bytes of all its
-elements, and for each of them what `Collection.overhead_bytes` says.
-
-Pure. Users: `keyspace`, `strings`, `generic`, `image_loader`.
+A key costs the bytes of its name and value, plus 290 for its entry (33 each for the headers of key
+and value, 96 for the tuple, 32 for a revision, 96 for its share of a bucket), plus 112 if it has a
+deadline. A collection costs the bytes of its elements plus `Collection.overhead_bytes` per element.
 """
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-# The same in the hot path of `strings`.
+# `hot_loops.set_run` inlines the formula for strings.
 ENTRY_BYTES: Final = 290
 DEADLINE_BYTES: Final = 112
-# More than any store can count: the limit that is none.
+# Stands for "no limit": larger than any dataset.
 UNLIMITED: Final = 1 << 62
 
 
 def bytes_of(key: bytes, value: Any, deadline_ms: int) -> int:
-    """Return what a key with its value counts for.
-
-    Args:
-        key: Its name.
-        value: Bytes, or a `values.Collection`.
-        deadline_ms: 0 for none.
-    """
+    """Return the accounted size of a key; `deadline_ms` is 0 if it does not expire."""
     if value.__class__ is bytes:
         size = len(key) + len(value) + ENTRY_BYTES
     else:

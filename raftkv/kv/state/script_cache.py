@@ -1,7 +1,6 @@
-"""The texts of scripts that every node knows by their digests, and the libraries of functions.
+"""The script cache and the function libraries.
 
-They are part of the state, so that EVALSHA and FCALL work after a change of leader. Owner:
-`keyspace`; `scripts` and `libraries` change them.
+Both are replicated, so that EVALSHA and FCALL keep working after a leader change.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ import msgspec
 
 from raftkv.errors import CommandError
 
-# These limits decide what is refused or forgotten, and so are part of the log format.
-# Scripts that EVAL has brought along; the oldest goes for a new one.
+# These limits decide what is refused or evicted, and so are part of the log format. Scripts cached
+# by EVAL are evicted oldest first.
 PASSING_MAX: Final = 500
 TEXT_BYTES_MAX: Final = 64 * 1024 * 1024
 
@@ -27,17 +26,17 @@ _NONE: Final[Mapping[bytes, Any]] = MappingProxyType({})
 
 
 def digest_of(text: bytes) -> bytes:
-    """Return the name of a script: its SHA-1."""
+    """Return a script's SHA-1 in hex, by which EVALSHA names it."""
     return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
 
 
 class Function(NamedTuple):
-    """What is known of a function without its library being run.
+    """Metadata of a function, available without running its library.
 
     Attributes:
-        name: As the library writes it; requests may write it in any case.
-        description: Of the library, if any.
-        flags: What the library says of it, such as `no-writes`.
+        name: As registered; requests match it case-insensitively.
+        description: As registered, if any.
+        flags: As registered, such as `no-writes`.
     """
 
     name: bytes
@@ -46,13 +45,7 @@ class Function(NamedTuple):
 
 
 class Library(NamedTuple):
-    """Functions that were loaded together.
-
-    Attributes:
-        name: That of the library.
-        text: As a client has sent it.
-        functions: All of them.
-    """
+    """A library's name, source code and functions, as loaded by FUNCTION LOAD."""
 
     name: bytes
     text: bytes
@@ -64,14 +57,14 @@ unpack_library: Final = msgspec.msgpack.Decoder(Library).decode
 
 
 class KnownScripts(NamedTuple):
-    """All of them; never changed, but replaced.
+    """All cached scripts and libraries; immutable.
 
     Attributes:
-        loaded: Texts by digest, of SCRIPT LOAD.
-        passing: The same, of EVAL.
-        size: Bytes of all texts.
-        libraries: By name.
-        functions: The library of each function, by the name of that in small letters.
+        loaded: Source code by digest, from SCRIPT LOAD.
+        passing: Source code by digest, from EVAL; may be evicted.
+        size: Total bytes of source code.
+        libraries: Libraries by name.
+        functions: The library of each function, by the function's lowercase name.
     """
 
     loaded: Mapping[bytes, bytes] = _NONE
@@ -81,12 +74,12 @@ class KnownScripts(NamedTuple):
     functions: Mapping[bytes, Library] = _NONE
 
     def find(self, digest: bytes) -> bytes | None:
-        """Return the text of a script."""
+        """Return the source code of a script, if it is cached."""
         text = self.loaded.get(digest)
         return self.passing.get(digest) if text is None else text
 
     def with_text(self, digest: bytes, text: bytes, *, is_loaded: bool) -> KnownScripts:
-        """Return all of these and one more, for which those go that are in its way.
+        """Return a copy with the script added, evicting EVAL scripts as needed.
 
         Raises:
             CommandError: There is no room for it.
@@ -98,12 +91,12 @@ class KnownScripts(NamedTuple):
         return known._replace(loaded=texts) if is_loaded else known._replace(passing=texts)
 
     def without_texts(self) -> KnownScripts:
-        """Return the libraries alone."""
+        """Return a copy without scripts, keeping the libraries."""
         size = sum(len(library.text) for library in self.libraries.values())
         return KnownScripts(size=size, libraries=self.libraries, functions=self.functions)
 
     def with_library(self, library: Library) -> KnownScripts:
-        """Return all of these and a library, in the place of the one with its name.
+        """Return a copy with the library added, replacing one of the same name.
 
         Raises:
             CommandError: There is no room for it, or another library has one of its functions.
@@ -121,7 +114,7 @@ class KnownScripts(NamedTuple):
         )._with_room(0)
 
     def without_library(self, name: bytes) -> KnownScripts:
-        """Return these without a library, if there is one of this name."""
+        """Return a copy without the library, if it exists."""
         libraries = dict(self.libraries)
         library = libraries.pop(name, None)
         if library is None:
@@ -131,10 +124,10 @@ class KnownScripts(NamedTuple):
         return self._replace(size=size, libraries=libraries, functions=kept)
 
     def _with_room(self, coming: int) -> KnownScripts:
-        """Return these without the oldest scripts of EVAL that leave no room for coming ones.
+        """Return a copy that has room for `coming` more scripts, evicting the oldest from EVAL.
 
         Raises:
-            CommandError: The others alone are too large.
+            CommandError: What cannot be evicted is too large by itself.
         """
         passing, size = dict(self.passing), self.size
         while passing and (size > TEXT_BYTES_MAX or len(passing) + coming > PASSING_MAX):

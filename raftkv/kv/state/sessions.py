@@ -1,17 +1,14 @@
-"""Sessions of clients: which of their writes were executed, and with what result.
+"""Exactly-once sessions: which writes of each client were executed, and their results.
 
-A client numbers its writes. The store keeps the result of each number until the
-client says that it knows it, so that a copy of a write is answered instead of being
-executed. A number may also be fenced: whatever arrives under it later is refused. So
-a client that got no answer can find out, at any time, what became of its write.
+A client numbers its writes. The store keeps each result until the client acknowledges it, so a
+retry gets the stored result instead of running again. A number can also be *fenced*: any write that
+later arrives with it is refused. A client that got no reply can therefore always learn the outcome
+of its write.
 
-Invariants: the id of a session is never given again; nothing inside a live session is
-forgotten but by its client, which names its lowest unfinished number with each write;
-a session is dead exactly when its deadline is at or before lease time, for every
-command on every node alike. Dead ones are dropped whole, a bounded number at a time.
-
-Pure, and knows no keys. Owner: `Keyspace`, one for each store; changed by `once` only.
-Tests: tests/unit/kv/apply/test_exactly_once.py.
+Invariants: session ids are never reused; a live session drops a result only when its client reports
+a higher lowest unfinished number; a session is expired, for every command on every node, exactly
+when its deadline is at or before lease time. Expired sessions are dropped whole, a bounded number
+per batch.
 """
 
 from __future__ import annotations
@@ -28,23 +25,23 @@ SESSIONS_MAX: Final = 10_000
 TTL_MS_MIN: Final = 1_000
 TTL_MS_MAX: Final = 24 * 3600 * 1000
 TTL_MS_DEFAULT: Final = 60_000
-# Numbers from the lowest unfinished one on that a session can hold.
+# Limit: write numbers that a session can hold, counted from its lowest unfinished one.
 WINDOW_NUMBERS_MAX: Final = 8192
 RESULT_BYTES_MAX: Final = 1024 * 1024
-# A number is refused where more than this is held already, by its session or by all.
+# A new write is refused if its session, or all sessions together, already hold more than this.
 SESSION_BYTES_MAX: Final = 4 * 1024 * 1024
 TOTAL_BYTES_MAX: Final = 256 * 1024 * 1024
-# What a result counts for besides its bytes, and so does each element of a list.
+# Accounted overhead of a result, and of each element of a list.
 RESULT_BASE_BYTES: Final = 64
 _ELEMENT_BYTES: Final = 16
 
-# Limit: answers that go with dead sessions in one batch, besides those of the last.
+# Limit: results dropped with expired sessions per batch; the last session may exceed it.
 DROPPED_ANSWERS_MAX: Final = 4096
 
-# Limit: pairs of closed sessions that wait for their deadlines, besides one for each open one.
+# Limit: stale heap items of closed sessions, beyond one per open session.
 _DUE_SPARE: Final = 64
 
-# Kinds of lists among results; numbers are part of the image format.
+# Codes of the list types in results; part of the snapshot format.
 _LIST_CODES: Final[dict[type[Any], int]] = {
     list: 0, Pairs: 1, Couples: 2, Members: 3, NoList: 4, Decimals: 7, Table: 8,
 }  # fmt: skip
@@ -55,7 +52,7 @@ _PLAIN: Final = frozenset((int, float, bool, type(None)))
 
 
 class Fenced:
-    """Stands for the result of a number that must not be executed any more."""
+    """Stored in place of a result for a write number that must never be executed."""
 
     __slots__ = ()
 
@@ -64,16 +61,16 @@ FENCED: Final = Fenced()
 
 
 class Session:
-    """One session of one client.
+    """One client's session.
 
     Attributes:
-        id: Number of the session.
-        ttl_ms: How long it lives without a sign of its client.
-        deadline_ms: Lease time at which it is dead.
-        lowest: Lowest number that its client has not finished; those below are forgotten.
-        owner: Number of the user who opened it; None if that was below level 4.
-        answers: (Result or `FENCED`, what it counts for in bytes), by number.
-        size_bytes: Sum of the latter.
+        id: Session id.
+        ttl_ms: How long it lives without a command from its client.
+        deadline_ms: Lease time at which it expires.
+        lowest: The client's lowest unfinished write number; results below it are dropped.
+        owner: Number of the user who opened it; None if opened before cluster version 4.
+        answers: (result or `FENCED`, accounted size) by write number.
+        size_bytes: Sum of these sizes.
     """
 
     __slots__ = ("answers", "deadline_ms", "id", "lowest", "owner", "size_bytes", "ttl_ms")
@@ -95,7 +92,7 @@ class Session:
         self.size_bytes = 0
 
     def copy(self) -> Session:
-        """Return the session as it is now; results are shared, as they never change."""
+        """Return a copy that shares the results, which are immutable."""
         twin = Session(self.id, self.ttl_ms, self.deadline_ms, self.lowest, self.owner)
         twin.answers = self.answers.copy()
         twin.size_bytes = self.size_bytes
@@ -103,10 +100,10 @@ class Session:
 
 
 class SessionsView:
-    """All sessions as they were at one moment, while writes go on.
+    """A point-in-time view of all sessions.
 
     Attributes:
-        last_id: Of the newest session ever opened.
+        last_id: The highest session id issued.
     """
 
     __slots__ = ("_by_id", "_ids", "_noted", "_sessions", "last_id")
@@ -115,18 +112,18 @@ class SessionsView:
         self.last_id = sessions.last_id
         self._sessions = sessions
         self._by_id = sessions.by_id
-        # Newest first, as they are taken from the end.
+        # Newest first, because they are popped from the end.
         self._ids = sorted(sessions.by_id, reverse=True)
         self._noted: dict[int, Session] = {}
 
     def note(self, session: Session) -> None:
-        """Remember a session that is about to change, unless it was taken or is newer."""
+        """Save a session that is about to change, if the view still has to read it."""
         ids = self._ids
         if ids and ids[-1] <= session.id <= ids[0] and session.id not in self._noted:
             self._noted[session.id] = session.copy()
 
     def take_next(self) -> Session | None:
-        """Return the next session as it was, in the order of the ids; None behind the last."""
+        """Return the next session in id order, as it was; None after the last."""
         if not self._ids:
             return None
         session_id = self._ids.pop()
@@ -134,7 +131,7 @@ class SessionsView:
         return self._by_id[session_id].copy() if noted is None else noted
 
     def close(self) -> None:
-        """Let go of everything; harmless when repeated."""
+        """Release everything; idempotent."""
         self._sessions.views = [view for view in self._sessions.views if view is not self]
         self._by_id = {}
         self._ids.clear()
@@ -145,11 +142,11 @@ class Sessions:
     """All sessions of one store.
 
     Attributes:
-        by_id: Those that were not dropped, dead ones included, in the order of their ids.
-        last_id: Of the newest session ever opened; 0 before the first.
-        size_bytes: What all answers count for.
-        expired: Ids that were dropped since the batch began.
-        views: The open ones.
+        by_id: Sessions in id order, including expired ones that have not been dropped yet.
+        last_id: The highest session id issued, or 0.
+        size_bytes: Accounted size of all results.
+        expired: Ids dropped by expiry in the current batch.
+        views: Open views.
     """
 
     __slots__ = (
@@ -169,23 +166,23 @@ class Sessions:
         self.size_bytes = 0
         self.expired: list[int] = []
         self.views: list[SessionsView] = []
-        # At least one pair for each session, (a time not behind its deadline, id): a deadline that
-        # moves with every write is looked at only when the time in the pair has come.
+        # Heap with at least one (time, id) per session, where the time is not after its deadline.
+        # Deadlines move with every write, so an item is updated only when it reaches the top.
         self._due: list[tuple[int, int]] = []
         self._garbage: list[Session] = []
-        # During a rehearsal: what has changed, as it was, or None for what is new.
+        # During a dry run: the previous state of each changed session, or None for a new one.
         self._saved: dict[int, Session | None] | None = None
 
     # ------------------------------------------------------------ reading
 
     def find(self, session_id: object, lease_time_ms: int) -> Session | None:
-        """Return a live session."""
+        """Return the session unless it is unknown or expired."""
         session = self.by_id.get(session_id)  # type: ignore[call-overload]
         return None if session is None or session.deadline_ms <= lease_time_ms else session
 
     @property
     def next_deadline_ms(self) -> int | None:
-        """Earliest deadline of a session that is still held, dead ones included."""
+        """Earliest session deadline, including those already past."""
         due = self._due
         while due:
             at_ms, session_id = due[0]
@@ -199,7 +196,7 @@ class Sessions:
         return None
 
     def view(self) -> SessionsView:
-        """Freeze all sessions as they are; the caller closes the view."""
+        """Freeze the current state; the caller must close the view."""
         view = SessionsView(self)
         self.views = [*self.views, view]
         return view
@@ -216,7 +213,7 @@ class Sessions:
         return session
 
     def add(self, session: Session) -> None:
-        """Hold a session with all that is in it; its id is the highest so far."""
+        """Add a session with its results; its id must be the highest so far."""
         if self._saved is not None:
             self._saved[session.id] = None
         self.by_id[session.id] = session
@@ -224,12 +221,12 @@ class Sessions:
         heapq.heappush(self._due, (session.deadline_ms, session.id))
 
     def renew(self, session: Session, lease_time_ms: int) -> None:
-        """Let a live session live for its whole time again."""
+        """Restart the TTL of a live session."""
         self._note(session)
         session.deadline_ms = lease_time_ms + session.ttl_ms
 
     def free_below(self, session: Session, lowest: int) -> None:
-        """Forget the numbers below the lowest unfinished one of a session, which is renewed."""
+        """Drop the results below `lowest`; call `renew` first, which notifies the views."""
         first = session.lowest
         if lowest <= first:
             return
@@ -247,11 +244,10 @@ class Sessions:
         session.lowest = lowest
 
     def is_in_window(self, session: Session, number: int) -> bool:
-        """Whether a number is one that the session can hold."""
         return number - session.lowest < WINDOW_NUMBERS_MAX
 
     def has_room(self, session: Session, number: int) -> bool:
-        """Whether a number that was not seen yet may be executed."""
+        """Whether a write with a new number may be executed."""
         return (
             self.is_in_window(session, number)
             and session.size_bytes <= SESSION_BYTES_MAX
@@ -259,24 +255,24 @@ class Sessions:
         )
 
     def keep(self, session: Session, number: int, result: object, size_bytes: int = 0) -> None:
-        """Keep the answer to a number of a session, which is renewed."""
+        """Store the result of a write; call `renew` first, which notifies the views."""
         size_bytes += RESULT_BASE_BYTES
         session.answers[number] = (result, size_bytes)
         session.size_bytes += size_bytes
         self.size_bytes += size_bytes
 
     def drop(self, session: Session) -> None:
-        """Forget a session with all that is in it."""
+        """Remove a session and its results."""
         self._note(session)
         del self.by_id[session.id]
         self.size_bytes -= session.size_bytes
         if len(self._due) > 2 * len(self.by_id) + _DUE_SPARE:
-            # Mostly of sessions that were closed long before their deadlines.
+            # Most items belong to sessions that were closed long before their deadlines.
             self._due = [(one.deadline_ms, one.id) for one in self.by_id.values()]
             heapq.heapify(self._due)
 
     def expire_due(self, lease_time_ms: int) -> None:
-        """Drop dead sessions, earliest first, a bounded number."""
+        """Drop a bounded number of expired sessions, earliest first."""
         dropped = 0
         while dropped < DROPPED_ANSWERS_MAX:
             deadline_ms = self.next_deadline_ms
@@ -293,15 +289,15 @@ class Sessions:
         if self._saved is not None and session.id not in self._saved:
             self._saved[session.id] = session.copy()
 
-    # ------------------------------------------------------------ rehearsals
+    # ---- ------------------------------------------------------------ dry runs
 
     def save(self) -> tuple[int, int]:
-        """Remember from now on what changes; `restore` takes what this returns."""
+        """Start tracking changes; pass the return value to `restore`."""
         self._saved = {}
         return self.last_id, self.size_bytes
 
     def restore(self, saved: tuple[int, int]) -> None:
-        """Take back everything since `save`."""
+        """Revert all changes since `save`."""
         changed, self._saved = self._saved, None
         self.last_id, self.size_bytes = saved
         is_dropped = False
@@ -319,13 +315,13 @@ class Sessions:
     # ------------------------------------------------------------ memory
 
     def retire(self) -> None:
-        """Give up everything, so that `free_slice` can free it piece by piece."""
+        """Queue all sessions for `free_slice`."""
         self._garbage += self.by_id.values()
         self.by_id = {}
         self._due = []
 
     def free_slice(self) -> bool:
-        """Free a bounded part of what was given up; True while there is more."""
+        """Free one retired session; return whether more are waiting."""
         if self._garbage:
             self._garbage.pop()
         return bool(self._garbage)
@@ -335,10 +331,10 @@ class Sessions:
 
 
 def size_of(result: Any) -> int:
-    """Return what a result counts for, in bytes.
+    """Return the accounted size of a result in bytes.
 
     Raises:
-        TypeError: It is of a type that no result has.
+        TypeError: The value is not a valid result.
     """
     kind = type(result)
     if kind is int and not -(1 << 63) <= result < 1 << 64:
@@ -356,7 +352,7 @@ def size_of(result: Any) -> int:
 
 
 def pack_result(result: Any) -> Any:
-    """Return a result, or `FENCED`, as what MessagePack can tell apart, for an image."""
+    """Convert a result, or `FENCED`, to a form whose types survive MessagePack."""
     if result is FENCED:
         return [_FENCED_CODE]
     if type(result) is ErrorReply:
@@ -367,10 +363,10 @@ def pack_result(result: Any) -> Any:
 
 
 def unpack_result(packed: Any) -> tuple[Any, int]:
-    """Return what `pack_result` was given, and what it counts for in bytes.
+    """Invert `pack_result`; return the result and its accounted size.
 
     Raises:
-        ValueError, TypeError: No such thing.
+        ValueError, TypeError: The value is not a packed result.
     """
     if packed == [_FENCED_CODE]:
         return FENCED, 0

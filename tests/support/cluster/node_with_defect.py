@@ -22,7 +22,8 @@ from raftkv.cli.main import main
 from raftkv.kv import store
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import strings
-from raftkv.kv.state.keyspace import Keyspace, bucket_of
+from raftkv.kv.state.buckets import bucket_of
+from raftkv.kv.state.keyspace import Keyspace
 
 KEY = b"key"
 MEMBERS = 50

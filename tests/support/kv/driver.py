@@ -16,9 +16,10 @@ from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands.hash_expire_value import MortalHash
 from raftkv.kv.lua.effects import Clockwork, Scripting
 from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.entries import FIELDS
 from raftkv.kv.state.history import ChangeKind, change_bytes
-from raftkv.kv.state.keyspace import Keyspace, bucket_of
+from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import bytes_of
 from raftkv.kv.store import KvStore
 
@@ -89,7 +90,7 @@ def check_invariants(store: KvStore) -> None:
     assert keyspace.dataset_bytes == size
     assert list(keyspace.deadlines) == sorted(with_deadline + with_fields)
     assert list(keyspace.field_deadlines) == sorted(with_fields)
-    assert keyspace.mortal_hashes == len(with_fields)
+    assert keyspace.expiring_hashes == len(with_fields)
     check_leases(keyspace)
     _check_databases(keyspace)
     assert not keyspace.undo

@@ -46,5 +46,5 @@ class Session:
 
 def cluster_at(level=cluster_version.NEWEST):
     cluster = Cluster(on_follower="proxy")
-    cluster["n1"].shared.store._keyspace.level = level
+    cluster["n1"].shared.store._keyspace.cluster_version = level
     return cluster

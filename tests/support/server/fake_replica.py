@@ -120,7 +120,7 @@ class SharedStore:
     def __init__(self, clock: FakeClock | None = None) -> None:
         self.store = KvStore()
         # All members know everything.
-        self.store._keyspace.level = cluster_version.NEWEST
+        self.store._keyspace.cluster_version = cluster_version.NEWEST
         self.clock = clock or FakeClock()
         self.awaited: list[Container[bytes]] = []
         self.store.await_keys(self)

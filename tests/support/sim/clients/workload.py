@@ -429,7 +429,7 @@ def _contents(store: KvStore) -> dict[Any, Any]:
     """Return all keys with what they hold, revisions and deadlines included, and all sessions."""
     sessions = {
         session.id: (session.ttl_ms, session.deadline_ms, session.lowest, session.answers)
-        for session in store._keyspace.sessions.by_id.values()
+        for session in store._keyspace.system.sessions.by_id.values()
     }
     return sessions | {
         key: (entry[0] if isinstance(entry[0], bytes) else _elements(entry[0]), entry[1:])

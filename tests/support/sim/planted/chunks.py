@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.state.keyspace import Keyspace, View
+from raftkv.kv.state.views import View
 
 _INIT = View.__init__
 
 
-def _without_parts(view: Any, keyspace: Keyspace) -> None:
-    _INIT(view, keyspace)
-    view.parts = {}
+def _without_parts(view: Any, *args: Any) -> None:
+    _INIT(view, *args)
+    view.command_chunks = {}
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:

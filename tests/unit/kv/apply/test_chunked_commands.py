@@ -50,14 +50,14 @@ def test_what_was_cut_is_carried_out_as_it_was(words: list[Any], bytes_max: int)
     carry_out = whole_with({int(Opcode.SET): lambda _, given: seen.append(given)})
     carry_out(node.store._keyspace, whole(7))
     assert seen == [command]
-    assert not node.store._keyspace.parts
+    assert not node.store._keyspace.system.chunks
 
 
 def test_the_parts_of_a_whole_command_are_freed_in_slices() -> None:
     node = Node()
     node.take(*cut(set_to(b"x" * 3000), 7, lambda: 30), whole(7))
     assert len(list(iter(node.store.free_slice, False))) > 10
-    assert not node.store._keyspace.garbage.parts
+    assert not node.store._keyspace.garbage.command_chunks
 
 
 def test_others_write_between_the_parts() -> None:
@@ -98,10 +98,10 @@ def test_what_nobody_finishes_is_forgotten() -> None:
     node.take(*cut(set_to(b"x" * 100), 7, lambda: 30))
     node.now_ms += KEPT_MS - 1
     node.take()
-    assert node.store._keyspace.parts
+    assert node.store._keyspace.system.chunks
     node.now_ms += 1
     assert node.take(whole(7)) == [ErrorReply(TOO_LATE)]
-    assert not node.store._keyspace.parts
+    assert not node.store._keyspace.system.chunks
     assert node.store.execute((int(Opcode.GET), b"k")) is None
 
 
@@ -109,7 +109,7 @@ def test_only_so_many_are_kept() -> None:
     node = Node()
     for number in range(KEPT_MAX + 1):
         node.take(*cut(set_to(b"x"), number, lambda: 30))
-    assert len(node.store._keyspace.parts) == KEPT_MAX
+    assert len(node.store._keyspace.system.chunks) == KEPT_MAX
     assert node.take(whole(0)) == [ErrorReply(TOO_LATE)]
     assert node.take(whole(KEPT_MAX)) == ["OK"]
 

@@ -51,7 +51,7 @@ def one(store: KvStore, command: Command, *, at_ms: int = 0) -> Any:
 
 def check_sessions(store: KvStore) -> None:
     """Check what must hold of the sessions between any two batches."""
-    held = store._keyspace.sessions
+    held = store._keyspace.system.sessions
     assert list(held.by_id) == sorted(held.by_id)
     assert held.size_bytes == sum(session.size_bytes for session in held.by_id.values())
     assert not held.expired
@@ -151,7 +151,7 @@ class TestOnce:
         for opcode in set(Opcode) - ONCE_OPCODES:
             store, session = opened()
             assert one(store, once_of(session, 1, (opcode, b"k"))) == INTERNAL_ERROR
-            assert not store._keyspace.sessions.by_id[session].answers
+            assert not store._keyspace.system.sessions.by_id[session].answers
         store, session = opened()
         with pytest.raises(ProtocolError):
             apply(store, [once_of(session, 1, (9999, b"k"))])
@@ -166,7 +166,7 @@ class TestOnce:
         before = snapshot_bytes(store)
         assert one(store, once_of(session, number, INCR, lowest)) == INTERNAL_ERROR
         assert value_of(store) is None
-        assert store._keyspace.sessions.by_id[session].lowest == 1
+        assert store._keyspace.system.sessions.by_id[session].lowest == 1
         assert len(snapshot_bytes(store)) == len(before)
 
 
@@ -180,7 +180,7 @@ class TestWindow:
         assert one(store, once_of(session, 2, INCR)) == EXPIRED
         assert one(store, (Opcode.OUTCOME, session, 2)) == EXPIRED
         assert value_of(store) == b"4"
-        assert sorted(store._keyspace.sessions.by_id[session].answers) == [3, 4]
+        assert sorted(store._keyspace.system.sessions.by_id[session].answers) == [3, 4]
 
     def test_a_late_copy_does_not_lower_what_is_freed(self) -> None:
         store, session = opened()
@@ -289,7 +289,7 @@ class TestLife:
         assert one(store, once_of(session, 1, INCR), at_ms=TTL_MS - 1) == 1
         assert one(store, once_of(session, 1, INCR), at_ms=2 * TTL_MS - 2) == 1
         assert one(store, once_of(session, 1, INCR), at_ms=3 * TTL_MS - 2) == EXPIRED
-        assert store._keyspace.sessions.by_id == {}
+        assert store._keyspace.system.sessions.by_id == {}
         assert value_of(store) == b"1"
 
     @pytest.mark.parametrize(
@@ -329,7 +329,7 @@ class TestLife:
         apply(store, [(Opcode.SESSION_OPEN, TTL_MS + number) for number in range(30)])
         for left in (20, 10, 0):
             apply(store, [], at_ms=10**6)
-            assert len(store._keyspace.sessions.by_id) == left
+            assert len(store._keyspace.system.sessions.by_id) == left
             check_sessions(store)
             assert store.execute((Opcode.SESSION_LIST,)) == []
 
@@ -339,7 +339,7 @@ class TestLife:
             commands = [(Opcode.SESSION_OPEN, 10**6), (Opcode.SESSION_CLOSE, session)]
             assert apply(store, commands) == [session, 1]
         check_sessions(store)
-        assert len(store._keyspace.sessions._due) < 100
+        assert len(store._keyspace.system.sessions._due) < 100
         assert one(store, (Opcode.SESSION_KEEPALIVE, first), at_ms=TTL_MS - 1) == 1
         assert store.next_lease_deadline_ms == 2 * TTL_MS - 1
 
@@ -347,7 +347,7 @@ class TestLife:
         store, twin = KvStore(), KvStore()
         apply(store, [(Opcode.SESSION_OPEN, TTL_MS)])
         apply(twin, [(Opcode.SESSION_OPEN, TTL_MS)])
-        twin._keyspace.sessions.by_id[1].deadline_ms += 1
+        twin._keyspace.system.sessions.by_id[1].deadline_ms += 1
         assert store.state_hash == twin.state_hash
         apply(store, [], at_ms=TTL_MS)
         apply(twin, [], at_ms=TTL_MS)
@@ -406,7 +406,7 @@ class TestImage:
         store = self.many()
         restored = reload(store)
         assert snapshot_bytes(restored) == snapshot_bytes(store)
-        mine, theirs = store._keyspace.sessions, restored._keyspace.sessions
+        mine, theirs = store._keyspace.system.sessions, restored._keyspace.system.sessions
         assert (mine.last_id, mine.size_bytes) == (theirs.last_id, theirs.size_bytes)
         for session, twin in zip(mine.by_id.values(), theirs.by_id.values(), strict=True):
             for name in ("id", "ttl_ms", "deadline_ms", "lowest", "answers", "size_bytes"):
@@ -437,7 +437,7 @@ class TestImage:
                 pieces += [piece for piece in [next(slices, None)] if piece is not None]
         pieces += slices
         assert b"".join(pieces) == moment
-        assert store._keyspace.sessions.views == []
+        assert store._keyspace.system.sessions.views == []
 
     def test_a_large_session_goes_on_in_further_pieces(self) -> None:
         store, session = opened()
@@ -631,7 +631,7 @@ def test_the_bytes_are_those_of_the_golden_files() -> None:
     assert one(store, once_of(1, 6, INCR)) == ErrorReply(
         "ERR value is not an integer or out of range"
     )
-    assert store._keyspace.sessions.by_id[1].answers[3][0] is FENCED
+    assert store._keyspace.system.sessions.by_id[1].answers[3][0] is FENCED
 
 
 def test_the_bytes_of_a_batch_are_those_of_the_golden_file() -> None:

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, RangeReadFlag
-from raftkv.kv.commands import key_order, ranges
+from raftkv.kv.commands import ranges
+from raftkv.kv.state import key_order
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants
@@ -217,5 +218,5 @@ def test_an_order_that_cannot_be_followed_is_given_back() -> None:
     while store.free_slice():
         pass
     assert store._keyspace.key_order is None
-    assert not store._keyspace.garbage.husks
+    assert not store._keyspace.garbage.nodes
     assert read(store, flags=COUNT) == 2000

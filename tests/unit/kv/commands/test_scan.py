@@ -10,8 +10,9 @@ import pytest
 
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
-from raftkv.kv.commands.scan import SCAN_HASHED_KEYS_MAX, SCAN_KEYS_MAX, SCAN_ORDERS_MAX
-from raftkv.kv.state.keyspace import bucket_of
+from raftkv.kv.commands.scan import SCAN_HASHED_KEYS_MAX, SCAN_KEYS_MAX
+from raftkv.kv.state.buckets import bucket_of
+from raftkv.kv.state.keyspace import SCAN_ORDERS_MAX
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants, reload

@@ -79,7 +79,7 @@ def test_libraries_and_scripts_are_forgotten_apart(leader: Leader) -> None:
     leader.take(command("SCRIPT", "LOAD", "return 1"), command("FUNCTION", "FLUSH"))
     assert names(leader) == []
     assert leader.take(command("EVALSHA", digest, 0)) == [1]
-    assert leader.store._keyspace.scripts.size == len("return 1")
+    assert leader.store._keyspace.system.scripts.size == len("return 1")
 
 
 def test_a_library_that_never_ends_is_not_there() -> None:

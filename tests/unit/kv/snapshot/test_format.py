@@ -20,10 +20,14 @@ from raftkv.kv.snapshot_writer import (
     PIECE_KEYS_MAX,
     PIECE_META,
 )
-from raftkv.kv.state import keyspace
+from raftkv.kv.state import views
+from raftkv.kv.state.batch import BatchState
+from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.history import Change, History
-from raftkv.kv.state.keyspace import Keyspace, bucket_of
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.node_local import NodeLocal
 from raftkv.kv.state.sessions import Sessions
+from raftkv.kv.state.system import SystemState
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants, reload
@@ -43,35 +47,28 @@ STORE_DERIVED = {
     "alarms",  # what this process saw; not replicated
 }
 KEYSPACE_IN_IMAGE = {
-    *("buckets", "dataset_bytes", "dataset_bytes_max", "history"),
-    *("lease_time_ms", "leases", "level", "log_time_ms", "revision", "scripts"),
-    *("parts", "sessions", "users"),
+    *("buckets", "cluster_version", "dataset_bytes", "dataset_bytes_max", "history"),
+    *("lease_time_ms", "leases", "log_time_ms", "revision", "system"),
 }
 KEYSPACE_DERIVED = {
-    "at_checkpoint",  # begins again with each batch
-    "awaited",  # by clients of this process
+    "batch",  # reset for each batch
     "databases",  # from the keys, or from what is gone
-    "copied_bytes",  # begins again with each batch
     "dataset_bound",  # from the limit
-    "deadlines",  # from the entries
-    "denied",  # for the server of this process
-    "field_deadlines",  # from the entries
-    "run_script",  # only in a rehearsal
+    *("deadlines", "expiring_hashes", "field_deadlines"),  # from the entries
     "expired",  # empty between batches
-    "expired_count",  # what happened on this node
     "garbage",  # memory to be freed
-    "hits",  # what happened on this node
-    "marks",  # of the last entry
-    "key_order",  # a cache
-    "misses",  # what happened on this node
-    "mortal_hashes",  # from the entries
-    "orders",  # a cache
-    "random_state",  # begins again with each batch
-    "ready",  # for clients of this process
+    *("key_order", "orders"),  # caches
+    "local",  # not replicated
     "undo",  # empty between batches
-    *("_undo_room", "undo_intervals"),  # when `undo` is shortened, which shows nowhere
-    "usage",  # begins again with each batch
+    *("_undo_room", "undo_intervals"),  # when `undo` is shortened, which is not observable
     "views",  # of this process
+}
+SYSTEM_IN_IMAGE = {"chunks", "scripts", "sessions", "users"}
+BATCH_DERIVED = {"copied_bytes", "random_state", "run_script", "usage"}
+LOCAL_DERIVED = {
+    *("expired_count", "hits", "misses"),  # what happened on this node
+    *("awaited", "denied", "ready"),  # for the server of this process
+    *("at_checkpoint", "forward_markers"),  # of the last batch
 }
 
 SESSIONS_IN_IMAGE = {"by_id", "last_id"}
@@ -140,8 +137,13 @@ def test_every_attribute_is_in_the_image_or_derived() -> None:
     restored = reload(store)
     for name in ("applied_index", "state_hash", "key_count", "next_deadline_ms"):
         assert getattr(store, name) == getattr(restored, name)
-    for name in (*(KEYSPACE_IN_IMAGE - {"history", "leases", "sessions"}), "deadlines"):
+    for name in (*(KEYSPACE_IN_IMAGE - {"history", "leases", "system"}), "deadlines"):
         assert getattr(store._keyspace, name) == getattr(restored._keyspace, name)
+    assert set(BatchState.__slots__) == BATCH_DERIVED
+    assert set(NodeLocal.__slots__) == LOCAL_DERIVED
+    assert set(SystemState.__slots__) == SYSTEM_IN_IMAGE
+    for name in SYSTEM_IN_IMAGE - {"sessions"}:
+        assert getattr(store._keyspace.system, name) == getattr(restored._keyspace.system, name)
     assert set(History.__slots__) == HISTORY_IN_IMAGE | HISTORY_DERIVED
     for name in HISTORY_IN_IMAGE - {"_chunks", "recent"}:
         assert getattr(store.history, name) == getattr(restored.history, name)
@@ -172,7 +174,7 @@ def test_an_image_of_version_3_says_the_level() -> None:
     golden = (GOLDEN_KV / "image-3.bin").read_bytes()
     assert b"".join(store.start_image().slices()) == golden
     assert loaded(golden).level == 3
-    with pytest.raises(ProtocolError, match="level 9 of the image is not known"):
+    with pytest.raises(ProtocolError, match="unsupported cluster version 9"):
         loaded(replaced(golden, b"\xa5level\x03", b"\xa5level\x09"))
 
 
@@ -336,9 +338,9 @@ def test_an_image_knows_how_much_it_holds_beside_the_store() -> None:
 def test_an_image_is_pressed_by_entries_by_bytes_and_by_collections_until_its_end(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(keyspace, "NOTED_ENTRIES_MAX", 20)
-    monkeypatch.setattr(keyspace, "NOTED_BYTES_MAX", 100_000)
-    monkeypatch.setattr(keyspace, "WITHHELD_CHANGES_MAX", 50)
+    monkeypatch.setattr(views, "NOTED_ENTRIES_MAX", 20)
+    monkeypatch.setattr(views, "NOTED_BYTES_MAX", 100_000)
+    monkeypatch.setattr(views, "WITHHELD_CHANGES_MAX", 50)
     keys = [b"key%d" % n for n in range(25)]
     store = KvStore()
     apply(store, [(SET, key, b"old") for key in keys] + [(HSET, b"hash", 0, b"f", b"v")])
@@ -414,7 +416,7 @@ def test_an_image_that_ends_early_is_refused() -> None:
     for size in range(len(content)):
         loader = ImageLoader()
         loader.feed(content[:size])
-        with pytest.raises(ProtocolError, match="ends too early"):
+        with pytest.raises(ProtocolError, match="truncated"):
             loader.finish()
 
 
@@ -435,23 +437,23 @@ def replaced(piece: bytes, old: bytes, new: bytes) -> bytes:
 @pytest.mark.parametrize(
     ("number", "old", "new", "reason"),
     [
-        (0, b"\xa6format\x02", b"\xa6format\x03", "level 0 of the image is not known"),
-        (0, b"\xa6format\x02", b"\xa6format\x05", "image format 5 is not known"),
-        (0, b"\xa9key_count\x03", b"\xa9key_count\x02", "number of live keys"),
-        (0, b"\xa9key_count\x03", b"\xa9key_cound\x03", "not readable"),
-        (0, b"\xaastate_hash\xc4\x10", b"\xaastate_hash\xc4\x0f", "not readable"),
-        (0, b"\xa6format\x02", b"\xa6format\x01", "does not say what its keys count for"),
+        (0, b"\xa6format\x02", b"\xa6format\x03", "unsupported cluster version 0"),
+        (0, b"\xa6format\x02", b"\xa6format\x05", "snapshot format 5 is not known"),
+        (0, b"\xa9key_count\x03", b"\xa9key_count\x02", "3 live keys, expected 2"),
+        (0, b"\xa9key_count\x03", b"\xa9key_cound\x03", "cannot decode"),
+        (0, b"\xaastate_hash\xc4\x10", b"\xaastate_hash\xc4\x0f", "cannot decode"),
+        (0, b"\xa6format\x02", b"\xa6format\x01", "dataset size is missing or unexpected"),
         (1, b"mortal", b"mortel", "wrong bucket"),
-        (3, b"\x91\x03", b"\x91\x04", "number of keys"),
-        (3, b"\x91\x03", b"\x92\x03", "not readable"),
+        (3, b"\x91\x03", b"\x91\x04", "must have 4 keys"),
+        (3, b"\x91\x03", b"\x92\x03", "cannot decode"),
         (3, b"\x03\x00\x00\x00\x91", b"\x63\x00\x00\x00\x91", "piece kind 99"),
-        (0, b"\xa9compacted\x00", b"\xa9compacted\x01", "other revisions than it says"),
-        (0, b"\xacchange_count\x04", b"\xacchange_count\x05", "number of changes"),
-        (2, b"\x95\x04\x00\xc4", b"\x95\x05\x00\xc4", "does not fit"),
-        (2, b"\x95\x04\x00\xc4", b"\x95\x02\x00\xc4", "does not fit"),
-        (2, b"\x95\x04\x00\xc4", b"\x95\x04\x01\xc4", "does not fit"),
-        (2, b"\x95\x04\x00\xc4", b"\x95\x04\x07\xc4", "does not fit"),
-        (2, b"\x05value\x00\x01", b"\x05value\x00\xc0", "not readable"),
+        (0, b"\xa9compacted\x00", b"\xa9compacted\x01", "do not match the header"),
+        (0, b"\xacchange_count\x04", b"\xacchange_count\x05", "must have 5 complete changes"),
+        (2, b"\x95\x04\x00\xc4", b"\x95\x05\x00\xc4", "inconsistent change"),
+        (2, b"\x95\x04\x00\xc4", b"\x95\x02\x00\xc4", "inconsistent change"),
+        (2, b"\x95\x04\x00\xc4", b"\x95\x04\x01\xc4", "inconsistent change"),
+        (2, b"\x95\x04\x00\xc4", b"\x95\x04\x07\xc4", "inconsistent change"),
+        (2, b"\x05value\x00\x01", b"\x05value\x00\xc0", "cannot decode"),
     ],
 )
 def test_a_changed_image_is_refused(number: int, old: bytes, new: bytes, reason: str) -> None:

@@ -99,7 +99,7 @@ def test_a_transaction_keeps_only_two_versions_of_a_collection():
     store = leader_at().store
     apply(store, [command("SADD", "s", *range(5000))], at_ms=1000)
     peak, _ = peak_mib(lambda: apply(store, [multi(*[command("SUNIONSTORE", "d", "s", "s")] * 50)]))
-    assert len(store._keyspace.garbage.husks) < 45
+    assert len(store._keyspace.garbage.nodes) < 45
     assert peak < 20
 
 
@@ -352,7 +352,7 @@ def _old_entry():
 
 
 PLANTED = {
-    "trims before a look": (_old_entry, store_module, "_after_last_history_read", lambda _: 0),
+    "trims before a look": (_old_entry, store_module, "after_last_history_read", lambda _: 0),
     "event of nothing": (
         test_a_key_made_and_removed_by_a_transaction_leaves_no_event,
         Keyspace,

@@ -6,8 +6,8 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state import history, lazyfree
+from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.history import CHUNK_CHANGES
-from raftkv.kv.state.keyspace import bucket_of
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants
@@ -60,7 +60,7 @@ def test_old_values_are_freed_while_an_image_is_open_but_large_collections() -> 
     list(image.slices())
     free_all(store)
     assert not held.withheld
-    assert not held.husks
+    assert not held.nodes
 
 
 def test_only_chunks_without_collections_are_dropped_without_a_look() -> None:
@@ -140,7 +140,7 @@ def test_versions_of_a_large_collection_are_freed_in_slices(
         pass
     slices = free_all(store)
     assert slices >= ELEMENTS / SLICE_KEYS / 4
-    assert not store._keyspace.garbage.husks
+    assert not store._keyspace.garbage.nodes
 
 
 @pytest.mark.parametrize("elements", [10, 60, 200, 3000])
@@ -159,7 +159,7 @@ def test_what_busy_collections_leave_behind_goes_as_fast_as_it_comes(elements: i
         apply(store, writes)
         store.history.compact(store.revision - 100)
         store.free_slice()
-        most = max(most, len(held.small) + len(held.withheld) + len(held.husks))
+        most = max(most, len(held.small) + len(held.withheld) + len(held.nodes))
     assert most < 5000
 
 

@@ -27,8 +27,8 @@ from raftkv.kv.commands.leases import LEASE_EXISTS, NO_LEASE, TOO_MANY_KEYS, TOO
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.snapshot_writer import PIECE_HEADER, PIECE_KEYS_MAX, PIECE_LEASES
 from raftkv.kv.state import lazyfree
+from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.history import DELETE, EXPIRE, PUT
-from raftkv.kv.state.keyspace import bucket_of
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NoList
@@ -527,12 +527,12 @@ def test_a_lease_larger_than_a_piece_is_cut() -> None:
     ("rows", "reason"),
     [
         ([(7, 60_000, 5, [])], "out of order"),
-        ([(8, 0, 5, [])], "out of order or wrong"),
-        ([(8, 5, -1, [])], "out of order or wrong"),
-        ([(8, 5, 5, [b"nowhere"])], "of nobody"),
-        ([(8, 5, 5, [b"a"])], "or of another"),
-        ([(8, 5, 5, [7])], "not readable"),
-        (7, "not readable"),
+        ([(8, 0, 5, [])], "invalid or out of order"),
+        ([(8, 5, -1, [])], "invalid or out of order"),
+        ([(8, 5, 5, [b"nowhere"])], "missing or already leased"),
+        ([(8, 5, 5, [b"a"])], "missing or already leased"),
+        ([(8, 5, 5, [7])], "cannot decode"),
+        (7, "cannot decode"),
     ],
 )
 def test_a_wrong_piece_of_leases_is_refused(rows: Any, reason: str) -> None:

@@ -191,7 +191,7 @@ def test_an_image_that_counts_otherwise_is_refused() -> None:
     loader = ImageLoader()
     for piece in [next(store.start_image().slices()), *pieces[1:]]:
         loader.feed(piece)
-    with pytest.raises(Exception, match="count for more or less"):
+    with pytest.raises(Exception, match="dataset bytes, expected"):
         loader.finish()
 
 

@@ -11,7 +11,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot_writer import PIECE_BYTES_MAX
-from raftkv.kv.state import keyspace
+from raftkv.kv.state import views
 from raftkv.replica.snapshots import snapshotter
 from raftkv.replica.snapshots.snapshotter import PIECE_INTERVAL_MS, PRESSED_PIECES
 from raftkv.storage.encryption_keys import DataKeys, make_key
@@ -241,7 +241,7 @@ def test_a_snapshot_pauses_between_its_pieces_unless_writes_press_it(
     snapshot_ms(cluster, leader)
     assert set(jobs) == {1}
     jobs.clear()
-    monkeypatch.setattr(keyspace, "NOTED_ENTRIES_MAX", 0)
+    monkeypatch.setattr(views, "NOTED_ENTRIES_MAX", 0)
     write(cluster, leader, 1)
     writing_ms, reading_ms = snapshot_ms(cluster, leader)
     assert writing_ms < 0.5 * pauses_ms

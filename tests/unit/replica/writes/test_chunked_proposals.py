@@ -118,7 +118,9 @@ def test_a_leader_that_dies_amid_the_parts_has_done_nothing() -> None:
     old = leader_of(cluster)
     asker = Asker(cluster)
     asker.ask(set_to(LARGE))
-    cluster.run_until(lambda: any(n.replica.store._keyspace.parts for n in cluster.nodes.values()))
+    cluster.run_until(
+        lambda: any(n.replica.store._keyspace.system.chunks for n in cluster.nodes.values())
+    )
     others = [name for name in cluster.nodes if name != old.name]
     cluster.network.stall([(old.name, name) for name in others])
     cluster.run_until(lambda: any(cluster.nodes[name].replica.is_leader for name in others))
@@ -182,11 +184,11 @@ def test_an_idle_cluster_forgets_the_parts_of_a_command_that_failed() -> None:
     cluster = upgraded()
     leader = leader_of(cluster).replica
     Asker(cluster).ask(set_to(LARGE))
-    cluster.run_until(lambda: leader.store._keyspace.parts)
+    cluster.run_until(lambda: leader.store._keyspace.system.chunks)
     leader._batches.fail_new(NOT_LEADER)
     stores = [node.replica.store for node in cluster.nodes.values()]
     cluster.run_until(
-        lambda: not any(store._keyspace.parts for store in stores), limit_ms=KEPT_MS + 2000
+        lambda: not any(store._keyspace.system.chunks for store in stores), limit_ms=KEPT_MS + 2000
     )
 
 

@@ -265,7 +265,7 @@ class TestOtherNodes:
 
         self.leader.listener.service.forwarder.received = received
         for node in (self.leader, self.behind):
-            node.shared.store._keyspace.level = level
+            node.shared.store._keyspace.cluster_version = level
         client = self.behind.client()
         for user in ("", "default", "ann")[: len(expected)]:
             if user:
@@ -380,7 +380,7 @@ class TestFirstPassword:
 
     def test_counts_before_the_cluster_has_agreed_on_anything(self, file: Path) -> None:
         node = Node(leader="n1", security=SecurityConfig(password_file=str(file)))
-        node.shared.store._keyspace.level = cluster_version.WITH_HISTORY
+        node.shared.store._keyspace.cluster_version = cluster_version.WITH_HISTORY
         client = node.client()
         assert client.ask("SET a 1") == NOAUTH
         assert client.ask("AUTH wrong") == WRONG_PASSWORD

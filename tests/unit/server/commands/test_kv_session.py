@@ -160,7 +160,7 @@ _SCRIPTS = {
 
 
 def sessions_of(store: KvStore) -> dict[int, Session]:
-    return store._keyspace.sessions.by_id
+    return store._keyspace.system.sessions.by_id
 
 
 def requests(text: str) -> list[list[str]]:

@@ -41,7 +41,7 @@ def test_a_transaction_that_can_never_be_queued_names_the_setting():
 
 def test_a_leader_of_0_2_0_is_sent_no_request_that_it_would_drop():
     cluster = Cluster()
-    cluster["n2"].replica.store._keyspace.level = cluster_version.SAID
+    cluster["n2"].replica.store._keyspace.cluster_version = cluster_version.SAID
     client = cluster["n2"].client()
     client.ask("RAFT ROUTING proxy")
     client.send(encode("DEL", *["k"] * 70_000))

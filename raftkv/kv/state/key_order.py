@@ -11,11 +11,13 @@ During a build, an open view of the keyspace reports changes to the buckets alre
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Generator
-from typing import Final
+from collections.abc import Callable, Generator
+from typing import Any, Final
 
-from raftkv.kv.commands.mvcc_reads import check_revision
-from raftkv.kv.state.keyspace import BUCKET_COUNT, Bucket, Entry, Keyspace, View, bucket_of
+from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
+from raftkv.kv.state.entries import Bucket, Entry
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.views import View
 
 # Limit: keys sorted per slice, rounded up to the end of a bucket; about 1 ms.
 SORTED_SLICE_KEYS: Final = 2048
@@ -23,11 +25,14 @@ SORTED_SLICE_KEYS: Final = 2048
 FOLLOWED_SLICE_KEYS: Final = 2048
 
 
-def follow(keyspace: Keyspace, spare: int = 0) -> Generator[None, None, list[list[bytes]]]:
+def follow(
+    keyspace: Keyspace, check_revision: Callable[[Keyspace, int], None], spare: int = 0
+) -> Generator[None, None, list[list[bytes]]]:
     """Bring the index up to the current revision.
 
     Args:
         keyspace: Holds the index.
+        check_revision: Raises if the store cannot be read at a revision.
         spare: Extra changes to replay per slice, on top of `FOLLOWED_SLICE_KEYS`.
 
     Returns:
@@ -60,6 +65,11 @@ def follow(keyspace: Keyspace, spare: int = 0) -> Generator[None, None, list[lis
         yield
 
 
+def is_current(keyspace: Keyspace) -> bool:
+    """Whether the order reflects the current revision."""
+    return keyspace.key_order is not None and keyspace.key_order[0] == keyspace.revision
+
+
 def _set_presence(lists: list[list[bytes]], key: bytes, *, exists: bool) -> None:
     """Insert `key` into its bucket's list or remove it. Idempotent."""
     keys = lists[bucket_of(key)]
@@ -77,8 +87,8 @@ class _SortingView(View):
 
     __slots__ = ("touched",)
 
-    def __init__(self, keyspace: Keyspace) -> None:
-        super().__init__(keyspace)
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
         self.touched: list[bytes] = []
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:
@@ -104,8 +114,7 @@ def _build(keyspace: Keyspace) -> Generator[None, None, tuple[int, list[list[byt
         Its revision and the index; None if the keyspace was flushed meanwhile.
     """
     buckets = keyspace.buckets
-    view = _SortingView(keyspace)
-    keyspace.views = [*keyspace.views, view]
+    view = keyspace.open_view(_SortingView)
     try:
         lists: list[list[bytes]] = []
         sorted_count = 0

@@ -1,0 +1,44 @@
+"""The table that maps every opcode in the log to its handler."""
+
+from __future__ import annotations
+
+from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, transactions
+from raftkv.kv.apply.batch_codec import MALFORMED
+from raftkv.kv.apply.registry import HANDLERS, SLICED_HANDLERS
+from raftkv.kv.catalog.opcodes import SLICED_OPCODES, Command, Opcode
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.keyspace import Keyspace
+
+
+def handler_table() -> dict[int, Handler]:
+    by_opcode = (
+        HANDLERS
+        | transactions.HANDLERS
+        | exactly_once.HANDLERS
+        | chunked_commands.HANDLERS
+        | forward_markers.HANDLERS
+    )
+    table = {int(opcode): handler for opcode, handler in by_opcode.items()}
+    table |= {int(opcode): _unsliced(opcode) for opcode in SLICED_OPCODES}
+    table[MALFORMED[0]] = _fail_malformed
+    table[int(Opcode.WHOLE)] = chunked_commands.whole_with(table)
+    return table
+
+
+def _unsliced(opcode: Opcode) -> Handler:
+    """Return a handler that runs a sliced read to completion."""
+    start = SLICED_HANDLERS[opcode]
+
+    def run(keyspace: Keyspace, command: Command) -> object:
+        steps = start(keyspace, command)
+        while True:
+            try:
+                next(steps)
+            except StopIteration as stop:
+                return stop.value
+
+    return run
+
+
+def _fail_malformed(_keyspace: Keyspace, _command: Command) -> object:
+    raise TypeError("a logged command has an argument of an invalid type")

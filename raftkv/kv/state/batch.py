@@ -1,0 +1,27 @@
+"""Scratch state of the batch that is being executed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from raftkv.kv.state.entry_memory import Usage
+
+
+class BatchState:
+    """Reset for each batch, and therefore equal on all nodes without being in a snapshot.
+
+    Attributes:
+        random_state: State of the random generator for writes, seeded by the leader.
+        copied_bytes: Bytes copied into results by this batch, or by this run of reads.
+        usage: Large values that the batch has written and returned.
+        run_script: Takes the keyspace and a script command, and runs it. Set only in a dry run.
+    """
+
+    __slots__ = ("copied_bytes", "random_state", "run_script", "usage")
+
+    def __init__(self) -> None:
+        self.random_state = 0
+        self.copied_bytes = 0
+        self.usage = Usage()
+        self.run_script: Callable[[Any, tuple[Any, ...]], object] | None = None

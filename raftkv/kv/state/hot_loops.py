@@ -1,0 +1,148 @@
+"""The hot paths of the store: GET, MGET, and runs of plain SETs and GETs.
+
+This is the only code that bypasses the methods of `Keyspace`. To save a function call per key, it
+inlines `bucket_of`, the size formula and the bookkeeping of `put`, so a change to those must be
+repeated here. tests/unit/kv/apply/test_fast_path.py compares the runs with the ordinary handlers.
+"""
+
+from __future__ import annotations
+
+from binascii import crc_hqx
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.state.buckets import BUCKET_MASK, SLOT_SHIFT
+from raftkv.kv.state.entries import DEADLINE, VALUE, WRONG_TYPE
+from raftkv.kv.state.history import CHANGE_BYTES, CHUNK_CHANGES, PUT
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.memory_accounting import ENTRY_BYTES
+
+_SET: Final = int(Opcode.SET)
+_GET: Final = int(Opcode.GET)
+
+
+def get(keyspace: Keyspace, command: Command) -> object:
+    """Operands: key."""
+    key = command[1]
+    entry = keyspace.buckets[crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK].get(key)
+    if entry is None or 0 < entry[DEADLINE] <= keyspace.log_time_ms:
+        keyspace.local.misses += 1
+        return None
+    if not keyspace.leases.bound:
+        keyspace.local.hits += 1
+    elif keyspace.find(key) is None:
+        return None
+    value = entry[VALUE]
+    if type(value) is not bytes:
+        raise CommandError(WRONG_TYPE)
+    return value
+
+
+def mget(keyspace: Keyspace, command: Command) -> object:
+    """Operands: key, ..."""
+    buckets, log_time_ms = keyspace.buckets, keyspace.log_time_ms
+    lease_expired = keyspace.leases.has_dead(keyspace.lease_time_ms)
+    values: list[bytes | None] = []
+    for key in command[1:]:
+        entry = buckets[crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK].get(key)
+        if (
+            entry is None
+            or 0 < entry[DEADLINE] <= log_time_ms
+            or (lease_expired and not keyspace.find(key))
+        ):
+            values.append(None)
+        else:
+            # A key of another type counts as missing here, as in Redis.
+            values.append(entry[VALUE] if entry[VALUE].__class__ is bytes else None)
+    keyspace.local.count_lookups(values)
+    return values
+
+
+def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
+    """Execute consecutive plain SETs from `first`; return the position of the first one left.
+
+    Equivalent to `strings.set_plain` for a key that is new, or a string with no deadline or lease.
+    Such a SET cannot fail, so it writes the history directly, without an undo record. The run ends
+    before any other command has changed anything, and after `CHUNK_CHANGES` commands.
+    """
+    buckets, orders, history = keyspace.buckets, keyspace.orders, keyspace.history
+    bindings = keyspace.leases.bindings if keyspace.leases.bound else None
+    frontier, databases = keyspace.frontier(), keyspace.databases
+    before = revision = keyspace.revision
+    add_change = history.recent.append
+    changed = 0
+    size, bound = keyspace.dataset_bytes, keyspace.dataset_bound
+    try:
+        for opcode, key, value in islice(commands, first, first + CHUNK_CHANGES):
+            if opcode != _SET or value.__class__ is not bytes or size > bound:
+                break
+            number = crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK
+            bucket = buckets[number]
+            old = bucket.get(key)
+            following = revision + 1
+            if old is None:
+                entry = (value, 0, following, following, 1)
+                grown = len(key) + len(value) + ENTRY_BYTES
+                if orders:
+                    orders.pop(number, None)
+                if databases is not None:
+                    databases.add(key)
+            else:
+                old_value, deadline_ms, create_revision, _, version = old
+                if deadline_ms or old_value.__class__ is not bytes:
+                    break
+                if bindings and key in bindings[number]:
+                    break
+                entry = (value, 0, create_revision, following, version + 1)
+                length = len(old_value)
+                grown = len(value) - length
+                changed += length
+            if number >= frontier:
+                keyspace.notify_views(number, key, old)
+            bucket[key] = entry
+            revision = following
+            add_change((following, PUT, key, old, entry))
+            changed += len(key)
+            size += grown
+    except (TypeError, ValueError):
+        # Invalid key or wrong number of fields; this command has changed nothing yet.
+        pass
+    if revision != before:
+        keyspace.revision = revision
+        keyspace.dataset_bytes = size
+        count = revision - before
+        history.extended(count, changed + count * CHANGE_BYTES, revision)
+    return first + revision - before
+
+
+def get_run(
+    keyspace: Keyspace, commands: Sequence[Command], first: int, results: list[object]
+) -> int:
+    """Execute consecutive GETs from `first`; return the position of the first one left.
+
+    Appends to `results` what `get` would return, as long as each key is a string or missing.
+    """
+    if keyspace.leases.has_dead(keyspace.lease_time_ms):
+        return first
+    buckets, log_time_ms = keyspace.buckets, keyspace.log_time_ms
+    add_result = results.append
+    before = len(results)
+    try:
+        for opcode, key in islice(commands, first, None):
+            if opcode != _GET:
+                break
+            entry = buckets[crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK].get(key)
+            if entry is None or 0 < entry[DEADLINE] <= log_time_ms:
+                add_result(None)
+            elif entry[VALUE].__class__ is bytes:
+                add_result(entry[VALUE])
+            else:
+                break
+    except (TypeError, ValueError):
+        # Invalid key or wrong number of fields.
+        pass
+    keyspace.local.count_lookups(results[before:] if before else results)
+    return first + len(results) - before

@@ -1,0 +1,78 @@
+"""Counters and notifications that commands produce for this node only.
+
+None of this is replicated, hashed or written to a snapshot, so no result may depend on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Sequence
+from typing import Final, NamedTuple
+
+from raftkv.kv.acl.checker import Refusal
+
+# Limit: ACL denials queued for the server.
+DENIED_MAX: Final = 100
+
+
+class KeyspaceStats(NamedTuple):
+    """Key lookups that hit or missed, and keys that expired, on this node."""
+
+    hits: int = 0
+    misses: int = 0
+    expired: int = 0
+
+
+class NodeLocal:
+    """Written by commands, read by the server and the replica through `KvStore`.
+
+    Attributes:
+        hits: Reads that found their key.
+        misses: Reads that did not.
+        expired_count: Keys removed by expiry.
+        awaited: Keys that clients of this node are blocked on; the server updates the container.
+        ready: Awaited keys that received a collection since the last `take_ready`.
+        denied: ACL denials from scripts, sessions and leases, as (user name, reason).
+        forward_markers: Markers of the forwarded requests in the last batch.
+        at_checkpoint: Whether the last batch asked all nodes to compare their snapshot hashes.
+    """
+
+    __slots__ = (
+        "at_checkpoint",
+        "awaited",
+        "denied",
+        "expired_count",
+        "forward_markers",
+        "hits",
+        "misses",
+        "ready",
+    )
+
+    def __init__(self) -> None:
+        self.hits = self.misses = self.expired_count = 0
+        self.awaited: Container[bytes] = ()
+        self.ready: dict[bytes, None] = {}
+        self.denied: list[tuple[bytes, Refusal]] = []
+        self.forward_markers: list[bytes] = []
+        self.at_checkpoint = False
+
+    def count_lookups(self, values: Sequence[object]) -> None:
+        """Count each None as a miss and each other value as a hit."""
+        missing = values.count(None)
+        self.misses += missing
+        self.hits += len(values) - missing
+
+    def note_denied(self, user: bytes, refusal: Refusal) -> None:
+        if len(self.denied) < DENIED_MAX:
+            self.denied.append((user, refusal))
+
+    def take_denied(self) -> list[tuple[bytes, Refusal]]:
+        denied = self.denied
+        if denied:
+            self.denied = []
+        return denied
+
+    def take_ready(self) -> Iterable[bytes]:
+        ready = self.ready
+        if ready:
+            self.ready = {}
+        return ready

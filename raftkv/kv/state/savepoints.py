@@ -1,0 +1,89 @@
+"""Rollback across more than one command, for dry runs and for scripts inside transactions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftkv.kv.state.entry_memory import Usage
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.undo import UndoRecord
+
+
+class Savepoint:
+    """Starts a tentative batch, which `roll_back` undoes completely.
+
+    Create it between batches, with the log time, lease time and seed of the batch as `stamp`.
+    """
+
+    def __init__(self, keyspace: Keyspace, stamp: tuple[int, int, int]) -> None:
+        log_time_ms, lease_time_ms, seed = stamp
+        batch, local, system = keyspace.batch, keyspace.local, keyspace.system
+        self._keyspace = keyspace
+        # What commands change besides keys, leases and sessions, which have their own undo.
+        saved = (
+            (keyspace, ("log_time_ms", "lease_time_ms", "cluster_version", "expired")),
+            (keyspace, ("dataset_bound", "dataset_bytes_max")),
+            (batch, ("random_state", "usage")),
+            (local, ("at_checkpoint", "ready")),
+            (system, ("chunks", "scripts", "users")),
+        )
+        self._saved = [(part, name, getattr(part, name)) for part, names in saved for name in names]
+        self._sessions = system.sessions.save()
+        self._revision = keyspace.revision
+        self._intervals = keyspace.undo_intervals
+        self._undo: list[UndoRecord] = []
+        self._lease_undo: list[Any] = []
+        keyspace.log_time_ms = max(log_time_ms, keyspace.log_time_ms)
+        keyspace.lease_time_ms = max(lease_time_ms, keyspace.lease_time_ms)
+        keyspace.expired = []
+        batch.random_state, batch.copied_bytes, batch.usage = seed, 0, Usage()
+        local.ready = {}
+
+    def end_command(self) -> None:
+        """Take over the last command's undo records, so that the next rolls back only its own."""
+        keyspace = self._keyspace
+        undo, lease_undo = keyspace.undo, keyspace.leases.undo
+        if undo:
+            self._undo += undo
+            undo.clear()
+            if keyspace.undo_intervals != self._intervals:
+                self._intervals = keyspace.undo_intervals
+                keyspace.drop_intermediate(self._undo)
+        if lease_undo:
+            self._lease_undo += lease_undo
+            lease_undo.clear()
+
+    def roll_back(self) -> None:
+        keyspace = self._keyspace
+        self.end_command()
+        keyspace.undo, keyspace.leases.undo = self._undo, self._lease_undo
+        keyspace.roll_back(self._revision)
+        for part, name, value in self._saved:
+            setattr(part, name, value)
+        keyspace.system.sessions.restore(self._sessions)
+
+
+class NestedUndo:
+    """Limits `Keyspace.roll_back` to the changes made from now until `close`.
+
+    A script that fails inside a transaction must not undo the commands before it.
+    """
+
+    __slots__ = ("_intervals", "_keyspace", "_outer", "_outer_leases")
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._intervals = keyspace.undo_intervals
+        self._outer, self._outer_leases = keyspace.undo, keyspace.leases.undo
+        if self._outer or self._outer_leases:
+            keyspace.undo, keyspace.leases.undo = [], []
+
+    def close(self) -> None:
+        """Append the nested undo records to the outer ones."""
+        keyspace = self._keyspace
+        if keyspace.undo is not self._outer:
+            self._outer += keyspace.undo
+            self._outer_leases += keyspace.leases.undo
+            keyspace.undo, keyspace.leases.undo = self._outer, self._outer_leases
+            if keyspace.undo_intervals != self._intervals:
+                keyspace.drop_intermediate(self._outer)

@@ -1,0 +1,35 @@
+"""Replicated state other than keys: ACL users, scripts, sessions and command chunks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, TypeAlias
+
+from raftkv.kv.acl.users import Users
+from raftkv.kv.state.script_cache import KnownScripts
+from raftkv.kv.state.sessions import Sessions
+
+# Command number -> (log time at which it is discarded, its chunks, their assembler).
+CommandChunks: TypeAlias = Mapping[int, tuple[int, tuple[tuple[Any, ...], ...], Any]]
+
+
+class SystemState:
+    """The part of a snapshot that is not keys, leases or history.
+
+    All attributes but `sessions` are immutable and replaced on change, so a reference is enough to
+    freeze or restore one.
+
+    Attributes:
+        users: ACL users; changed by `commands.acl`.
+        scripts: Cached scripts and function libraries; changed by `kv.scripts`.
+        sessions: Exactly-once client sessions; changed by `apply.exactly_once`.
+        chunks: Large commands that are still incomplete; changed by `apply.chunked_commands`.
+    """
+
+    __slots__ = ("chunks", "scripts", "sessions", "users")
+
+    def __init__(self) -> None:
+        self.users = Users()
+        self.scripts = KnownScripts()
+        self.sessions = Sessions()
+        self.chunks: CommandChunks = {}
