@@ -56,7 +56,7 @@ from raftkv.server.statistics import MEANINGS as CLIENT_METRICS
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.storage.key_report import keys_in_use
-from raftkv.transport.credential_reload import LOOK_S, TLS_METRICS, Renewal
+from raftkv.transport.credential_reload import RELOAD_POLL_S, TLS_METRICS, CredentialReloader
 from raftkv.transport.handshake import LocalHello, Refusal, RefusalReason
 from raftkv.transport.listener import Listener
 from raftkv.transport.mesh import PeerMesh
@@ -252,7 +252,7 @@ class Node:
         source = random.Random(random.SystemRandom().getrandbits(256))
         if ensure_local_peer_secret(config):
             observer.event("peer_secret_created", path=config.security.peer_secret_file)
-        self._credentials = credentials = Renewal(config, observer, self._clock.wall_ms)
+        self._credentials = credentials = CredentialReloader(config, observer, self._clock.wall_ms)
         self._disk.keys = load_data_keys(config.security.data_key_file)
         recovered = recover(config, self._disk, clock=self._clock, observer=observer, random=source)
         if config.security.data_key_file:
@@ -296,7 +296,7 @@ class Node:
             collector=self._collector,
             stopwatches=Stopwatches(timings.write, timings.read, timings.commit, timings.apply),
         )
-        credentials.serve(self.mesh)
+        credentials.attach(self.mesh)
         self.mesh.set_members(self.replica.contacts)
         self._members = self.replica.configuration
         self.listener = ClientListener(
@@ -529,10 +529,10 @@ class Node:
     def _tick(self) -> None:
         """Poll the certificate and peer secret files for changes."""
         self._reload_credentials(at_once=False)
-        asyncio.get_running_loop().call_later(LOOK_S, self._tick)
+        asyncio.get_running_loop().call_later(RELOAD_POLL_S, self._tick)
 
     def _reload_credentials(self, *, at_once: bool = True) -> None:
-        self._credentials.look(at_once=at_once)
+        self._credentials.poll(at_once=at_once)
         self.replica.certificate_warning = self._credentials.warning
 
     async def _stop(self) -> None:

@@ -1,1 +1,1 @@
-"""Links to the other members of the cluster: authenticated, framed, bounded."""
+"""Authenticated, framed connections between cluster members, with bounded queues."""

@@ -1,14 +1,13 @@
-"""Keeps certificates and the peer secret as their files are, while the node runs.
+"""Reloads certificates and the peer secret while the node runs, and warns before expiry.
 
-Owns what is in force, when the files are looked at, and the alarm for a certificate that
-ends soon. New connections get what is in force at that moment. Links between nodes begin anew
-when somebody may have lost the right to them; connections of clients stay until they end.
+New connections use the credentials that are current at that moment. Peer links are re-established
+if a peer may have lost its authorization. Existing client connections are not closed here.
 
-Invariant: what is broken is named and changes nothing. A key and its certificate cannot be
-replaced at one moment, so files are in force only once they fit each other, and are
-complained about only when they have stayed as they are for one more look.
+Invariant: an invalid file is reported and changes nothing. A key and its certificate cannot be
+replaced atomically, so new files take effect only once they match, and an error is reported only if
+they are unchanged at the next poll.
 
-Who calls: `node`, on the thread of the event loop.
+Runs on the event loop's thread.
 """
 
 from __future__ import annotations
@@ -26,43 +25,43 @@ from raftkv.transport.mesh import PeerMesh, TlsContexts
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.transport.tls_certificates import Certificates, read_certificates, uses_tls
 
-LOOK_S: Final = 5.0
+RELOAD_POLL_S: Final = 5.0
 _DAY_S: Final = 86_400
-# A certificate that ends in less time than this, and in less than a third of its life, is an
-# alarm: some live for a day only.
-_SOON_S: Final = 14 * _DAY_S
-_TELL_AGAIN_S: Final = _DAY_S
+# Warn when a certificate has less than this and less than a third of its lifetime left. The second
+# condition is for short-lived certificates.
+_EXPIRY_WARNING_S: Final = 14 * _DAY_S
+_WARNING_INTERVAL_S: Final = _DAY_S
 
 TLS_METRICS: Final[Mapping[str, str]] = {
-    "certificate_ends_seconds": "When the certificate of this node ends, since the Unix epoch",
-    "files_refused": "1 while a changed certificate, CA or peer secret is broken and not in use",
-    "handshakes_failed_total": "Connections of clients that failed in their TLS handshake",
+    "certificate_ends_seconds": "Expiry time of this node's certificate, as Unix time",
+    "files_refused": "1 while a changed certificate, CA or peer secret is invalid and not in use",
+    "handshakes_failed_total": "Client connections whose TLS handshake failed",
 }
 
-_Look = tuple[tuple[int, int, int, int] | None, ...]
+_FileStates = tuple[tuple[int, int, int, int] | None, ...]
 
 
-class Renewal:
-    """What is in force; see the module.
+class CredentialReloader:
+    """Holds the node's current credentials, and reloads them when their files change.
 
     Attributes:
-        certificates: None where nothing uses TLS.
-        secrets: What peers may know.
-        peers: For `PeerMesh`; None where links are without TLS.
-        refusal: Why changed files are not in use; empty while there is no reason.
+        certificates: The TLS certificates; None if nothing uses TLS.
+        secrets: The peer secrets.
+        peers: TLS contexts for `PeerMesh`; None if peer links do not use TLS.
+        refusal: Why the changed files were rejected, or empty.
     """
 
     def __init__(self, config: Config, observer: Observer, wall_ms: Callable[[], int]) -> None:
-        """Read the files.
+        """Load the credentials.
 
         Raises:
-            ConfigError: Names the setting, the file and what is wrong with it.
+            ConfigError: A file is invalid. The message has the setting, the path and the reason.
         """
         self._config = config
         self._observer = observer
         self._wall_ms = wall_ms
-        self._seen = self._refused = self._look()
-        self._told_s = -_TELL_AGAIN_S
+        self._seen = self._refused = self._stat_files()
+        self._warned_s = -_WARNING_INTERVAL_S
         self._mesh: PeerMesh | None = None
         self.refusal = ""
         self.secrets = load_secrets(config.security.peer_secret_file)
@@ -84,13 +83,13 @@ class Renewal:
             is_required=self._config.tls.peers == "required",
         )
 
-    def serve(self, mesh: PeerMesh) -> None:
-        """Tell the links of this node what changes from now on."""
+    def attach(self, mesh: PeerMesh) -> None:
+        """Apply the current secrets and all later changes to `mesh`."""
         self._mesh = mesh
         mesh.set_secrets(self.secrets)
 
     def context_for(self, port: Literal["clients", "admin"]) -> Callable[[], ssl.SSLContext] | None:
-        """Return what gives a listener the context in force; None for a port without TLS."""
+        """Return a getter for a port's current TLS context, or None if it does not use TLS."""
         if self.certificates is None or getattr(self.certificates, port) is None:
             return None
 
@@ -102,14 +101,14 @@ class Renewal:
 
     @property
     def warning(self) -> str:
-        """What somebody has to do; empty if nothing."""
+        """A warning about rejected files or an expiring certificate; otherwise empty."""
         if self.refusal:
             return f"changed files are not in use: {self.refusal}"
         if self.certificates is None:
             return ""
         validity = self.certificates.validity
         left_s = validity.ends_s - self._wall_ms() // 1000
-        if left_s >= min(_SOON_S, (validity.ends_s - validity.begins_s) // 3):
+        if left_s >= min(_EXPIRY_WARNING_S, (validity.ends_s - validity.begins_s) // 3):
             return ""
         path = self._config.tls.cert_file
         if left_s <= 0:
@@ -118,7 +117,7 @@ class Renewal:
         return f"the certificate {path} expires in {left}: replace the file"
 
     def counters(self) -> dict[str, int]:
-        """Numbers for metrics, as far as they are known here; see `TLS_METRICS`."""
+        """Return this object's share of `TLS_METRICS`."""
         counts = {"files_refused": int(bool(self.refusal))}
         if self.certificates is not None:
             counts["certificate_ends_seconds"] = self.certificates.validity.ends_s
@@ -126,8 +125,8 @@ class Renewal:
 
     # ------------------------------------------------------------ changes
 
-    def _look(self) -> _Look:
-        """Return what tells one state of the files from another."""
+    def _stat_files(self) -> _FileStates:
+        """Return the inode, size, mtime and mode of each file, to detect changes."""
         files = self._config.tls
         paths = [self._config.security.peer_secret_file]
         if uses_tls(self._config):
@@ -142,29 +141,29 @@ class Renewal:
             )
         return tuple(found)
 
-    def look(self, *, at_once: bool = False) -> None:
-        """Take over files that have changed and are whole.
+    def poll(self, *, at_once: bool = False) -> None:
+        """Reload the files if they have changed and are valid.
 
         Args:
-            at_once: Somebody says that they are whole: a broken one is complained about now.
+            at_once: Report an invalid file immediately, because the operator asked for the reload.
         """
-        seen = self._look()
+        seen = self._stat_files()
         if seen != self._seen:
             try:
-                self._take(seen)
+                self._reload(seen)
             except ConfigError as error:
                 if at_once or seen == self._refused:
                     self._refuse(error.problems[0])
                 self._refused = seen
-        self._tell_of_the_end()
+        self._warn_of_expiry()
 
     def _refuse(self, problem: str) -> None:
         if problem != self.refusal:
             self.refusal = problem
             self._observer.event("credentials_refused", reason=problem)
 
-    def _take(self, seen: _Look) -> None:
-        """Read all files, and use them if all are good."""
+    def _reload(self, seen: _FileStates) -> None:
+        """Read all files, and switch to them only if all are valid."""
         config = self._config
         secrets = load_secrets(config.security.peer_secret_file)
         certificates = read_certificates(config) if uses_tls(config) else None
@@ -183,15 +182,19 @@ class Renewal:
         self._observer.event("credentials_changed")
         self._warn_of_secrets()
 
-    def _tell_of_the_end(self) -> None:
-        """Say once a day that the certificate ends soon."""
+    def _warn_of_expiry(self) -> None:
+        """Log the certificate expiry warning at most once a day."""
         now_s = self._wall_ms() // 1000
-        if not self.refusal and now_s - self._told_s >= _TELL_AGAIN_S and (text := self.warning):
-            self._told_s = now_s
+        if (
+            not self.refusal
+            and now_s - self._warned_s >= _WARNING_INTERVAL_S
+            and (text := self.warning)
+        ):
+            self._warned_s = now_s
             self._observer.event("certificate_expires", reason=text)
 
 
 def _trusted(certificates: Certificates | None) -> set[bytes]:
-    """Return the CAs by which peers are known."""
+    """Return the CA certificates that are trusted for peers."""
     context = None if certificates is None else certificates.accepting
     return set() if context is None else set(context.get_ca_certs(binary_form=True))

@@ -1,11 +1,9 @@
-"""Keeps trying to reach one peer for as long as it is a member.
+"""Connects to one peer, and reconnects with exponential backoff for as long as it is a member.
 
-Owns the back-off between attempts. Does not own the link: the mesh makes it and
-says when it is over. Invariants: at most one attempt at a time, and none while
-a link is there; delays are jittered, so that nodes that lost each other together
-do not come back together.
+The mesh creates each link and reports when it closes.
 
-Who calls: `transport.mesh`.
+Invariants: there is at most one attempt at a time, and none while a link exists; delays are
+jittered, so that nodes that disconnected together do not reconnect in lockstep.
 """
 
 from __future__ import annotations
@@ -20,19 +18,19 @@ from typing import Any, Final
 from raftkv.config.schema import split_address
 from raftkv.transport.handshake import HandshakeState
 from raftkv.transport.link import PeerLink
-from raftkv.transport.resolver import KnownName
+from raftkv.transport.resolver import CachedResolver
 
 _TLS_HANDSHAKE_TIMEOUT_S: Final = 5.0
-# A link that comes up and breaks sooner than this does not reset the back-off.
+# A link that closes sooner than this does not reset the backoff.
 _GOOD_LINK_S: Final = 1.0
 
 
 class Backoff:
-    """Delays that double, with jitter, up to a bound.
+    """Exponential backoff with jitter.
 
-    The bound is short where nobody answers, since a peer that restarts has to
-    be found within a fraction of an election timeout, and long where a peer
-    refuses, since that waits for a person.
+    The cap is low for an unreachable peer, because a restarted peer must be found within a fraction
+    of an election timeout. It is high for a peer that refuses the link, because that needs an
+    operator.
     """
 
     FIRST_S: Final = 0.03
@@ -44,11 +42,11 @@ class Backoff:
         self._delay_s = self.FIRST_S
 
     def succeeded(self) -> None:
-        """Forget earlier failures."""
+        """Reset the delay."""
         self._delay_s = self.FIRST_S
 
     def next_delay_s(self, *, refused: bool) -> float:
-        """Return how long to wait, in seconds: between half and all of the step."""
+        """Return the next delay in seconds: between half and all of the current step."""
         bound = self.REFUSED_S_MAX if refused else self.UNREACHABLE_S_MAX
         delay = min(self._delay_s, bound)
         self._delay_s = min(self._delay_s * 2, self.REFUSED_S_MAX)
@@ -56,11 +54,11 @@ class Backoff:
 
 
 class Dialer:
-    """Dials one address again and again.
+    """Dials one address repeatedly.
 
     Attributes:
         address: `host:port` of the peer.
-        failure: Words on the last failed attempt; empty after a success.
+        failure: Why the last attempt failed; empty after a success.
     """
 
     def __init__(
@@ -74,17 +72,17 @@ class Dialer:
         may_be_plain: bool = False,
         ip_address: str = "",
     ) -> None:
-        """Start dialing at once, in a task of its own.
+        """Start dialing immediately, in a new task.
 
         Args:
             address: `host:port` of the peer.
-            make_link: Makes the link for one attempt.
-            random_source: For the jitter.
-            connect_timeout_s: Longest wait for a TCP connection. Short, because
-                a new attempt sends a new SYN while the kernel backs off.
-            tls: Returns the context for the next attempt; None for plain TCP.
-            may_be_plain: Whether a peer that speaks no TLS is dialed without it.
-            ip_address: Of the host, if that is known and need not be looked up.
+            make_link: Creates the link for one attempt.
+            random_source: Random generator for the jitter.
+            connect_timeout_s: TCP connect timeout. Keep it short: a new attempt sends a SYN
+                immediately, whereas the kernel's retries back off.
+            tls: Returns the TLS context for the next attempt; None for plain TCP.
+            may_be_plain: Whether to fall back to plain TCP if the peer does not support TLS.
+            ip_address: The host's IP address, if it is known and needs no lookup.
         """
         self.address = address
         self.failure = ""
@@ -95,69 +93,70 @@ class Dialer:
         self._may_be_plain = may_be_plain
         self._ip_address = ip_address
         self._is_plain_next = False
-        self._name: KnownName | None = None
+        self._resolver: CachedResolver | None = None
         self._link: PeerLink | None = None
         self._up_since_s = 0.0
-        self._over = asyncio.Event()
+        self._link_ended = asyncio.Event()
         self._stopped = False
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def link_up(self, link: PeerLink) -> None:
-        """Learn that the attempt succeeded."""
+        """Record that the attempt succeeded."""
         if link is self._link:
             self.failure = ""
             self._up_since_s = asyncio.get_running_loop().time()
 
     def link_closed(self, link: PeerLink) -> None:
-        """Learn that the link is over, so that the next attempt may begin."""
+        """Record that the link closed, which allows the next attempt."""
         if link is self._link:
             self.failure = link.close_reason
             now_s = asyncio.get_running_loop().time()
             if self._up_since_s and now_s - self._up_since_s >= _GOOD_LINK_S:
                 self._backoff.succeeded()
             self._up_since_s = 0.0
-            self._over.set()
+            self._link_ended.set()
 
     def stop(self) -> None:
-        """End all attempts. The link, if any, is the caller's to close."""
+        """Stop dialing. The caller closes the link, if there is one."""
         self._stopped = True
-        self._over.set()
+        self._link_ended.set()
         self._task.cancel()
-        if self._name is not None:
-            self._name.close()
+        if self._resolver is not None:
+            self._resolver.close()
 
     async def wait_stopped(self) -> None:
-        """Return once the task has ended after `stop`."""
+        """Wait for the task to end after `stop`."""
         await asyncio.wait((self._task,))
 
     async def _run(self) -> None:
         while True:
-            self._over.clear()
+            self._link_ended.clear()
             self._link = link = self._make_link()
             try:
                 await self._connect(link)
             except (TimeoutError, OSError, ValueError) as error:
                 # ValueError: an address that is not host:port.
-                link.close(str(error) or "no answer to the connection attempt")
+                link.close(str(error) or "connection attempt timed out")
             except asyncio.CancelledError:
                 link.close("no longer wanted")
                 raise
-            await self._over.wait()
+            await self._link_ended.wait()
             if self._stopped:
                 link.close("no longer wanted")
                 return
-            # Also after a link: the peer may have moved, and another service answer there now.
-            if self._name is not None:
-                self._name.doubt()
+            # Also after a working link: the peer may have moved, and another service taken its
+            # address.
+            if self._resolver is not None:
+                self._resolver.refresh()
             refused = link.handshake.state is HandshakeState.REFUSED
             await asyncio.sleep(self._backoff.next_delay_s(refused=refused))
 
     async def _connect(self, link: PeerLink) -> None:
-        """Try every address of the name; raises what the last of them did."""
+        """Try each resolved address in turn; raise the last error if all fail."""
         host, port = split_address(self.address)
-        if self._name is None:
-            self._name = KnownName(self._ip_address or host, port)
-        places = await self._name.addresses()
+        if self._resolver is None:
+            self._resolver = CachedResolver(self._ip_address or host, port)
+        endpoints = await self._resolver.addresses()
         options: dict[str, Any] = {}
         is_plain, self._is_plain_next = self._is_plain_next, False
         if self._tls is not None and not is_plain:
@@ -167,16 +166,16 @@ class Dialer:
                 "ssl_handshake_timeout": _TLS_HANDSHAKE_TIMEOUT_S,
             }
         loop = asyncio.get_running_loop()
-        for position, place in enumerate(places, 1):
+        for position, endpoint in enumerate(endpoints, 1):
             try:
-                # Why not `wait_for`: in Python 3.11 it swallows a cancellation that
-                # arrives together with the connection.
-                async with asyncio.timeout(self._connect_timeout_s / len(places)):
+                # Not `wait_for`: in Python 3.11 it swallows a cancellation that arrives together
+                # with the connection.
+                async with asyncio.timeout(self._connect_timeout_s / len(endpoints)):
                     if not options:
-                        await loop.create_connection(lambda: link, *place)
+                        await loop.create_connection(lambda: link, *endpoint)
                         return
-                    connected = await _reach(place)
-                # Both sides compute for a while, which is no reason for another connection.
+                    connected = await _connect_socket(endpoint)
+                # The TLS handshake is CPU-bound, so the connect timeout does not apply to it.
                 try:
                     await loop.create_connection(lambda: link, sock=connected, **options)
                 except BaseException:
@@ -184,22 +183,22 @@ class Dialer:
                     raise
                 return
             except (TimeoutError, OSError) as error:
-                if position == len(places):
+                if position == len(endpoints):
                     self._is_plain_next = bool(options) and self._speaks_no_tls(error)
                     raise
 
     def _speaks_no_tls(self, error: OSError) -> bool:
-        """Whether somebody was there, and ended the TLS handshake without a word of TLS."""
+        """Whether plain TCP is allowed, and the peer closed the connection without a TLS reply."""
         return self._may_be_plain and isinstance(error, ssl.SSLEOFError | ConnectionResetError)
 
 
-async def _reach(place: tuple[str, int]) -> socket.socket:
-    """Return a socket that is connected to an address."""
-    family = socket.AF_INET6 if ":" in place[0] else socket.AF_INET
+async def _connect_socket(endpoint: tuple[str, int]) -> socket.socket:
+    """Return a non-blocking socket connected to `endpoint`."""
+    family = socket.AF_INET6 if ":" in endpoint[0] else socket.AF_INET
     connected = socket.socket(family, socket.SOCK_STREAM)
     try:
         connected.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(connected, place)
+        await asyncio.get_running_loop().sock_connect(connected, endpoint)
     except BaseException:
         connected.close()
         raise

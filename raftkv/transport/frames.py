@@ -1,12 +1,8 @@
-"""Frames out of a byte stream that arrives in pieces of any size.
+"""Incremental decoder for the frames (`raftkv.encoding.framing`) of one peer link.
 
-Owns the incomplete frame at the end of what one link has received, and nothing
-else: no socket, no meaning of kinds. Invariants: every byte is copied a bounded
-number of times however small the pieces are; memory is what has arrived of one
-frame, never what its header declares; once the stream is broken nothing more
-comes out of it.
-
-Who calls: `transport.link`. The layout of a frame is `raftkv.encoding.framing`.
+Invariants: each byte is copied a bounded number of times, however small the reads are; memory use
+depends on the bytes received, never on the length that a header declares; a broken stream yields no
+further frames.
 """
 
 from __future__ import annotations
@@ -23,17 +19,17 @@ from raftkv.encoding.framing import (
 
 Frame = tuple[int, bytes]
 
-# A read of the socket brings up to 256 KiB; what is far below is worth a copy.
+# A socket read returns up to 256 KiB. Much smaller pieces are merged by copying.
 _SMALL_PIECE_BYTES: Final = 16 * 1024
 
 
 class FrameDecoder:
-    """Cuts one direction of one link into frames.
+    """Splits the incoming bytes of one link into frames.
 
     Attributes:
-        body_bytes_max: Longest body that is accepted from now on, in bytes; a
-            header that declares more breaks the stream before its body is kept.
-        broken: Why the stream cannot be read any further; empty while it can.
+        body_bytes_max: Current limit on the body size. A header that declares more breaks the
+            stream before any of its body is buffered.
+        broken: Why the stream cannot be read any further, or empty.
     """
 
     __slots__ = ("_body_bytes", "_head", "_header", "_parts", "_tail", "body_bytes_max", "broken")
@@ -43,25 +39,24 @@ class FrameDecoder:
         self.broken = ""
         self._head = b""
         self._header: FrameHeader | None = None
-        # Body of the frame that is under way: large pieces as they came, to be
-        # joined once; small ones gathered, so that they cannot cost an object each.
+        # Body of the incomplete frame. Large pieces are kept as they arrived and joined once; small
+        # ones are merged, so that they do not cost one object each.
         self._parts: list[bytes | bytearray | memoryview] = []
         self._tail = bytearray()
         self._body_bytes = 0
 
     @property
     def held_bytes(self) -> int:
-        """Bytes of an incomplete frame that are kept until the rest arrives."""
+        """Number of buffered bytes of an incomplete frame."""
         header_size = 0 if self._header is None else HEADER_SIZE
         return len(self._head) + header_size + self._body_bytes
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Take the next piece of the stream.
+        """Decode the next piece of the stream.
 
         Returns:
-            Every frame that is now complete and passed its checksum, in order,
-            as (kind, body). Frames before a damaged one are still returned;
-            look at `broken` afterwards.
+            The frames that are now complete and have a valid checksum, in order, as (kind, body).
+            Frames before a damaged one are still returned, so check `broken` afterwards.
         """
         frames: list[Frame] = []
         if self.broken:
@@ -90,14 +85,14 @@ class FrameDecoder:
         return frames
 
     def feed_one(self, data: bytes) -> tuple[Frame | None, bytes]:
-        """Take the next piece of the stream, but at most one frame out of it.
+        """Like `feed`, but decode at most one frame.
 
-        For a handshake, after which the limit changes in the middle of a piece.
-        Must not be called behind a `feed` that left an incomplete frame.
+        Used during the handshake, after which the size limit changes in the middle of a piece. Must
+        not be called after a `feed` that left an incomplete frame.
 
         Returns:
-            The frame, if it is complete, and the bytes behind it, to be fed
-            again. Without a frame the bytes are kept here.
+            The frame and the bytes after it, which the caller must feed again. If the frame is
+            incomplete, None, and the bytes are buffered.
         """
         if self.broken:
             return None, b""
@@ -118,7 +113,7 @@ class FrameDecoder:
         return (frames[0], data[end:]) if frames else (None, b"")
 
     def _continue_body(self, header: FrameHeader, data: bytes, frames: list[Frame]) -> int:
-        """Add `data` to the body that is under way; return how much of it was used."""
+        """Add `data` to the incomplete body; return the number of bytes consumed."""
         missing = header.length - self._body_bytes
         if len(data) < missing:
             self._keep_body(data)
@@ -144,7 +139,7 @@ class FrameDecoder:
         self._body_bytes = 0
 
     def _take_header(self, data: bytes, position: int) -> FrameHeader | None:
-        """Return an acceptable header, or break the stream."""
+        """Return the header if it is valid and within the limit; otherwise break the stream."""
         header = decode_frame_header(data, position)
         if header is None:
             self._break("not a frame")
@@ -154,7 +149,7 @@ class FrameDecoder:
         return header
 
     def _keep_head(self, head: bytes) -> None:
-        """Keep less than a header; what cannot become one breaks the stream now."""
+        """Buffer a partial header, or break the stream now if its magic is wrong."""
         if MAGIC.startswith(head[: len(MAGIC)]):
             self._head = head
         else:

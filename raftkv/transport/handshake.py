@@ -1,21 +1,20 @@
-"""How two nodes prove to each other who they are before a link carries anything.
+"""Mutual authentication of two nodes, before a link carries any other frame.
 
-Pure computation: bytes in, bytes out, no socket and no clock; randomness comes
-in as arguments. Four frames, the dialer first:
+The handshake does no I/O and reads no clock; nonces are passed in. It has four frames:
 
-    dialer -> acceptor  challenge   versions spoken, nonce
-    acceptor -> dialer  challenge   versions spoken, nonce
-    dialer -> acceptor  hello       who I am, whom I want, proof
-    acceptor -> dialer  hello       who I am, proof     (or refused)
+    dialer -> acceptor  challenge   supported versions, nonce
+    acceptor -> dialer  challenge   supported versions, nonce
+    dialer -> acceptor  hello       own identity, target node, proof
+    acceptor -> dialer  hello       own identity, proof     (or refused)
 
-A proof is an HMAC-SHA256 under the cluster's peer secret over everything said
-so far, both nonces and the sender's role. Invariants: nothing about the node
-leaves before the acceptor has seen a proof, except to the address that the
-node itself dialed; a replayed proof fails on the nonce, a reflected one on the
-role; an unproven refusal is never marked as proven.
+A proof is an HMAC-SHA256, keyed with the peer secret, of the transcript so far, both nonces and the
+sender's role.
 
-Who calls: `transport.link`. Layout: docs/reference/peer-protocol.md. Why this
-shape: docs/adr/0012-peer-handshake.md.
+Invariants: a node reveals nothing about itself before it has verified a proof, except to an address
+that it dialed; a replayed proof fails on the nonce, and a reflected one on the role; a refusal
+without a valid proof is never marked as proven.
+
+Layout: docs/reference/peer-protocol.md. Rationale: docs/adr/0012-peer-handshake.md.
 """
 
 from __future__ import annotations
@@ -32,38 +31,38 @@ from raftkv.encoding.framing import encode_frame
 from raftkv.engine.ready import PeerHello
 from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId, NodeId
 
-# Kinds from 240 on are the link's own and never reach the replica.
+# Kinds 240 and above belong to the link layer and never reach the replica.
 KIND_CHALLENGE = 240
 KIND_HELLO = 241
 KIND_REFUSED = 242
 
 PROTOCOL_VERSION_MIN = 1
 PROTOCOL_VERSION_MAX = 5
-# From this one on, a peer says what it knows; one that does not is older than any level
-# that a cluster has switched to.
-_VERSION_WITH_LEVEL = 3
-# From this one on, it says where its clients connect with TLS.
+# First protocol version whose hello has the highest supported cluster version. A peer below it is
+# too old for any cluster that has switched versions.
+_VERSION_WITH_CLUSTER_VERSION = 3
+# First protocol version whose hello has the TLS client address.
 _VERSION_WITH_TLS = 4
-# From this one on, it accepts a side link; an older peer would give up its link for it.
+# First protocol version with side links. An older peer would replace its link with one.
 _VERSION_WITH_SIDE_LINKS = 5
-# From this one on, it names the entries that it skips.
+# First protocol version whose hello lists skipped entries.
 _VERSION_WITH_SKIPS = 5
 
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16
 PROOF_SIZE = 32
-# Limit: the longest hello has 1866 bytes: 36, four names of 256 with their lengths,
-# what versions 2 to 5 add, and the proof. The rest is room for a later version.
+# The longest hello has 1866 bytes: 36 fixed, four length-prefixed names of 256, the additions of
+# versions 2 to 5, and the proof. The rest is headroom for later versions.
 HANDSHAKE_BODY_BYTES_MAX = 2048
 
 _PROTOCOL = b"raftkv-peer\0"
 _CHALLENGE = struct.Struct("<12sHH32s")
 _HELLO = struct.Struct("<HBxQQ16s")
-# What a hello of version 2 adds behind the names.
+# Added after the names in version 2: `refusal_ms`.
 _HELLO_2 = struct.Struct("<I")
-# What one of version 3 adds to that, before the version of the program.
+# Added in version 3, before the release string: the highest supported cluster version.
 _HELLO_3 = struct.Struct("<H")
-# Index and term of each skipped entry end a hello that has their flag.
+# With `_FLAG_SKIPS`, a hello ends with the index and term of each skipped entry.
 _SKIPPED = struct.Struct("<QQ")
 _REFUSED = struct.Struct("<B3x32s")
 _FLAG_FOUNDING = 1
@@ -83,7 +82,7 @@ class Side(enum.StrEnum):
 
 
 class RefusalReason(enum.Enum):
-    """Why a link was refused: the code on the wire and words for people."""
+    """Why a link was refused: the wire code and a human-readable text."""
 
     VERSION = (1, "no common protocol version")
     MALFORMED = (2, "malformed handshake")
@@ -107,14 +106,13 @@ _REASONS = {reason.code: reason for reason in RefusalReason}
 
 
 class Refusal(NamedTuple):
-    """One refused link.
+    """The details of a refused handshake.
 
     Attributes:
-        reason: What was wrong.
-        by_peer: The other side refused us; otherwise we refused it.
-        proven: The other side had proven that it knows the secret. What an
-            unproven one claims (its id, its refusal) is good for a log line
-            only and must not stop a node.
+        reason: Why the link was refused.
+        by_peer: True if the peer refused this node, False if this node refused the peer.
+        proven: Whether the peer had proven that it knows the secret. Claims of an unauthenticated
+            peer (its id, its refusal) may be logged, but must not stop a node.
     """
 
     reason: RefusalReason
@@ -127,12 +125,12 @@ class Refusal(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalHello:
-    """What this node says of itself; see `engine.ready.PeerHello`.
+    """This node's state as sent in a hello; see `engine.ready.PeerHello`.
 
     Attributes:
-        level_required: What a peer must know at least, 0 before that matters; not sent.
-        client_tls: Where clients connect with TLS; empty if nowhere.
-        is_tls_only: They can connect in no other way.
+        level_required: Minimum cluster version that a peer must support, or 0. Not sent.
+        client_tls: Address for TLS clients, or empty.
+        is_tls_only: Whether clients can connect only with TLS.
     """
 
     cluster_id: str
@@ -152,13 +150,13 @@ class LocalHello:
 
 
 class PeerIdentity(NamedTuple):
-    """What the other side said of itself, with its proof checked.
+    """The content of a peer's hello, after its proof was verified.
 
     Attributes:
-        incarnation: Random, one for the life of a process.
-        client_tls: Where its clients connect with TLS; empty if nowhere, or not said
-            (version 3 of the peer protocol and below).
-        is_tls_only: They can connect in no other way.
+        incarnation: Random id of the peer's process.
+        client_tls: Its address for TLS clients. Empty if it has none, or uses peer protocol version
+            3 or earlier.
+        is_tls_only: Whether its clients can connect only with TLS.
     """
 
     node_id: NodeId
@@ -170,27 +168,27 @@ class PeerIdentity(NamedTuple):
 
 
 class HandshakeState(enum.Enum):
-    """Where a handshake is."""
+    """The progress of a handshake."""
 
     EXPECT_CHALLENGE = enum.auto()
     EXPECT_HELLO = enum.auto()
-    # Acceptor only: the dialer is who it says; `admit` or `refuse` comes next.
+    # Acceptor only: the dialer is authenticated, and `admit` or `refuse` must follow.
     PROVEN = enum.auto()
     ESTABLISHED = enum.auto()
     REFUSED = enum.auto()
 
 
 class LocalIdentity(NamedTuple):
-    """What stays the same in all handshakes of one process.
+    """The inputs shared by all handshakes of one process.
 
     Attributes:
-        secret: Shared by all members; empty where only loopback is used.
-        other_secrets: What a peer may know instead, while the secret is changed.
-        incarnation: 16 random bytes, made when the process starts.
-        hello: Asked at the last moment, so that term and index are fresh.
+        secret: The peer secret; may be empty on loopback.
+        other_secrets: Further secrets that are accepted during a rotation.
+        incarnation: 16 random bytes, generated at process start.
+        hello: Called at the last moment, so that term and index are current.
         is_member: Whether a node id may link with this node.
-        is_news: Whether another one may after all, since it knows more than this
-            node and may be a member that this node missed.
+        is_news: Whether a non-member may link anyway. Its log is ahead of this node's, so it may
+            have joined by a change that this node missed.
     """
 
     node_id: NodeId
@@ -205,21 +203,18 @@ class LocalIdentity(NamedTuple):
 class Handshake:
     """One side of one handshake.
 
-    Feed received frames to `receive` and send what it returns; stop when
-    `state` is ESTABLISHED or REFUSED. Any frame that does not belong here
-    refuses the link.
+    Pass received frames to `receive` and send what it returns, until `state` is ESTABLISHED or
+    REFUSED. Any unexpected frame causes a refusal.
 
     Attributes:
-        state: Where the handshake is.
-        claimed_id: The other side's id: for a dialer the node it wants, for an
-            acceptor what an unproven hello says; empty before.
-        peer: Set once the other side's proof is checked.
+        state: The progress of the handshake.
+        claimed_id: The peer's id: for a dialer its target, for an acceptor the unverified id in the
+            hello. Empty until known.
+        peer: Set once the peer's proof is verified.
         refusal: Set when `state` is REFUSED.
-        secret: What is proven here: as a dialer this node begins with its own, as an
-            acceptor it takes that of the dialer.
-        certified_ids: Whom the other side's certificate proves it to be, where it came
-            with one; None where only the secret counts.
-        is_side_link: The connection is a side link; an acceptor knows it once `peer` is set.
+        secret: The secret in use. A dialer uses its own; an acceptor adopts the dialer's.
+        certified_ids: Node ids in the peer's certificate; None if only the secret is checked.
+        is_side_link: Whether this is a side link. An acceptor knows once `peer` is set.
     """
 
     def __init__(
@@ -231,14 +226,14 @@ class Handshake:
         version_max: int = PROTOCOL_VERSION_MAX,
         is_side_link: bool = False,
     ) -> None:
-        """Prepare one side.
+        """Prepare one side of a handshake.
 
         Args:
-            local: Who this node is.
-            nonce: 32 bytes nobody can predict, never used before.
-            target: The node to reach, for a dialer; None makes an acceptor.
-            version_max: Highest version to speak, at most that of this module.
-            is_side_link: For a dialer: the connection is to be a side link.
+            local: This node's identity.
+            nonce: 32 unpredictable bytes, never used before.
+            target: The node to reach for a dialer; None for an acceptor.
+            version_max: Highest protocol version to offer, at most `PROTOCOL_VERSION_MAX`.
+            is_side_link: For a dialer, whether to open a side link.
         """
         self.state = HandshakeState.EXPECT_CHALLENGE
         self.side = Side.ACCEPTOR if target is None else Side.DIALER
@@ -250,29 +245,29 @@ class Handshake:
         self.is_side_link = is_side_link
         self._local = local
         self._target = target
-        # An older peer that is refused in the challenge says why itself, and goes on trying.
+        # An older peer that is refused in the challenge reports why itself, and keeps retrying.
         has_switched = local.hello().level_required > 0
-        self._version_min = _VERSION_WITH_LEVEL if has_switched else PROTOCOL_VERSION_MIN
+        self._version_min = _VERSION_WITH_CLUSTER_VERSION if has_switched else PROTOCOL_VERSION_MIN
         if is_side_link:
             self._version_min = _VERSION_WITH_SIDE_LINKS
         self._challenge = _CHALLENGE.pack(_PROTOCOL, self._version_min, version_max, nonce)
         self._version_max = version_max
         self._version = 0
-        # Invariant: always made of whole SHA-256 digests, so that no two
-        # different conversations have the same transcript.
+        # Always a concatenation of whole SHA-256 digests, so that different exchanges cannot have
+        # the same transcript.
         self._transcript = b""
 
     @property
     def allows_side_link(self) -> bool:
-        """Whether both sides know side links."""
+        """Whether both sides support side links."""
         return self._version >= _VERSION_WITH_SIDE_LINKS
 
     def start(self) -> bytes:
-        """Return what this side says before it has heard anything."""
+        """Return the opening bytes: the challenge for a dialer, nothing for an acceptor."""
         return self._challenge_frame() if self.side is Side.DIALER else b""
 
     def receive(self, kind: int, body: bytes) -> bytes:
-        """Take one frame and return the frames to answer with, perhaps none."""
+        """Process one frame, and return the bytes to send in response, if any."""
         if kind == KIND_REFUSED:
             return self._receive_refused(body)
         if kind == KIND_CHALLENGE and self.state is HandshakeState.EXPECT_CHALLENGE:
@@ -282,18 +277,18 @@ class Handshake:
         return self.refuse(RefusalReason.MALFORMED)
 
     def admit(self) -> bytes:
-        """Accept a proven dialer; the link carries frames from then on."""
+        """Accept an authenticated dialer, and return the hello that establishes the link."""
         assert self.state is HandshakeState.PROVEN
         self.state = HandshakeState.ESTABLISHED
         return self._hello_frame(self.claimed_id)
 
     def refuse(self, reason: RefusalReason) -> bytes:
-        """End the handshake from this side and return the frame that says why."""
+        """Refuse the link, and return the frame that gives the reason."""
         proven = self.peer is not None
         self.state = HandshakeState.REFUSED
         self.refusal = Refusal(reason, by_peer=False, proven=proven)
-        # Why not always a proof: an unproven peer would get HMACs of this
-        # secret for the asking.
+        # No proof for an unauthenticated peer, which could otherwise collect HMACs of the secret on
+        # demand.
         proof = self._refusal_proof(self.side, reason.code) if proven else _NO_PROOF
         return encode_frame(KIND_REFUSED, _REFUSED.pack(reason.code, proof))
 
@@ -317,12 +312,12 @@ class Handshake:
         return self._challenge_frame()
 
     def _receive_hello(self, body: bytes) -> bytes:
-        said, proof = body[:-PROOF_SIZE], body[-PROOF_SIZE:]
-        hello = _decode_hello(said)
+        payload, proof = body[:-PROOF_SIZE], body[-PROOF_SIZE:]
+        hello = _decode_hello(payload)
         if self.side is Side.ACCEPTOR and hello is not None:
             self.claimed_id = hello.identity.node_id
         other = Side.DIALER if self.side is Side.ACCEPTOR else Side.ACCEPTOR
-        if not self._is_proof(proof, other, said):
+        if not self._verify_proof(proof, other, payload):
             return self.refuse(RefusalReason.WRONG_SECRET)
         if hello is None or hello.version != self._version:
             return self.refuse(RefusalReason.MALFORMED)
@@ -330,7 +325,7 @@ class Handshake:
         self.peer = hello.identity
         if self.side is Side.ACCEPTOR:
             self.is_side_link = hello.is_side_link
-        reason = self._objection(hello)
+        reason = self._refusal_reason(hello)
         if reason is not None:
             return self.refuse(reason)
         if self.side is Side.DIALER:
@@ -339,8 +334,8 @@ class Handshake:
             self.state = HandshakeState.PROVEN
         return b""
 
-    def _objection(self, hello: _Hello) -> RefusalReason | None:
-        """Why a node that knows the secret is still not the one to link with."""
+    def _refusal_reason(self, hello: _Hello) -> RefusalReason | None:
+        """Return the reason to refuse a peer that knows the secret, if there is one."""
         node_id = hello.identity.node_id
         own_id = self._local.node_id
         if self.certified_ids is not None and node_id not in self.certified_ids:
@@ -356,13 +351,13 @@ class Handshake:
         theirs = hello.identity.cluster_id
         if own_cluster_id and theirs and own_cluster_id != theirs:
             return RefusalReason.OTHER_CLUSTER
-        if not _skip_alike(own, hello):
+        if not _same_skips(own, hello):
             return RefusalReason.OTHER_SKIPS
         if not self._local.is_member(node_id):
-            # One that is news may dial in either direction: its address is not
-            # known here.
-            known_better = self._local.is_news(hello.identity.hello)
-            return None if known_better else RefusalReason.UNKNOWN_NODE
+            # A node that is ahead of us may dial in either direction, since we do not know its
+            # address.
+            is_ahead = self._local.is_news(hello.identity.hello)
+            return None if is_ahead else RefusalReason.UNKNOWN_NODE
         if self.side is Side.ACCEPTOR and node_id < own_id:
             return RefusalReason.WRONG_DIRECTION
         return None
@@ -374,7 +369,7 @@ class Handshake:
             code, proof = _REFUSED.unpack(body)
             reason = _REASONS.get(code, RefusalReason.MALFORMED)
             other = Side.DIALER if self.side is Side.ACCEPTOR else Side.ACCEPTOR
-            # A transcript without hellos would let an old proof stand for a new one.
+            # Without a hello in the transcript, an old proof could be replayed.
             proven = len(self._transcript) > 2 * hashlib.sha256().digest_size and (
                 hmac.compare_digest(proof, self._refusal_proof(other, code))
             )
@@ -388,25 +383,25 @@ class Handshake:
         return encode_frame(KIND_CHALLENGE, self._challenge)
 
     def _hello_frame(self, target: NodeId) -> bytes:
-        said = _encode_hello(self._version, self._local, target, is_side_link=self.is_side_link)
-        body = said + self._proof(self.side, said)
+        payload = _encode_hello(self._version, self._local, target, is_side_link=self.is_side_link)
+        body = payload + self._proof(self.side, payload)
         self._transcript += _digest(body)
         return encode_frame(KIND_HELLO, body)
 
-    def _is_proof(self, proof: bytes, side: Side, said: bytes) -> bool:
-        """Whether the other side knows the secret; an acceptor goes on with the one it knows."""
-        if hmac.compare_digest(proof, self._proof(side, said)):
+    def _verify_proof(self, proof: bytes, side: Side, payload: bytes) -> bool:
+        """Verify a proof. An acceptor tries all its secrets, and keeps the one that matches."""
+        if hmac.compare_digest(proof, self._proof(side, payload)):
             return True
         if self.side is Side.ACCEPTOR:
             for other in self._local.other_secrets:
                 self.secret = other
-                if hmac.compare_digest(proof, self._proof(side, said)):
+                if hmac.compare_digest(proof, self._proof(side, payload)):
                     return True
             self.secret = self._local.secret
         return False
 
-    def _proof(self, side: Side, said: bytes) -> bytes:
-        return self._mac(b"hello " + side.encode(), _digest(said))
+    def _proof(self, side: Side, payload: bytes) -> bytes:
+        return self._mac(b"hello " + side.encode(), _digest(payload))
 
     def _refusal_proof(self, side: Side, code: int) -> bytes:
         return self._mac(b"refusal " + side.encode(), bytes((code,)))
@@ -420,7 +415,7 @@ class Handshake:
 
 
 class _Hello(NamedTuple):
-    """A decoded hello whose proof is not looked at here."""
+    """A decoded hello whose proof has not been verified."""
 
     version: int
     target: NodeId
@@ -432,7 +427,7 @@ def _digest(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()
 
 
-def _skip_alike(own: LocalHello, hello: _Hello) -> bool:
+def _same_skips(own: LocalHello, hello: _Hello) -> bool:
     """Whether two nodes skip the same entries, or one is new and will adopt the other's list."""
     peer = hello.identity.hello
     if own.skipped == peer.skipped:
@@ -457,7 +452,7 @@ def _encode_hello(
         parts.append(bytes((len(encoded),)) + encoded)
     if version >= 2:
         parts.append(_HELLO_2.pack(local.refusal_ms))
-    if version >= _VERSION_WITH_LEVEL:
+    if version >= _VERSION_WITH_CLUSTER_VERSION:
         program = local.version.encode()
         parts += (_HELLO_3.pack(local.level), bytes((len(program),)), program)
     if version >= _VERSION_WITH_TLS:
@@ -468,39 +463,39 @@ def _encode_hello(
 
 
 def claimed_sender(body: bytes) -> NodeId | None:
-    """Return who sent a hello, as it says without proof; None where it is not well formed."""
+    """Return the unverified sender id in a hello, or None if it is malformed."""
     hello = _decode_hello(body[:-PROOF_SIZE])
     return None if hello is None else hello.identity.node_id
 
 
-def _decode_hello(said: bytes) -> _Hello | None:
-    """Return what a hello says, or None where it is not well formed."""
-    if len(said) < _HELLO.size:
+def _decode_hello(payload: bytes) -> _Hello | None:
+    """Decode a hello without its proof; return None if it is malformed."""
+    if len(payload) < _HELLO.size:
         return None
-    version, flags, term, last_index, incarnation = _HELLO.unpack_from(said)
+    version, flags, term, last_index, incarnation = _HELLO.unpack_from(payload)
     names: list[str] = []
     position = _HELLO.size
     try:
         for _ in range(4):
-            name, position = _text_at(said, position)
+            name, position = _text_at(payload, position)
             names.append(name)
         refusal_ms = level = 0
         program = client_tls = ""
         if version >= 2:
-            (refusal_ms,) = _HELLO_2.unpack_from(said, position)
+            (refusal_ms,) = _HELLO_2.unpack_from(payload, position)
             position += _HELLO_2.size
-        if version >= _VERSION_WITH_LEVEL:
-            (level,) = _HELLO_3.unpack_from(said, position)
-            program, position = _text_at(said, position + _HELLO_3.size)
+        if version >= _VERSION_WITH_CLUSTER_VERSION:
+            (level,) = _HELLO_3.unpack_from(payload, position)
+            program, position = _text_at(payload, position + _HELLO_3.size)
         if version >= _VERSION_WITH_TLS:
-            client_tls, position = _text_at(said, position)
+            client_tls, position = _text_at(payload, position)
         skipped: tuple[EntryId, ...] = ()
         if version >= _VERSION_WITH_SKIPS and flags & _FLAG_SKIPS:
-            skipped, position = tuple(_SKIPPED.iter_unpack(said[position:])), len(said)
+            skipped, position = tuple(_SKIPPED.iter_unpack(payload[position:])), len(payload)
     except (struct.error, ValueError):
         return None
     node_id, target, cluster_id, disk_id = names
-    if position != len(said) or not node_id or len(skipped) > SKIPPED_ENTRIES_MAX:
+    if position != len(payload) or not node_id or len(skipped) > SKIPPED_ENTRIES_MAX:
         return None
     hello = PeerHello(
         disk_id=disk_id,
@@ -526,16 +521,16 @@ def _decode_hello(said: bytes) -> _Hello | None:
     return _Hello(version, NodeId(target), identity, is_side_link)
 
 
-def _text_at(said: bytes, position: int) -> tuple[str, int]:
-    """Return a text that follows its length, and the position after it.
+def _text_at(payload: bytes, position: int) -> tuple[str, int]:
+    """Decode a length-prefixed string; return it and the position after it.
 
     Raises:
-        ValueError: It is cut off, or nothing that can be shown.
+        ValueError: The string is truncated or not printable.
     """
-    if position >= len(said):
-        raise ValueError("a text is missing")
-    end = position + 1 + said[position]
-    text = said[position + 1 : end].decode()
-    if end > len(said) or not text.isprintable():
-        raise ValueError("a text is cut off, or not printable")
+    if position >= len(payload):
+        raise ValueError("missing string")
+    end = position + 1 + payload[position]
+    text = payload[position + 1 : end].decode()
+    if end > len(payload) or not text.isprintable():
+        raise ValueError("truncated or non-printable string")
     return text, end

@@ -1,15 +1,13 @@
-"""One connection to one peer, from its first byte to its last.
+"""A link: one connection to one peer, with its handshake, framing and liveness checks.
 
-Owns the decoder, the handshake, the frames that wait for the next flush and the
-count of silent ticks. Does not decide which of two links stays, when to dial
-again or what a frame means: it tells its `LinkOwner`. Invariants: before the
-handshake ends a link accepts only handshake frames, of bounded size; after
-`closed` was reported nothing more is; whatever goes wrong ends this link alone.
+A link reports events to its `LinkOwner`, which decides between duplicate links, redials and
+interprets frames.
 
-Time is counted in ticks that the owner gives, not read from a clock: a node
-that slept wakes to one late tick, so its healthy links survive its own stall.
+Invariants: until the handshake completes, only handshake frames of bounded size are accepted; no
+link event is reported after `link_closed`; an error closes only this link.
 
-Who calls: `transport.mesh`, and the event loop.
+Time is counted in the owner's ticks, not read from a clock. A node that stalled sees one late tick,
+so its healthy links survive the stall.
 """
 
 from __future__ import annotations
@@ -36,56 +34,56 @@ from raftkv.types import NodeId
 
 KIND_PING = 243
 KIND_PONG = 244
-# Of pings that measure the round trip; those of probes count up from 1.
+# Token of pings that measure the round trip. Probe tokens count up from 1.
 _TIMED_TOKEN = 1 << 62
 _MEASURE_TICKS = 20
-# Kinds below are the replica's; these and above stay inside the link.
+# This kind and those above are handled by the link; lower kinds go to the replica.
 KIND_LINK_FIRST = 240
 
 _TOKEN = struct.Struct("<Q")
-# What a connection with TLS begins with.
+# The first bytes of a TLS connection.
 _TLS_RECORD = b"\x16\x03"
-_SPEAKS_TLS = "it speaks TLS, and this node does not on its peer port (tls.peers)"
+_SPEAKS_TLS = "it speaks TLS, but this node's peer port does not (tls.peers)"
 _QUEUE_FULL = "more unsent bytes than limits.peer_queue_bytes_max"
 
 
 class LinkTimes(Protocol):
-    """Limits of one link in ticks; see `mesh.MeshTiming`."""
+    """Timeouts of a link, in ticks; see `mesh.MeshTiming`."""
 
     @property
     def accept_ticks(self) -> int:
-        """An accepted connection that is not a link by then is closed."""
+        """Handshake timeout for an accepted connection."""
         ...
 
     @property
     def dial_ticks(self) -> int:
-        """A dialed connection that is not a link by then is closed."""
+        """Handshake timeout for a dialed connection."""
         ...
 
     @property
     def ping_ticks(self) -> int:
-        """Silence after which the peer is asked for a sign of life."""
+        """Silence after which the peer is pinged."""
         ...
 
     @property
     def dead_ticks(self) -> int:
-        """Silence after which the link counts as lost."""
+        """Silence after which the link is closed."""
         ...
 
 
 class LinkOwner(Protocol):
-    """Whom a link tells what happened."""
+    """The callbacks through which a link reports events."""
 
     def link_proven(self, link: PeerLink) -> None:
-        """A dialer proved its id; call `admit` or `refuse`, now or later."""
+        """A dialer has authenticated. The owner must call `admit` or `refuse`, now or later."""
         ...
 
     def link_up(self, link: PeerLink) -> None:
-        """The link carries frames from here on."""
+        """The link is established."""
         ...
 
     def link_frames(self, link: PeerLink, frames: list[Frame]) -> None:
-        """What one read of the socket brought; only between up and closed."""
+        """Frames arrived in one socket read. Called only while the link is up."""
         ...
 
     def link_pong(self, link: PeerLink, token: int) -> None:
@@ -93,26 +91,25 @@ class LinkOwner(Protocol):
         ...
 
     def link_closed(self, link: PeerLink) -> None:
-        """The link is over; reported once. `link.close_reason` says why."""
+        """The link has closed; see `link.close_reason`. Called once."""
         ...
 
     def link_gone(self, link: PeerLink) -> None:
-        """The connection of a link that is over is closed, too."""
+        """The socket of a closed link has been released."""
         ...
 
 
 class PeerLink(asyncio.Protocol):
-    """One connection; see the module.
+    """One connection to a peer.
 
     Attributes:
-        node_id: The peer, once the handshake has proven it; for a dialer from
-            the start; otherwise empty.
-        is_up: Between `link_up` and `link_closed`.
-        address: Where the other side's connection comes from, for the log.
-        close_reason: Words for the log; empty while open.
-        bytes_sent: Bytes handed to the operating system for frames.
-        bytes_received: Bytes that arrived.
-        round_trip_s: Of the last ping that was timed; None before the first.
+        node_id: The peer's id: a dialer's target, or the id in an accepted peer's hello.
+        is_up: True between `link_up` and `link_closed`.
+        address: The remote address, for logs.
+        close_reason: Why the link closed, for logs; empty while it is open.
+        bytes_sent: Bytes passed to the transport.
+        bytes_received: Bytes received.
+        round_trip_s: Last measured round-trip time; None before the first.
     """
 
     __slots__ = (
@@ -175,7 +172,7 @@ class PeerLink(asyncio.Protocol):
 
     @property
     def node_id(self) -> NodeId:
-        """Id of the peer as claimed; proven once `handshake.peer` is set."""
+        """The peer's claimed id, which is authenticated once `handshake.peer` is set."""
         return self.handshake.claimed_id
 
     @property
@@ -185,7 +182,7 @@ class PeerLink(asyncio.Protocol):
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that were sent and not yet taken by the operating system."""
+        """Bytes queued for sending that the operating system has not accepted yet."""
         backlog = 0 if self._transport is None else self._transport.get_write_buffer_size()
         return self._outgoing_bytes + backlog
 
@@ -215,7 +212,7 @@ class PeerLink(asyncio.Protocol):
             self.address = f"{name[0]}:{name[1]}"
         connection = transport.get_extra_info("socket")
         if connection is not None:
-            # A peer that is gone already makes some systems refuse the option.
+            # Some systems reject the option if the peer has already disconnected.
             with contextlib.suppress(OSError):
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.is_closed:
@@ -227,7 +224,7 @@ class PeerLink(asyncio.Protocol):
         self._write(self.handshake.start())
 
     def data_received(self, data: bytes) -> None:
-        """Cut what arrived into frames and pass them on. Called by the event loop."""
+        """Decode frames and pass them on. Called by the event loop."""
         if self.is_closed:
             return
         self._silent_ticks = 0
@@ -238,15 +235,15 @@ class PeerLink(asyncio.Protocol):
                 return
         frames = self._decoder.feed(data)
         if frames:
-            self._pass_on(frames)
+            self._deliver(frames)
         if self._decoder.broken:
             self.close(self._decoder.broken)
 
     def eof_received(self) -> None:
-        """Let the event loop close the connection: half a link is no link."""
+        """Let the event loop close the connection; a half-closed link is useless."""
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Report the end. Called by the event loop, once."""
+        """Report that the link has closed. Called once by the event loop."""
         if not self.close_reason:
             self.close_reason = "closed by the peer" if error is None else str(error)
         self._transport = None
@@ -256,25 +253,25 @@ class PeerLink(asyncio.Protocol):
     # ------------------------------------------------------------ handshake
 
     def admit(self) -> None:
-        """Let a proven dialer in."""
+        """Accept an authenticated dialer."""
         self._write(self.handshake.admit())
         self._come_up()
 
     def refuse(self, reason: RefusalReason) -> None:
-        """Tell a proven dialer that it is not wanted, and close."""
+        """Send a refusal to an authenticated dialer, and close."""
         self._write(self.handshake.refuse(reason))
         self.finish(str(self.handshake.refusal))
 
     def _handshake_bytes(self, data: bytes) -> bytes:
-        """Feed the handshake; return what follows its end."""
+        """Feed `data` to the handshake; return the bytes that follow the handshake."""
         handshake = self.handshake
         speaks_tls = data.startswith(_TLS_RECORD) and not self._decoder.held_bytes
         while not self.is_up and not self.is_closed:
             frame, data = self._decoder.feed_one(data)
             if frame is None:
                 if self._decoder.broken:
-                    # No words of refusal: what speaks here is not a peer. A dialer
-                    # remembers it, so as not to ask there every moment.
+                    # The other side is not a raftkv node, so send no refusal. A dialer records one,
+                    # so that it backs off.
                     if self.side is Side.DIALER:
                         handshake.refuse(RefusalReason.MALFORMED)
                     self.close(_SPEAKS_TLS if speaks_tls else self._decoder.broken)
@@ -296,32 +293,32 @@ class PeerLink(asyncio.Protocol):
 
     # ------------------------------------------------------------ receiving
 
-    def _pass_on(self, frames: list[Frame]) -> None:
-        """Answer the link's own frames and hand the rest over in one call."""
+    def _deliver(self, frames: list[Frame]) -> None:
+        """Handle link-layer frames, and deliver the rest in one call."""
         self.frames_received += len(frames)
-        objection = ""
+        error_text = ""
         for kind, _ in frames:
             if kind >= KIND_LINK_FIRST:
-                frames, objection = self._take_own(frames)
+                frames, error_text = self._handle_link_frames(frames)
                 break
         if frames and self.is_up:
             self._owner.link_frames(self, frames)
-        if objection:
-            self.close(objection)
+        if error_text:
+            self.close(error_text)
 
-    def _take_own(self, frames: list[Frame]) -> tuple[list[Frame], str]:
-        """Handle what concerns the link alone.
+    def _handle_link_frames(self, frames: list[Frame]) -> tuple[list[Frame], str]:
+        """Handle the link-layer frames in `frames`.
 
         Returns:
-            The other frames, and what ends the link behind the last of them,
-            or an empty text.
+            The other frames, and a reason to close the link after delivering them, or an empty
+            string.
         """
         others: list[Frame] = []
         for kind, body in frames:
             if kind < KIND_LINK_FIRST:
                 others.append((kind, body))
             elif kind == KIND_PING and len(body) == _TOKEN.size:
-                # Limit: answers to one who sends and does not read pile up, too.
+                # Pongs also pile up if the peer sends pings without reading.
                 if self.queued_bytes > self._queue_bytes_max:
                     return others, _QUEUE_FULL
                 self._write(encode_frame(KIND_PONG, body))
@@ -337,26 +334,25 @@ class PeerLink(asyncio.Protocol):
     # ------------------------------------------------------------ sending
 
     def queue(self, kind: int, body: bytes) -> None:
-        """Keep one frame for the next `flush`; dropped where the link is ending.
+        """Queue one frame for the next `flush`, or drop it if the link is closing.
 
-        A frame over the peer's limit, or more unsent bytes than the queue may
-        hold, close the link: dropping single frames would break the order that
-        the layers above rely on.
+        An oversized frame or a full queue closes the link: dropping single frames would break the
+        ordering that higher layers rely on.
         """
         if self.close_reason:
             return
         size = len(body)
         if size > self._frame_bytes_max:
-            self._doom(f"frame of {size} bytes to send is over limits.peer_frame_bytes_max")
+            self._close_soon(f"frame of {size} bytes to send is over limits.peer_frame_bytes_max")
             return
         self._outgoing.append(encode_frame_header(kind, (body,)))
         self._outgoing.append(body)
         self._outgoing_bytes += HEADER_SIZE + size
         if self.queued_bytes > self._queue_bytes_max:
-            self._doom(_QUEUE_FULL)
+            self._close_soon(_QUEUE_FULL)
 
     def flush(self) -> None:
-        """Hand everything queued to the transport in one call."""
+        """Pass all queued frames to the transport in one call."""
         outgoing = self._outgoing
         if not outgoing or self._transport is None:
             return
@@ -368,7 +364,7 @@ class PeerLink(asyncio.Protocol):
         self._transport.writelines(outgoing)
 
     def ping(self, token: int) -> None:
-        """Ask for a sign of life; the answer comes as `link_pong`."""
+        """Send a ping; the response is reported by `link_pong`."""
         self._write(encode_frame(KIND_PING, _TOKEN.pack(token)))
 
     def _pong(self, token: int) -> None:
@@ -382,18 +378,18 @@ class PeerLink(asyncio.Protocol):
             self.bytes_sent += len(data)
             self._transport.write(data)
 
-    # ------------------------------------------------------------ end
+    # -------------------------------------------------------- closing
 
     def note_alive(self) -> None:
-        """The peer was heard on its side link: begin to count its silence again."""
+        """Reset the silence counter, because the peer sent data on its side link."""
         self._silent_ticks = 0
 
     def tick(self) -> None:
-        """Notice a handshake that never ends and a peer that fell silent."""
+        """Advance the timers: enforce the handshake and silence timeouts, and send pings."""
         self._age_ticks += 1
         self._silent_ticks += 1
         if self.is_closed:
-            # Words of refusal that the peer does not take must not keep a socket.
+            # A peer that never reads our last frames must not keep the socket open.
             if self._transport is not None and self._age_ticks >= self._times.accept_ticks:
                 self._transport.abort()
         elif not self.is_up:
@@ -410,7 +406,7 @@ class PeerLink(asyncio.Protocol):
             self.ping(0)
 
     def close(self, reason: str) -> None:
-        """End the link at once; what is still queued is lost."""
+        """Close the link immediately, discarding queued frames."""
         if not self.close_reason:
             self.close_reason = reason
         transport = self._transport
@@ -418,10 +414,10 @@ class PeerLink(asyncio.Protocol):
         if transport is not None:
             transport.abort()
 
-    def _doom(self, reason: str) -> None:
-        """Take nothing more, and close once the caller has returned.
+    def _close_soon(self, reason: str) -> None:
+        """Stop accepting frames, and close on the next loop iteration.
 
-        Why not at once: `link_closed` would run inside the caller's `send`.
+        Closing immediately would run `link_closed` inside the caller's `send`.
         """
         self.close_reason = reason
         self._outgoing = []
@@ -429,7 +425,7 @@ class PeerLink(asyncio.Protocol):
         asyncio.get_running_loop().call_soon(self.close, reason)
 
     def finish(self, reason: str) -> None:
-        """End the link after everything sent so far has left."""
+        """Close the link after sending all queued frames."""
         self.flush()
         if not self.close_reason:
             self.close_reason = reason

@@ -1,20 +1,15 @@
-"""Accepts connections on one address for as long as the node runs.
+"""TCP and TLS accept loop for the peer, client and admin ports.
 
-Owns the listening sockets and nothing of what comes in through them. Invariant:
-no failure of accept() closes a listening socket; when the process or the machine
-is out of descriptors, accepting pauses and is tried again.
+Invariant: a failed accept() never closes a listening socket. If the process or the machine runs out
+of file descriptors, the listener logs one event, pauses and retries. With `loop.create_server`,
+uvloop would silently close the pending connections or the whole server, and asyncio would log a
+traceback each time.
 
-Why not `loop.create_server`: when accept() fails, uvloop closes the waiting
-connections or the whole server without a word, asyncio logs a traceback each
-time. Here it is one event, a pause, and nothing else.
-
-With TLS a connection reaches its protocol when the handshake is done. Those before that are
-bounded in time and number, wait in the system's queue when there are too many, and a new one
-takes the place of one whose client has been silent for long: whoever begins handshakes and does
-not end them keeps nobody out. A handshake takes milliseconds of the event loop, so few of them go
-on in one pass of it, and none before its first message is whole.
-
-Who calls: `transport.mesh` for peers, and the servers above.
+A TLS connection reaches its protocol only after the handshake. Pending handshakes are limited in
+time and number, and excess connections wait in the listen backlog. A new connection evicts a
+pending one whose client has been silent for too long, so unfinished handshakes cannot lock out
+other clients. A handshake takes milliseconds of event loop time, so only a few run per loop
+iteration, and none starts until its first message is complete.
 """
 
 from __future__ import annotations
@@ -30,43 +25,43 @@ from typing import Any, Final
 from raftkv.config.schema import split_address
 from raftkv.seams import Observer
 
-# Connections that may wait to be accepted, where the system's limit allows (Linux: 4096).
-# With Redis' 511, of a thousand clients that come at once some try again after a second.
+# Listen backlog, capped by the system (Linux: 4096). With Redis' 511, some of a thousand
+# simultaneous clients have to retry after a second.
 _BACKLOG: Final = 4096
-# Connections taken in one turn of the loop, so that a flood does not starve the rest.
+# Connections accepted per loop iteration, so that a flood cannot starve other work.
 _ACCEPTS_PER_TURN: Final = 16
 _RETRY_DELAY_S: Final = 0.2
 _TLS_HANDSHAKE_TIMEOUT_S: Final = 5.0
-# Limit: handshakes at a time, and how long a client may be silent while others wait for its place.
+# Maximum pending TLS handshakes, and how long one may stay silent while others wait.
 HANDSHAKES_MAX: Final = 256
-HANDSHAKE_PATIENCE_S: Final = 0.5
-# Limit: of those, so many are carried out at a time, and each has so long before others go on
-# beside it: it may wait for a client that is far away.
+HANDSHAKE_SILENCE_S_MAX: Final = 0.5
+# Maximum handshakes in active progress, and how long each counts towards that limit. After that it
+# may only be waiting for a distant client.
 _HANDSHAKES_UNDER_WAY: Final = 4
 _HANDSHAKE_TURN_S: Final = 0.05
-# What precedes each record of TLS: type, version, length of the rest.
+# TLS record header: type, version, length.
 _RECORD_HEADER: Final = struct.Struct("!BHH")
 _RECORD_BYTES_MAX: Final = 16 * 1024
-# A socket that is readable again and again without having more has ended.
-_LOOKS_MAX: Final = 4
-# Whoever closes does not wait longer for the other side's word of parting.
+# A socket that is repeatedly readable without new data has been closed.
+_PEEKS_MAX: Final = 4
+# How long closing waits for the other side's TLS close_notify.
 _TLS_SHUTDOWN_TIMEOUT_S: Final = 1.0
-# The same trouble is told once in so many seconds.
-_TELL_S: Final = 60.0
-# Limit: so many kinds of it are remembered for that.
-_REASONS_TOLD_MAX: Final = 100
-# A TLS connection begins with a record of this type, and none of ours without TLS does.
+# The same handshake failure is logged at most once per this interval.
+_LOG_INTERVAL_S: Final = 60.0
+# Maximum distinct failure reasons remembered for that.
+_LOGGED_REASONS_MAX: Final = 100
+# The first byte of a TLS connection. None of our plaintext protocols starts with it.
 TLS_FIRST_BYTE: Final = b"\x16"
 
 
 class Listener:
-    """Listening sockets of one address.
+    """The listening sockets of one address.
 
     Attributes:
-        make_protocol: Makes the protocol for one new connection; may be set until `start`.
-        accepted_count: Connections taken since the start.
-        failed_count: Failures of accept() since the start.
-        handshakes_failed_count: Connections that did not get through their TLS handshake.
+        make_protocol: Creates the protocol for a new connection; may be replaced before `start`.
+        accepted_count: Total connections accepted.
+        failed_count: Total failures of accept().
+        handshakes_failed_count: Total failed TLS handshakes.
     """
 
     def __init__(
@@ -79,15 +74,15 @@ class Listener:
         tls: Callable[[], ssl.SSLContext] | None = None,
         allows_plain: bool = False,
     ) -> None:
-        """Prepare; nothing is bound before `start`.
+        """Set up the listener; nothing is bound before `bind` or `start`.
 
         Args:
             address: `host:port` to bind.
-            make_protocol: See `Listener`.
-            observer: Hears of failures of accept().
-            failure_event: Under this name.
-            tls: Returns the context for the next connection; None for plain TCP.
-            allows_plain: Whether connections that do not begin with TLS are taken without.
+            make_protocol: Creates the protocol for a new connection.
+            observer: Receives accept and handshake failures.
+            failure_event: Event name for failures of accept().
+            tls: Returns the TLS context for the next connection; None for plain TCP.
+            allows_plain: Whether to also accept connections that do not start with TLS.
         """
         self.accepted_count = 0
         self.failed_count = 0
@@ -100,18 +95,18 @@ class Listener:
         self._allows_plain = allows_plain
         self._sockets: list[socket.socket] = []
         self._tasks: set[asyncio.Task[None]] = set()
-        # Those whose clients have to say something, and since when; insertion order is age.
+        # Handshake tasks that wait for client data, and since when; oldest first.
         self._silent: dict[asyncio.Task[None], float] = {}
         self._is_full = False
         self._turns = asyncio.Semaphore(_HANDSHAKES_UNDER_WAY)
-        self._told_s: dict[str, float] = {}
+        self._logged_s: dict[str, float] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def bind(self) -> None:
-        """Bind and listen; connections wait until `start`.
+        """Bind and listen. Connections wait in the backlog until `start`.
 
         Raises:
-            OSError: The address is in use, or not one of this machine.
+            OSError: The address is in use, or does not belong to this machine.
         """
         loop = asyncio.get_running_loop()
         host, port = split_address(self._address)
@@ -125,23 +120,23 @@ class Listener:
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
-        """Addresses that are listened on."""
+        """The bound addresses."""
         return [listening.getsockname()[:2] for listening in self._sockets]
 
     async def start(self) -> None:
-        """Take connections, after `bind` if that was not called.
+        """Start accepting connections, binding first if necessary.
 
         Raises:
-            OSError: The address is in use, or not one of this machine.
+            OSError: The address is in use, or does not belong to this machine.
         """
         if not self._sockets:
             await self.bind()
         self._loop = loop = asyncio.get_running_loop()
         for listening in self._sockets:
-            loop.add_reader(listening, self._take, listening)
+            loop.add_reader(listening, self._accept, listening)
 
     def stop(self) -> None:
-        """Close the listening sockets. Connections stay."""
+        """Close the listening sockets. Established connections stay open."""
         for listening in self._sockets:
             if self._loop is not None:
                 self._loop.remove_reader(listening)
@@ -160,12 +155,12 @@ class Listener:
         listening.bind(target)  # type: ignore[arg-type]
         listening.listen(_BACKLOG)
 
-    def _take(self, listening: socket.socket) -> None:
-        """Accept what waits. Called by the event loop."""
+    def _accept(self, listening: socket.socket) -> None:
+        """Accept pending connections. Called by the event loop."""
         assert self._loop is not None
         for _ in range(_ACCEPTS_PER_TURN):
             if self._tls is not None and len(self._tasks) >= HANDSHAKES_MAX:
-                self._wait_for_place()
+                self._pause_accepting()
                 return
             try:
                 connection, address = listening.accept()
@@ -181,7 +176,7 @@ class Listener:
                 return
             self.accepted_count += 1
             connection.setblocking(False)
-            # A client that is gone already makes some systems refuse the option.
+            # Some systems reject the option if the client has already disconnected.
             with contextlib.suppress(OSError):
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             task = self._loop.create_task(self._adopt(connection, address))
@@ -190,7 +185,7 @@ class Listener:
 
     def _resume(self, listening: socket.socket) -> None:
         if listening in self._sockets and self._loop is not None:
-            self._loop.add_reader(listening, self._take, listening)
+            self._loop.add_reader(listening, self._accept, listening)
 
     def _adopted(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
@@ -200,10 +195,10 @@ class Listener:
             for listening in self._sockets:
                 self._resume(listening)
 
-    def _wait_for_place(self) -> None:
-        """Accept nobody until a handshake ends; end one whose client is silent for too long."""
+    def _pause_accepting(self) -> None:
+        """Pause accepting until a handshake ends; cancel the oldest if it is silent too long."""
         assert self._loop is not None
-        left_s = HANDSHAKE_PATIENCE_S
+        left_s = HANDSHAKE_SILENCE_S_MAX
         for oldest, since_s in self._silent.items():
             left_s += since_s - self._loop.time()
             if left_s <= 0:
@@ -215,22 +210,22 @@ class Listener:
             self._loop.call_later(max(left_s, 0), self._resume, listening)
 
     async def _adopt(self, connection: socket.socket, address: Any) -> None:
-        """Put a protocol on an accepted connection."""
+        """Attach a protocol to an accepted connection."""
         assert self._loop is not None
         protocol = self.make_protocol()
         try:
             if self._tls is None:
                 await self._loop.connect_accepted_socket(lambda: protocol, connection)
                 return
-            with self._silence():
+            with self._waiting_for_client():
                 async with asyncio.timeout(_TLS_HANDSHAKE_TIMEOUT_S):
-                    speaks_tls = await self._hear_first_message(connection)
+                    speaks_tls = await self._await_first_message(connection)
             if speaks_tls:
-                await self._shake_hands(protocol, connection, self._tls())
+                await self._tls_handshake(protocol, connection, self._tls())
             elif self._allows_plain:
                 await self._loop.connect_accepted_socket(lambda: protocol, connection)
             else:
-                raise ssl.SSLError("it speaks no TLS, which this port needs")
+                raise ssl.SSLError("this port requires TLS")
         except (OSError, asyncio.CancelledError) as error:
             # ssl.SSLError is an OSError.
             connection.close()
@@ -240,10 +235,10 @@ class Listener:
             if isinstance(error, asyncio.CancelledError):
                 raise
 
-    async def _shake_hands(
+    async def _tls_handshake(
         self, protocol: asyncio.Protocol, connection: socket.socket, tls: ssl.SSLContext
     ) -> None:
-        """Let a protocol take over what has sent its first message of TLS."""
+        """Run the TLS handshake on a connection whose first message has arrived."""
         assert self._loop is not None
         async with self._turns:
             handshake = self._loop.create_task(
@@ -260,12 +255,12 @@ class Listener:
             except asyncio.CancelledError:
                 handshake.cancel()
                 raise
-        with self._silence():
+        with self._waiting_for_client():
             await handshake
 
     @contextlib.contextmanager
-    def _silence(self) -> Iterator[None]:
-        """Note that the current task waits for its client."""
+    def _waiting_for_client(self) -> Iterator[None]:
+        """Mark the current task as waiting for its client."""
         assert self._loop is not None
         task = asyncio.current_task()
         assert task is not None
@@ -275,68 +270,68 @@ class Listener:
         finally:
             self._silent.pop(task, None)
 
-    async def _hear_first_message(self, connection: socket.socket) -> bool:
-        """Wait until the first message is whole, and leave it there; False if it is not of TLS.
+    async def _await_first_message(self, connection: socket.socket) -> bool:
+        """Wait for a complete first TLS record without consuming it; False if it is not TLS.
 
         Raises:
-            ConnectionResetError: The connection ended before.
+            ConnectionResetError: The connection closed first.
         """
-        head = await self._look_ahead(connection, 1)
+        head = await self._peek(connection, 1)
         if head != TLS_FIRST_BYTE:
             return False
-        head = await self._look_ahead(connection, _RECORD_HEADER.size)
+        head = await self._peek(connection, _RECORD_HEADER.size)
         _, _, size = _RECORD_HEADER.unpack(head)
-        await self._look_ahead(connection, len(head) + min(size, _RECORD_BYTES_MAX))
+        await self._peek(connection, len(head) + min(size, _RECORD_BYTES_MAX))
         return True
 
-    async def _look_ahead(self, connection: socket.socket, size: int) -> bytes:
-        """Return the first bytes of a connection without taking them."""
+    async def _peek(self, connection: socket.socket, size: int) -> bytes:
+        """Wait for the first `size` bytes of a connection, and return them unconsumed."""
         assert self._loop is not None
-        # So the socket becomes readable when so much is there, or when it has ended.
+        # The socket now becomes readable only once `size` bytes have arrived, or on close.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
         try:
-            for _ in range(_LOOKS_MAX):
+            for _ in range(_PEEKS_MAX):
                 with contextlib.suppress(BlockingIOError, InterruptedError):
                     seen = connection.recv(size, socket.MSG_PEEK)
                     if len(seen) == size:
                         return seen
                 readable = self._loop.create_future()
-                self._loop.add_reader(connection, _tell, readable)
+                self._loop.add_reader(connection, _set_readable, readable)
                 try:
                     await readable
                 finally:
                     self._loop.remove_reader(connection)
         finally:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
-        raise ConnectionResetError("closed before its first message was whole")
+        raise ConnectionResetError("closed before its first message was complete")
 
     def _note_failure(self, address: Any, error: BaseException) -> None:
-        """Count a handshake that failed, and say so, but the same thing only once a minute."""
+        """Count a failed handshake, and log each reason at most once a minute."""
         assert self._loop is not None
         if not self._sockets:
             return
         self.handshakes_failed_count += 1
         if isinstance(error, TimeoutError | ConnectionAbortedError | asyncio.CancelledError):
-            reason = "it did not finish its TLS handshake in time"
+            reason = "the TLS handshake timed out"
         elif isinstance(error, ssl.SSLError):
-            words = (getattr(error, name, "") for name in ("verify_message", "reason"))
-            reason = next(filter(None, words), str(error.args[-1]))
+            reasons = (getattr(error, name, "") for name in ("verify_message", "reason"))
+            reason = next(filter(None, reasons), str(error.args[-1]))
             reason = reason.replace("_", " ").lower() if reason.isupper() else reason
         else:
-            # Whoever only looks whether the port is open leaves like this.
+            # Port scans and TCP health checks end like this.
             return
         now_s = self._loop.time()
-        if now_s - self._told_s.get(reason, -_TELL_S) < _TELL_S:
+        if now_s - self._logged_s.get(reason, -_LOG_INTERVAL_S) < _LOG_INTERVAL_S:
             return
-        if len(self._told_s) >= _REASONS_TOLD_MAX:
-            self._told_s.clear()
-        self._told_s[reason] = now_s
+        if len(self._logged_s) >= _LOGGED_REASONS_MAX:
+            self._logged_s.clear()
+        self._logged_s[reason] = now_s
         where = f"{address[0]}:{address[1]}" if isinstance(address, tuple) else ""
         self._observer.event(
             "tls_handshake_failed", port=self._address, address=where, reason=reason
         )
 
 
-def _tell(readable: asyncio.Future[None]) -> None:
+def _set_readable(readable: asyncio.Future[None]) -> None:
     if not readable.done():
         readable.set_result(None)

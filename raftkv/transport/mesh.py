@@ -1,17 +1,16 @@
-"""All links of one node: at most one to each other member, and its side link.
+"""The mesh: a node's links to all other members; implements `seams.Network`.
 
-Owns who is linked, which of two links of the same peer stays, and the bounds on
-connections that have proven nothing. Implements `seams.Network`. Does not know
-what a frame means. Invariants:
+It keeps at most one link and one side link per member, chooses between duplicate links, and limits
+unauthenticated connections. Invariants:
 
-* the node with the greater id dials; the other one only knocks where nobody
-  came for long, to learn why;
-* only a connection whose handshake is proven can touch an existing link, and
-  one from another process of the same id only if the existing link is dead;
-* `on_up`, then any number of `on_frames`, then `on_down`, for each link once;
-* no callback runs inside a call of `send`, `flush`, `announce` or `set_members`.
+* The node with the greater id dials. The other dials ("knocks") only after a long time without a
+  link, to learn why.
+* Only an authenticated connection can affect an existing link. One from another process with the
+  same id replaces the link only if that link is dead.
+* Each link reports `on_up` once, then any number of `on_frames`, then `on_down` once.
+* No callback runs inside `send`, `flush`, `announce` or `set_members`.
 
-Who calls: `replica.event_loop` (one thread, that of the event loop), `node`.
+Runs on the event loop's thread.
 """
 
 from __future__ import annotations
@@ -50,35 +49,32 @@ from raftkv.transport.side_links import SideLinks
 from raftkv.transport.statistics import LinkTotals
 from raftkv.types import Member, NodeId
 
-# Limit: connections that have not proven anything yet. A new one above it takes
-# the place of the oldest: a handshake takes milliseconds, so whoever wants to
-# keep peers out must open this many within that time, again and again.
+# Maximum unauthenticated connections. At the limit, a new one evicts the oldest. A handshake takes
+# milliseconds, so an attacker must keep opening this many within that time to lock peers out.
 UNPROVEN_LINKS_MAX: Final = 64
 
-# How long a stopping node waits for peers to take what is queued, in seconds.
-_LAST_WORDS_S: Final = 0.25
+# How long a stopping node waits for peers to read its queued frames.
+_LINGER_S: Final = 0.25
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeshTiming:
-    """How patient links are.
+    """Timeouts of peer links.
 
     Attributes:
-        tick_s: Period of the check on all links, in seconds.
+        tick_s: Interval at which all links are checked, in seconds.
         ping_ticks: Silence after which a ping is sent.
-        dead_ticks: Silence after which a link counts as lost. Well above an
-            election timeout: a link is given up for dead routes, not for
-            slow peers.
-        accept_ticks: Longest handshake of an accepted connection.
-        dial_ticks: The same for a dialed one. Shorter: words that were lost on a
-            dead route are sent again at once on a new connection, but by the
-            kernel only after its own, ever longer pauses. Longer than a probe.
-        probe_ticks: How long an existing link may take to prove that it lives
-            when another process of the same id asks for its place.
-        knock_ticks: Time without a link after which a node is dialed although
-            it should dial: it then says whether this node is still a member, or
-            has another address of this node in mind.
-        connect_timeout_s: Longest wait for a TCP connection.
+        dead_ticks: Silence after which a link is closed. Well above an election timeout, to catch
+            dead routes but not slow peers.
+        accept_ticks: Handshake timeout for an accepted connection.
+        dial_ticks: Handshake timeout for a dialed connection. Shorter than `accept_ticks`, because
+            a new connection resends lost data sooner than the kernel's backoff would. Longer than
+            `probe_ticks`.
+        probe_ticks: Time for an existing link to answer a ping when another process with the same
+            id connects.
+        knock_ticks: Time without a link after which this node dials a peer that should dial it. The
+            response shows whether the peer has removed this node or has another address for it.
+        connect_timeout_s: TCP connect timeout.
     """
 
     tick_s: float = 0.25
@@ -91,22 +87,22 @@ class MeshTiming:
     connect_timeout_s: float = 1.5
 
 
-# Between the ends of two links that are to begin anew.
+# Delay between closing successive links that must re-authenticate.
 RENEWAL_S = 1.0
-# The same refusal of the same node is logged once in so many seconds.
+# The same refusal for the same node is logged at most once per this interval.
 REFUSAL_REPEAT_S = 60.0
-# Limit: refusals that are remembered for that. Strangers may claim any name.
-REFUSALS_TOLD_MAX = 1000
+# Maximum refusals remembered for that, since an unauthenticated peer can claim any id.
+LOGGED_REFUSALS_MAX = 1000
 
 
 class TlsContexts:
-    """TLS for both directions; whoever owns it may replace each for later links.
+    """TLS settings for peer links. The owner may replace them; later links use the new ones.
 
     Attributes:
-        accepting: Server side.
-        dialing: Client side.
-        certified: Returns the nodes that a certificate proves its owner to be.
-        is_required: Whether there are no links without TLS.
+        accepting: Server context.
+        dialing: Client context.
+        certified: Returns the node ids that a certificate names.
+        is_required: Whether links without TLS are rejected.
     """
 
     __slots__ = ("accepting", "certified", "dialing", "is_required")
@@ -126,7 +122,7 @@ class TlsContexts:
 
 
 class _Waiting:
-    """A proven dialer whose id is linked already, while the old link is probed."""
+    """An authenticated dialer that waits while the existing link with its id is probed."""
 
     __slots__ = ("link", "ticks_left", "token")
 
@@ -137,7 +133,7 @@ class _Waiting:
 
 
 class PeerMesh:
-    """Links to the other members; see the module."""
+    """Maintains the links to all other members."""
 
     def __init__(
         self,
@@ -157,29 +153,28 @@ class PeerMesh:
         timing: MeshTiming | None = None,
         is_news: Callable[[PeerHello], bool] = lambda _hello: False,
     ) -> None:
-        """Prepare; nothing is bound or dialed before `start`.
+        """Set up the mesh; nothing is bound or dialed before `start`.
 
         Args:
-            node_id: This node.
+            node_id: This node's id.
             listen: `host:port` to bind.
-            secret: Shared by all members; may be empty on loopback only.
-            hello: What to say of this node in a handshake, asked each time.
-            on_up: A link is established; with what the peer said of itself.
-            on_down: That link is over.
-            on_frames: Everything that one read of a socket brought.
-            on_refused: A handshake ended with a refusal, ours or the peer's.
-                The id is what the other side claims: see `Refusal.proven`.
-            observer: For rare events.
-            limits: `peer_frame_bytes_max` and `peer_queue_bytes_max` are used.
-            random_source: Jitter of the back-off; nonces do not come from it.
-            tls: Both sides' contexts, or None for plain TCP.
-            timing: Patience of the links; the defaults suit production.
-            is_news: Whether a node that is none of the members may be one that
-                this node has not heard of; such a one may link, too.
+            secret: The peer secret; may be empty only on loopback.
+            hello: Returns this node's current state for a handshake.
+            on_up: Called with the peer's hello when a link is established.
+            on_down: Called when that link closes.
+            on_frames: Called with the frames from one socket read.
+            on_refused: Called when either side refuses a handshake. The id is only what the peer
+                claims; see `Refusal.proven`.
+            observer: Receives link events.
+            limits: Supplies `peer_frame_bytes_max` and `peer_queue_bytes_max`.
+            random_source: Random generator for backoff jitter; never used for nonces.
+            tls: TLS contexts, or None for plain TCP.
+            timing: Link timeouts; the defaults suit production.
+            is_news: Whether a non-member may be a member that this node has not learned of yet, and
+                may therefore link.
 
         Raises:
-            ConfigError: No secret although the address can be reached from
-                other machines.
+            ConfigError: There is no secret, and `listen` is not a loopback address.
         """
         if not secret and not is_loopback(listen):
             raise ConfigError(
@@ -203,9 +198,9 @@ class PeerMesh:
         self._tls = tls
         self._timing = MeshTiming() if timing is None else timing
         if tls is not None:
-            # The handshakes of TLS come first, and may have to wait for others.
-            patient = max(self._timing.dial_ticks, self._timing.accept_ticks)
-            self._timing = replace(self._timing, dial_ticks=patient)
+            # The TLS handshake comes first, and may be queued at the acceptor.
+            dial_ticks = max(self._timing.dial_ticks, self._timing.accept_ticks)
+            self._timing = replace(self._timing, dial_ticks=dial_ticks)
         self._listener = Listener(
             listen,
             self._make_accepted,
@@ -216,32 +211,32 @@ class PeerMesh:
         )
         self._members: dict[NodeId, Member] = {}
         self._dialers: dict[NodeId, Dialer] = {}
-        # Every link whose end has not been reported; insertion order is age.
+        # All links not yet reported as closed, oldest first.
         self._open: dict[PeerLink, None] = {}
         self._up: dict[NodeId, PeerLink] = {}
         self._sides = SideLinks(self._up)
         self._dirty: list[PeerLink] = []
         self._waiting: dict[NodeId, _Waiting] = {}
         self._missing_ticks: dict[NodeId, int] = {}
-        # Refused links whose last words the peer has not taken yet.
+        # Closed links whose last frames the peer has not read yet.
         self._lingering: set[PeerLink] = set()
         self._all_gone = asyncio.Event()
         self._probe_token = 0
         self._running = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._secrets = PeerSecrets((secret,))
-        # How many secrets each peer has refused.
-        self._secret_turns: dict[NodeId, int] = {}
-        self._refusals_told: dict[tuple[NodeId, str], float] = {}
+        # Number of secrets that each peer has refused.
+        self._secret_attempts: dict[NodeId, int] = {}
+        self._refusals_logged: dict[tuple[NodeId, str], float] = {}
         self._totals = LinkTotals()
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------- lifecycle
 
     async def start(self) -> None:
-        """Bind the peer address and begin to dial.
+        """Bind the peer address and start dialing.
 
         Raises:
-            OSError: The address is in use, or not one of this machine.
+            OSError: The address is in use, or does not belong to this machine.
         """
         self._loop = asyncio.get_running_loop()
         await self._listener.start()
@@ -261,20 +256,19 @@ class PeerMesh:
         for dialer in dialers:
             dialer.stop()
         for link in list(self._open):
-            link.finish("this node stops")
+            link.finish("this node is stopping")
         for dialer in dialers:
             await dialer.wait_stopped()
         if self._lingering:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._all_gone.wait(), _LAST_WORDS_S)
+                await asyncio.wait_for(self._all_gone.wait(), _LINGER_S)
         for link in list(self._lingering):
-            link.close("this node stops")
+            link.close("this node is stopping")
 
     def set_members(self, members: Sequence[Member]) -> None:
-        """Make these the nodes to link with; this node itself is ignored.
+        """Set the members to link with, ignoring this node itself.
 
-        Links to nodes that are no longer among them end soon, and so do links
-        to an address that changed.
+        Links to removed members and to changed addresses are closed soon.
         """
         before = self._members
         self._members = {
@@ -291,42 +285,42 @@ class PeerMesh:
             self._dial_members()
 
     def set_secrets(self, known: PeerSecrets) -> None:
-        """Let peers prove themselves by any of these; links that were proven by others end."""
+        """Set the accepted secrets, and close links that authenticated with any other."""
         self._secrets = known
         accepted = known.accepted_at(self._local.hello().level_required)
         self._local = self._local._replace(secret=accepted[0], other_secrets=accepted[1:])
-        self._secret_turns.clear()
+        self._secret_attempts.clear()
         self._renew([link for link in self._up.values() if link.handshake.secret not in accepted])
 
     def _follow_cluster_version(self) -> None:
-        """Begin or cease to accept what only version 0.2.0 takes for a secret."""
+        """Accept comment lines as secrets only while the cluster is at 0.2.0's version."""
         if self._secrets.comments:
             accepted = self._secrets.accepted_at(self._local.hello().level_required)
             if accepted[1:] != self._local.other_secrets:
                 self.set_secrets(self._secrets)
 
     def has_signed(self, text: bytes, proof: bytes) -> bool:
-        """Whether somebody who knows a secret of the members means a text."""
+        """Whether `proof` is a signature of `text` with one of the peer secrets."""
         known = filter(None, self._secrets.known)
         return any(hmac.compare_digest(sign(secret, text), proof) for secret in known)
 
     def renew_links(self) -> None:
-        """Let every link begin anew, with the certificates that are in force now."""
+        """Re-establish every link, so that it uses the current certificates."""
         self._renew(list(self._up.values()))
 
     def _renew(self, links: Sequence[PeerLink]) -> None:
-        """End links one after the other, so that there is a quorum all the time."""
+        """Close links one at a time, so that the cluster keeps its quorum."""
         if self._loop is not None:
-            for turn, link in enumerate(links):
-                self._loop.call_later(turn * RENEWAL_S, link.finish, "its proof is out of date")
+            for position, link in enumerate(links):
+                self._loop.call_later(position * RENEWAL_S, link.finish, "credentials changed")
 
     # ------------------------------------------------------------ seams.Network
 
     def send(self, node: NodeId, kind: int, body: bytes) -> None:
-        """Queue one frame for a peer; dropped silently where no link is up.
+        """Queue one frame for a peer, or drop it silently if no link is up.
 
-        A queue over `limits.peer_queue_bytes_max` ends the link: the peer sees
-        a prefix of what was sent, never a gap.
+        Exceeding `limits.peer_queue_bytes_max` closes the link, so the peer receives a prefix of
+        what was sent, never a gap.
         """
         link = self._up.get(node)
         if link is None:
@@ -336,7 +330,7 @@ class PeerMesh:
         link.queue(kind, body)
 
     def flush(self) -> None:
-        """Hand everything queued to the operating system, one write a peer."""
+        """Pass all queued frames to the operating system, with one write per peer."""
         if self._dirty:
             dirty = self._dirty
             self._dirty = []
@@ -344,26 +338,26 @@ class PeerMesh:
                 link.flush()
 
     def announce(self, kind: int, body: bytes) -> None:
-        """Send one small frame to every peer at once, on its side link if that is up."""
+        """Send a small frame to every peer immediately, on its side link if that is up."""
         for node, link in self._up.items():
-            way = self._sides.get(node) or link
-            way.queue(kind, body)
-            way.flush()
+            channel = self._sides.get(node) or link
+            channel.queue(kind, body)
+            channel.flush()
 
     # ------------------------------------------------------------ views
 
     def drop(self, node: NodeId, reason: str) -> None:
-        """End the link with a peer soon; the next one begins with a new handshake."""
+        """Close the link to a peer soon; the next link begins with a new handshake."""
         link = self._up.get(node)
         if link is not None:
             self._close_soon(link, reason)
 
     def is_up(self, node: NodeId) -> bool:
-        """Whether a link to that node carries frames."""
+        """Whether a link to `node` is established."""
         return node in self._up
 
     def identity(self, node: NodeId) -> PeerIdentity | None:
-        """Return what a node has said of itself on the link that is up."""
+        """Return the identity from the peer's hello, or None if no link is up."""
         link = self._up.get(node)
         return None if link is None else link.handshake.peer
 
@@ -373,27 +367,27 @@ class PeerMesh:
         return frozenset(self._up)
 
     def failure(self, node: NodeId) -> str:
-        """Why the last attempt to dial that node failed; empty where unknown."""
+        """Why the last attempt to dial `node` failed; empty if unknown."""
         dialer = self._dialers.get(node)
         return "" if dialer is None else dialer.failure
 
     def round_trips(self) -> dict[str, float]:
-        """Return the seconds that the last ping took on each link that is up."""
+        """Return the last measured round-trip time of each link, in seconds."""
         found = ((node, link.round_trip_s) for node, link in self._up.items())
         return {node: seconds for node, seconds in found if seconds is not None}
 
     def queued_bytes(self, node: NodeId) -> int:
-        """Bytes sent to that node which the operating system has not taken."""
+        """Bytes queued for `node` that the operating system has not accepted yet."""
         link = self._up.get(node)
         return 0 if link is None else link.queued_bytes
 
     @property
     def unproven_count(self) -> int:
-        """Accepted connections that have proven nothing yet."""
+        """Number of accepted connections that have not authenticated yet."""
         return sum(1 for link in self._open if _is_unproven(link))
 
     def counters(self) -> dict[str, int]:
-        """Numbers for metrics; `totals.PEER_METRICS` says what each is."""
+        """Return the values of `statistics.PEER_METRICS`."""
         counts = self._totals.as_dict(self._open)
         counts["links"] = len(self._up)
         counts["links_unproven"] = self.unproven_count
@@ -404,7 +398,7 @@ class PeerMesh:
     # ------------------------------------------------------------ LinkOwner
 
     def link_proven(self, link: PeerLink) -> None:
-        """Decide whether a dialer that proved its id gets the place of its id."""
+        """Admit an authenticated dialer, or resolve its conflict with an existing link."""
         peer = link.handshake.peer
         assert peer is not None
         old = self._up.get(peer.node_id)
@@ -413,7 +407,7 @@ class PeerMesh:
             return
         assert old.handshake.peer is not None
         if old.handshake.peer.incarnation == peer.incarnation:
-            # A process has one link to each peer: it gave the old one up.
+            # A process has only one link per peer, so it has abandoned the old one.
             waiting = self._waiting.pop(peer.node_id, None)
             if waiting is not None:
                 waiting.link.refuse(RefusalReason.ALREADY_LINKED)
@@ -422,8 +416,8 @@ class PeerMesh:
         elif peer.node_id in self._waiting:
             link.refuse(RefusalReason.ALREADY_LINKED)
         else:
-            # The peer restarted and its old connection is a ghost, or two
-            # processes run with one id. A live one keeps its place.
+            # Either the peer restarted and its old connection is half-open, or two processes use
+            # the same id. The old link stays if it answers a ping.
             self._probe_token += 1
             self._waiting[peer.node_id] = _Waiting(
                 link, self._probe_token, self._timing.probe_ticks
@@ -431,7 +425,7 @@ class PeerMesh:
             old.ping(self._probe_token)
 
     def link_up(self, link: PeerLink) -> None:
-        """Enter a link that carries frames and report it."""
+        """Register an established link and report it."""
         if link.handshake.is_side_link:
             self._sides.link_up(link)
             return
@@ -459,13 +453,12 @@ class PeerMesh:
         self._on_up(node_id, peer.hello)
 
     def link_frames(self, link: PeerLink, frames: list[Frame]) -> None:
-        """Pass on what one read brought."""
         if link.handshake.is_side_link:
             self._up[link.node_id].note_alive()
         self._on_frames(link.node_id, frames)
 
     def link_pong(self, link: PeerLink, token: int) -> None:
-        """Keep a link that answered its probe; turn away who waited for its place."""
+        """Keep a link that answered its probe, and refuse the dialer waiting to replace it."""
         waiting = self._waiting.get(link.node_id)
         if waiting is not None and waiting.token == token and self._up.get(link.node_id) is link:
             del self._waiting[link.node_id]
@@ -507,19 +500,21 @@ class PeerMesh:
             self._report_refusal(link, link.handshake.refusal)
 
     def link_gone(self, link: PeerLink) -> None:
-        """Forget a link whose connection is closed."""
+        """Forget a link whose socket has been released."""
         self._lingering.discard(link)
         if not self._lingering:
             self._all_gone.set()
 
-    # ------------------------------------------------------------ inside
+    # --------------------------------------------------------- internals
 
     def _tries_next_secret(self, link: PeerLink, refusal: Refusal) -> bool:
-        """Begin with another secret next time, until the peer has refused all."""
+        """After a wrong secret, switch to the next; return False once all were refused."""
         if refusal.reason is not RefusalReason.WRONG_SECRET or link.side is not Side.DIALER:
             return False
-        turn = self._secret_turns[link.node_id] = self._secret_turns.get(link.node_id, 0) + 1
-        return turn % (1 + len(self._local.other_secrets)) != 0
+        attempt = self._secret_attempts[link.node_id] = (
+            self._secret_attempts.get(link.node_id, 0) + 1
+        )
+        return attempt % (1 + len(self._local.other_secrets)) != 0
 
     def _report_refusal(self, link: PeerLink, refusal: Refusal) -> None:
         if self._tries_next_secret(link, refusal):
@@ -538,23 +533,23 @@ class PeerMesh:
             self._on_refused(link.node_id, refusal)
 
     def _is_new_refusal(self, node: NodeId, reason: str) -> bool:
-        """Whether this was not told of that node lately: it may try again every second."""
+        """Whether to log this refusal. Repeats are suppressed, since a peer may retry often."""
         now_s = self._loop.time() if self._loop is not None else 0.0
-        told_s = self._refusals_told.get((node, reason))
-        if told_s is not None and now_s - told_s < REFUSAL_REPEAT_S:
+        logged_s = self._refusals_logged.get((node, reason))
+        if logged_s is not None and now_s - logged_s < REFUSAL_REPEAT_S:
             return False
-        if len(self._refusals_told) >= REFUSALS_TOLD_MAX:
-            self._refusals_told.clear()
-        self._refusals_told[node, reason] = now_s
+        if len(self._refusals_logged) >= LOGGED_REFUSALS_MAX:
+            self._refusals_logged.clear()
+        self._refusals_logged[node, reason] = now_s
         return True
 
     def _make_link(self, target: NodeId | None) -> PeerLink:
         self._follow_cluster_version()
         local = self._local
-        turn = 0 if target is None else self._secret_turns.get(target, 0)
-        if turn:
+        attempt = 0 if target is None else self._secret_attempts.get(target, 0)
+        if attempt:
             known = (local.secret, *local.other_secrets)
-            local = local._replace(secret=known[turn % len(known)])
+            local = local._replace(secret=known[attempt % len(known)])
         return self._open_link(Handshake(local, secrets.token_bytes(NONCE_SIZE), target=target))
 
     def _open_link(self, handshake: Handshake) -> PeerLink:
@@ -570,14 +565,14 @@ class PeerMesh:
         return link
 
     def _make_accepted(self) -> PeerLink:
-        """Make the link for a connection that was just accepted."""
+        """Create the link for a newly accepted connection."""
         unproven = [link for link in self._open if _is_unproven(link)]
         if len(unproven) >= UNPROVEN_LINKS_MAX:
             unproven[0].close("too many connections without a handshake")
         return self._make_link(None)
 
     def _dial_members(self) -> None:
-        """Have one dialer for each member that is this node's to dial."""
+        """Keep exactly one dialer for each member that this node must dial."""
         for node_id, dialer in list(self._dialers.items()):
             member = self._members.get(node_id)
             if member is None or member.peer != dialer.address:
@@ -599,7 +594,7 @@ class PeerMesh:
         )
 
     def _dial_side_link(self, link: PeerLink, address: str) -> None:
-        """Dial the way that has worked for a link, until that link ends."""
+        """Dial a side link with the address, secret and TLS mode that worked for `link`."""
         tls = self._tls
 
         def make_link() -> PeerLink:
@@ -618,7 +613,7 @@ class PeerMesh:
         self._sides.add_dialer(link.node_id, dialer)
 
     def _knock(self) -> None:
-        """Dial whoever should have dialed long ago."""
+        """Dial members that should have dialed this node long ago."""
         for node_id, member in self._members.items():
             if node_id < self._local.node_id or node_id in self._dialers:
                 continue
@@ -629,7 +624,7 @@ class PeerMesh:
                 self._make_dialer(member)
 
     def _stop_knocking(self, node_id: NodeId) -> None:
-        """The other side came: the dialer of this side is not needed any more."""
+        """Stop dialing a peer that has now dialed this node."""
         dialer = self._dialers.pop(node_id, None)
         if dialer is not None and self._loop is not None:
             self._loop.call_soon(dialer.stop)
@@ -640,7 +635,7 @@ class PeerMesh:
             self._loop.call_soon(link.close, reason)
 
     def _tick(self) -> None:
-        """Let every link judge its peer's silence. Called by the event loop."""
+        """Advance the timers of all links. Called by the event loop."""
         if not self._running or self._loop is None:
             return
         self._loop.call_later(self._timing.tick_s, self._tick)
@@ -654,8 +649,8 @@ class PeerMesh:
             waiting.ticks_left -= 1
             old = self._up.get(node_id)
             if waiting.ticks_left <= 0 and old is not None:
-                # Its end lets the one that waits in, see `link_closed`.
-                old.close("another process of this id came, and no answer to a probe")
+                # Closing it admits the waiting link; see `link_closed`.
+                old.close("no answer to a probe after another process with this id connected")
 
 
 def _is_unproven(link: PeerLink) -> bool:

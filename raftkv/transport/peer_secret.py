@@ -1,9 +1,7 @@
-"""The peer secret: what its file means, and proofs that somebody knows it.
+"""Loads the peer secret, and signs messages with it.
 
-Each line of the file is a secret; there are several while the secret is changed. The file is
-created by `cluster_files` and read by `secret_files`. No secret gets into a message or a log.
-
-Who calls: `transport.credential_reload`, `transport.mesh`, and `raftkv acl reset`.
+Each line of the file is a secret; there are several during a rotation. `deploy.cluster_files`
+creates the file. Secrets never appear in messages or logs.
 """
 
 from __future__ import annotations
@@ -15,8 +13,7 @@ from typing import Final
 from raftkv.kv.catalog import cluster_version as levels
 from raftkv.secret_files import is_comment, read_node_file
 
-# 128 bits of hexadecimal text: less than that can be guessed off line from one
-# recorded handshake.
+# 128 bits as hex. A shorter secret could be brute-forced offline from one recorded handshake.
 SECRET_BYTES_MIN: Final = 32
 SECRET_BYTES_MAX: Final = 4096
 _SETTING: Final = "security.peer_secret_file"
@@ -24,12 +21,12 @@ _SETTING: Final = "security.peer_secret_file"
 
 @dataclass(frozen=True, slots=True)
 class PeerSecrets:
-    """What a peer may prove that it knows.
+    """The secrets with which a peer may authenticate.
 
     Attributes:
-        known: The secrets, the one to dial with first; never empty.
-        comments: Lines that version 0.2.0 took for secrets, and that are none.
-        warnings: What the operator should change in the file.
+        known: The secrets; never empty. The first is used for dialing.
+        comments: Comment lines that version 0.2.0 treated as secrets.
+        warnings: Problems in the file that the operator should fix.
     """
 
     known: tuple[bytes, ...] = field(repr=False)
@@ -37,18 +34,15 @@ class PeerSecrets:
     warnings: tuple[str, ...] = ()
 
     def accepted_at(self, cluster_version: int) -> tuple[bytes, ...]:
-        """Return what proves a peer: comments only in a cluster at the version of 0.2.0."""
+        """Return the accepted secrets, including comments only at 0.2.0's cluster version."""
         return self.known + self.comments if cluster_version == levels.SAID else self.known
 
 
 def load_secrets(path: str) -> PeerSecrets:
-    """Read the peer secrets.
-
-    Args:
-        path: As in the config; empty means that the secret is empty.
+    """Read the peer secrets. An empty `path` gives the empty secret.
 
     Raises:
-        ConfigError: `read_node_file` refuses the file, or its secret is too short or too long.
+        ConfigError: `read_node_file` rejects the file, or the secret is too short or too long.
     """
     if not path:
         return PeerSecrets((b"",))
@@ -56,11 +50,11 @@ def load_secrets(path: str) -> PeerSecrets:
     known = _secrets_in(b"\n".join(file.lines()))
     if len(known[-1]) < SECRET_BYTES_MIN:
         raise file.error(
-            f"holds {len(known[-1])} bytes of secret; a secret has at least {SECRET_BYTES_MIN}"
+            f"has a secret of {len(known[-1])} bytes; it must have at least {SECRET_BYTES_MIN}"
         )
     if len(known[-1]) > SECRET_BYTES_MAX:
-        raise file.error(f"holds more than {SECRET_BYTES_MAX} bytes of secret")
-    # Older nodes read the bytes as they are. The whole file contains the secret, so it is safe.
+        raise file.error(f"has a secret of more than {SECRET_BYTES_MAX} bytes")
+    # Older nodes use the raw bytes. Accepting the whole file is safe: it contains the secret.
     *older_lines, whole = _secrets_in(file.raw)
     comments = tuple(line for line in older_lines if line not in known)
     warnings = file.lone_comment_warnings()
@@ -76,7 +70,7 @@ def load_secrets(path: str) -> PeerSecrets:
 
 
 def _secrets_in(text: bytes) -> list[bytes]:
-    """Return each line and then the whole text; only that, if a line is too short for a secret."""
+    """Return each line, then the whole text; only the whole text if any line is too short."""
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     if len(lines) < 2 or min(map(len, lines)) < SECRET_BYTES_MIN:
         return [text.strip()]
@@ -84,13 +78,14 @@ def _secrets_in(text: bytes) -> list[bytes]:
 
 
 def sign(secret: bytes, text: bytes) -> bytes:
-    """Return what proves that somebody who knows the secret means a text."""
+    """Return the HMAC-SHA256 of `text` as hex."""
     return hmac.digest(secret, text, "sha256").hex().encode()
 
 
 def text_of_reset(challenge: bytes, user: bytes, record: bytes) -> bytes:
-    """Return what is signed to give a user another password, on one connection to one node.
+    """Return the message to sign for a password reset, bound to one connection to one node.
 
-    No name has a zero byte in it, and no proof of the peers' handshake begins so.
+    User names contain no NUL byte, and no peer handshake proof has this prefix, so a signature
+    cannot be reused for another purpose.
     """
     return b"\0".join((b"raftkv-reset-user", challenge, user, record))

@@ -1,10 +1,8 @@
-"""The addresses that a host name stands for, remembered.
+"""Cached DNS resolution for peer addresses.
 
-A name server that is slow or gone costs its time once, and never that of a
-connection: after a failure the name is looked up again beside the attempts, which
-go on with what was known. Owns no socket.
-
-Who calls: `transport.dialer`.
+Only the first lookup delays a connection. After a failure the name is resolved again in the
+background while attempts continue with the cached addresses, so a slow or unavailable name server
+does not delay reconnects.
 """
 
 from __future__ import annotations
@@ -14,47 +12,47 @@ import contextlib
 import ipaddress
 import socket
 
-# The resolver of the system has limits of its own, mostly of 5 s a server and attempt.
+# The system resolver has its own timeouts, usually 5 s per server and attempt.
 _LOOK_UP_S_MAX = 30.0
 
 
-class KnownName:
-    """One host and port."""
+class CachedResolver:
+    """Resolves one host and port, and caches the result."""
 
     def __init__(self, host: str, port: int) -> None:
         self._host = host
         self._port = port
         self._found: list[tuple[str, int]] = []
         with contextlib.suppress(ValueError):
-            # An address stands for itself.
+            # An IP address needs no lookup.
             self._found = [(str(ipaddress.ip_address(host)), port)]
         self._is_address = bool(self._found)
         self._failure = ""
         self._task: asyncio.Task[None] | None = None
 
     async def addresses(self) -> list[tuple[str, int]]:
-        """Return address and port of each place, at the first time when they are found.
+        """Return the cached (IP address, port) pairs, waiting for a lookup if there are none.
 
         Raises:
-            OSError: The name stands for nothing, or nobody knows.
+            OSError: The name could not be resolved.
         """
         if not self._found:
-            await asyncio.shield(self._begin())
+            await asyncio.shield(self._start_lookup())
         if not self._found:
             raise OSError(f"{self._host}: {self._failure}")
         return self._found
 
-    def doubt(self) -> None:
-        """Look again, in the background: the host may have moved."""
+    def refresh(self) -> None:
+        """Resolve the name again in the background, since the host may have moved."""
         if not self._is_address:
-            self._begin()
+            self._start_lookup()
 
     def close(self) -> None:
-        """End a search that is under way."""
+        """Cancel any lookup in progress."""
         if self._task is not None:
             self._task.cancel()
 
-    def _begin(self) -> asyncio.Task[None]:
+    def _start_lookup(self) -> asyncio.Task[None]:
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._look_up())
         return self._task
@@ -66,7 +64,7 @@ class KnownName:
                 rows = await loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
             self._failure = (
-                "the name could not be looked up in time"
+                "DNS lookup timed out"
                 if isinstance(error, TimeoutError)
                 else getattr(error, "strerror", None) or str(error)
             )

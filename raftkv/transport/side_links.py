@@ -1,14 +1,12 @@
-"""A second connection beside each link, for frames that must not wait behind its backlog.
+"""A second connection per peer, for frames that must not wait for the main link's backlog.
 
-While a node executes a long command its event loop stands still, so whatever the operating
-system has not taken stays unsent, with everything behind it. A side link carries almost nothing
-and therefore always has room.
+A long command blocks the event loop. Data that the operating system has not accepted then stays
+unsent, along with everything queued after it. A side link carries almost no traffic, so its socket
+buffer always has room.
 
-Invariants: the node that dialed a link dials its side link, with the same handshake, secret and
-TLS; a side link belongs to the same process as its link and ends with it; its own end is not
-reported, and it is dialed again.
-
-Owner: transport.mesh. Tests: tests/unit/transport/test_side_links.py.
+Invariants: the node that dialed a link also dials its side link, with the same handshake, secret
+and TLS mode; a side link connects to the same process as its link and closes with it; a side link
+that closes on its own is redialed and not reported.
 """
 
 from __future__ import annotations
@@ -24,26 +22,25 @@ class SideLinks:
     """The side links of one node, and their dialers."""
 
     def __init__(self, links: Mapping[NodeId, PeerLink]) -> None:
-        """Start with none; `links` is the owner's table of the links that are up."""
+        """Start with no side links; `links` is the mesh's table of established links."""
         self._links = links
         self._up: dict[NodeId, PeerLink] = {}
         self._dialers: dict[NodeId, Dialer] = {}
 
     def get(self, node: NodeId) -> PeerLink | None:
-        """Return the side link to a node, if one is up."""
         return self._up.get(node)
 
     def add_dialer(self, node: NodeId, dialer: Dialer) -> None:
-        """Keep a dialer until the link to that node ends."""
+        """Keep a dialer until the main link to `node` closes."""
         self._dialers[node] = dialer
 
     @property
     def dialers(self) -> list[Dialer]:
-        """Those that are at work."""
+        """The active dialers."""
         return list(self._dialers.values())
 
     def _belongs(self, side: PeerLink) -> bool:
-        """Whether a proven side link comes from a process whose link is up."""
+        """Whether an authenticated side link has the process and secret of the main link."""
         link = self._links.get(side.node_id)
         if link is None or link.handshake.peer is None or side.handshake.peer is None:
             return False
@@ -53,7 +50,7 @@ class SideLinks:
         )
 
     def link_up(self, side: PeerLink) -> None:
-        """Enter a side link in place of an older one, or close it if it belongs to no link."""
+        """Register a side link, replacing any older one; close it if no main link matches."""
         node = side.node_id
         if not self._belongs(side):
             side.close("no link to that process")
@@ -65,7 +62,7 @@ class SideLinks:
             self._dialers[node].link_up(side)
 
     def link_closed(self, side: PeerLink) -> None:
-        """Forget a side link; its dialer tries again."""
+        """Forget a side link; its dialer reconnects."""
         node = side.node_id
         if self._up.get(node) is side:
             del self._up[node]
@@ -73,7 +70,7 @@ class SideLinks:
             self._dialers[node].link_closed(side)
 
     def end(self, node: NodeId) -> None:
-        """Give up the side link to a node whose link has ended."""
+        """Close the side link to `node`, and stop its dialer, after the main link has closed."""
         if node in self._dialers:
             self._dialers.pop(node).stop()
         if node in self._up:

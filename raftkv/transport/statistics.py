@@ -1,9 +1,7 @@
-"""What all links of a node carried since it started, and what became of them.
+"""Traffic and lifecycle counters for a node's peer links.
 
-Owns plain integers, so that counting costs an addition a read or flush and
-nothing a frame. Invariant: a total never goes down, also when links end.
-
-Who calls: `transport.mesh`; `observe.prometheus_metrics` reads the result.
+Counting costs one integer addition per read or flush, and nothing per frame. Totals never decrease,
+even when links close.
 """
 
 from __future__ import annotations
@@ -13,26 +11,25 @@ from typing import Final
 
 from raftkv.transport.link import PeerLink
 
-# Every number that `PeerMesh.counters` gives: names that end in `_total` only
-# grow, the others are of this moment.
+# The metrics of `PeerMesh.counters`. Names that end in `_total` are counters; the rest are gauges.
 PEER_METRICS: Final[Mapping[str, str]] = {
     "accepts_failed_total": "Times that accept() failed on the peer address",
-    "bytes_received_total": "Bytes that arrived from peers",
+    "bytes_received_total": "Bytes received from peers",
     "bytes_sent_total": "Bytes sent to peers",
-    "frames_received_total": "Frames that arrived from peers",
+    "frames_received_total": "Frames received from peers",
     "frames_sent_total": "Frames sent to peers",
-    "handshakes_failed_total": "Accepted connections that ended before their handshake",
-    "links": "Links that carry frames",
-    "links_down_total": "Links that were up and ended",
+    "handshakes_failed_total": "Accepted connections that closed before completing the handshake",
+    "links": "Established peer links",
+    "links_down_total": "Established links that closed",
     "links_refused_total": "Handshakes that ended with a refusal by either side",
-    "links_unproven": "Accepted connections that have proven nothing yet",
-    "links_up_total": "Links that came up",
-    "queued_bytes": "Bytes sent to peers which the operating system has not taken",
+    "links_unproven": "Accepted connections that have not authenticated yet",
+    "links_up_total": "Links established",
+    "queued_bytes": "Bytes queued for peers and not yet accepted by the operating system",
 }
 
 
 class LinkTotals:
-    """Sums over links that are over, and counts of what happened to links."""
+    """Traffic totals of closed links, and counts of link events."""
 
     __slots__ = (
         "bytes_received",
@@ -56,14 +53,14 @@ class LinkTotals:
         self.links_up = 0
 
     def add(self, link: PeerLink) -> None:
-        """Keep what a link carried that is over."""
+        """Add the traffic of a link to the totals."""
         self.bytes_received += link.bytes_received
         self.bytes_sent += link.bytes_sent
         self.frames_received += link.frames_received
         self.frames_sent += link.frames_sent
 
     def as_dict(self, open_links: Iterable[PeerLink]) -> dict[str, int]:
-        """Return the totals by metric name, those of `open_links` included."""
+        """Return the totals by metric name, including the traffic of `open_links`."""
         sums = LinkTotals()
         for name in self.__slots__:
             setattr(sums, name, getattr(self, name))

@@ -38,7 +38,7 @@ def test_nodes_know_each_other_by_certificate(tmp_path: Path) -> None:
             assert json.load(response)["ready"]
         with pytest.raises(OSError):
             leader.http("/livez")
-        cluster.wait_until(lambda: "it speaks no TLS" in leader.log_text(), "HTTP is named")
+        cluster.wait_until(lambda: "this port requires TLS" in leader.log_text(), "HTTP is named")
         assert "unexpected_error" not in "".join(node.log_text() for node in cluster.nodes)
 
         # n3 has the right secret and CA, and the certificate of n2.

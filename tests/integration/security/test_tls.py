@@ -299,7 +299,7 @@ def test_who_speaks_the_wrong_language_is_named_once(cluster: Cluster, certifica
             EncryptedWire(node.client, client_context(certificates))
     cluster.wait_until(lambda: "tls_on_plain_port" in node.log_text(), "a line in the log")
     log = node.log_text()
-    assert log.count("it speaks no TLS, which this port needs") == 1
+    assert log.count("this port requires TLS") == 1
     assert log.count("tls_on_plain_port") == 1
 
 

@@ -79,7 +79,7 @@ BROKEN: dict[str, tuple[Callable[[Path], object], str]] = {
     ),
     "no key": (
         lambda home: (home / "node1-key.pem").write_text("x"),
-        r"tls\.key_file: .* holds no private key in the format PEM",
+        r"tls\.key_file: .* contains no private key in PEM format",
     ),
     "readable key": (
         lambda home: (home / "node1-key.pem").chmod(0o644),
@@ -114,7 +114,9 @@ def test_a_broken_file_is_named_with_the_cause(
 
 
 def test_a_certificate_for_another_host_is_refused(home: Path) -> None:
-    with pytest.raises(ConfigError, match=r"is not for c\.example, where clients reach this node"):
+    with pytest.raises(
+        ConfigError, match=r"is not valid for c\.example, the advertised client host"
+    ):
         read_certificates(config_of(home, host="c.example"))
     assert read_certificates(config_of(home, host="c.example", address="a.example:443")).clients
 

@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.transport.dialer import Backoff
 from raftkv.transport.handshake import RefusalReason
-from raftkv.transport.resolver import KnownName
+from raftkv.transport.resolver import CachedResolver
 from raftkv.types import NodeId
 from tests.support.free_ports import free_port
 from tests.support.transport.wiring import (
@@ -144,7 +144,7 @@ def test_a_peer_that_moved_is_found_although_another_service_has_its_old_address
 def test_a_name_that_nobody_knows_is_told() -> None:
     async def scenario() -> None:
         with pytest.raises(OSError, match=r"^no-such-host\.invalid: "):
-            await KnownName("no-such-host.invalid", 1).addresses()
+            await CachedResolver("no-such-host.invalid", 1).addresses()
 
     run(scenario())
 

@@ -652,7 +652,7 @@ def test_a_planted_bug_that_links_despite_other_skips_is_found():
     def check():
         test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new({}, 5, False)
 
-    assert_catches(check, handshake, "_skip_alike", lambda *_: True)
+    assert_catches(check, handshake, "_same_skips", lambda *_: True)
 
 
 def test_a_certificate_proves_one_node_only() -> None:

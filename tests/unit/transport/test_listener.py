@@ -105,7 +105,7 @@ def test_stop_during_a_pause_after_a_failure() -> None:
         await listener.start()
         healthy = listener._sockets[0]
         failing = Failing(fileno=healthy.fileno())
-        listener._take(failing)
+        listener._accept(failing)
         assert observer.events == [("x_failed", {"error": "[Errno 24] Too many open files"})]
         assert listener.failed_count == 1
         listener._resume(failing)
@@ -204,7 +204,7 @@ def test_one_who_speaks_no_tls_is_named_once_or_let_in(certificates: Path) -> No
                     with contextlib.suppress(ConnectionError):
                         assert await peer.reader.read() == (b"hello" if allows_plain else b"")
                 reasons = [fields["reason"] for _, fields in observer.events]
-                expected = [] if allows_plain else ["it speaks no TLS, which this port needs"]
+                expected = [] if allows_plain else ["this port requires TLS"]
                 assert reasons == expected
 
     run(scenario())

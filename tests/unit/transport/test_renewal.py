@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.config.schema import Config, ListenConfig, NodeConfig, SecurityConfig, TlsConfig
 from raftkv.deploy.ca import write_certificates
-from raftkv.transport.credential_reload import TLS_METRICS, Renewal
+from raftkv.transport.credential_reload import TLS_METRICS, CredentialReloader
 from raftkv.transport.peer_secret import PeerSecrets
 from raftkv.types import Member, NodeId
 from tests.support.free_ports import free_port
@@ -86,7 +86,9 @@ class Files:
                 peers="required",
             ),
         )
-        self.renewal = Renewal(config, self.observer, lambda: int(self.now.timestamp() * 1000))
+        self.renewal = CredentialReloader(
+            config, self.observer, lambda: int(self.now.timestamp() * 1000)
+        )
 
     def renew(self, days: int = 365) -> None:
         hosts = ["127.0.0.1", "127.0.0.1"]
@@ -95,15 +97,15 @@ class Files:
 
 def test_a_certificate_that_ends_soon_is_an_alarm_once_a_day(tmp_path: Path) -> None:
     files = Files(tmp_path, days=60)
-    files.renewal.look()
+    files.renewal.poll()
     assert files.renewal.warning == ""
     files.now += timedelta(days=50)
     for _ in range(3):
-        files.renewal.look()
+        files.renewal.poll()
     assert files.renewal.warning.endswith("node1.pem expires in 10 days: replace the file")
     assert len(files.observer.named("certificate_expires")) == 1
     files.now += timedelta(days=11)
-    files.renewal.look()
+    files.renewal.poll()
     assert "has expired" in files.renewal.warning
     assert len(files.observer.named("certificate_expires")) == 2
 
@@ -121,10 +123,10 @@ def test_files_that_are_being_written_are_no_complaint(tmp_path: Path) -> None:
     key = tmp_path / "node1-key.pem"
     good = key.read_bytes()
     key.write_bytes((tmp_path / "node2-key.pem").read_bytes())
-    files.renewal.look()
+    files.renewal.poll()
     assert not files.observer.events
     key.write_bytes(good)
-    files.renewal.look()
+    files.renewal.poll()
     assert [name for name, _ in files.observer.events] == ["credentials_changed"]
     assert files.renewal.peers is not None
     assert files.renewal.peers.accepting is not context
@@ -135,15 +137,15 @@ def test_what_stays_broken_is_named_once_and_not_used(tmp_path: Path) -> None:
     before = files.renewal.certificates
     files.secret.write_text("short")
     for _ in range(4):
-        files.renewal.look()
+        files.renewal.poll()
     (refused,) = files.observer.named("credentials_refused")
-    assert "peer.secret holds 5 bytes" in str(refused["reason"])
+    assert "peer.secret has a secret of 5 bytes" in str(refused["reason"])
     assert files.renewal.secrets.known == (SECRET,)
     assert files.renewal.certificates is before
     assert "changed files are not in use" in files.renewal.warning
     assert files.renewal.counters()["files_refused"] == 1
     files.secret.write_bytes(SECRET + b"\n" + NEW)
-    files.renewal.look()
+    files.renewal.poll()
     assert files.renewal.secrets.known[:2] == (SECRET, NEW)
     assert files.renewal.warning == ""
     assert files.renewal.counters().keys() < TLS_METRICS.keys()
@@ -155,7 +157,7 @@ def test_a_certificate_of_a_ca_that_is_not_trusted_is_refused(tmp_path: Path) ->
     other = tmp_path / "other"
     write_certificates(other, ["a"], cluster="x", days=5, now=NOW)
     os.replace(other / "ca.pem", tmp_path / "ca.pem")
-    files.renewal.look(at_once=True)
+    files.renewal.poll(at_once=True)
     (refused,) = files.observer.named("credentials_refused")
     assert "node1.pem is refused by nodes that trust" in str(refused["reason"])
 
@@ -164,6 +166,6 @@ def test_a_certificate_of_a_ca_that_is_not_trusted_is_refused(tmp_path: Path) ->
 def test_unchanged_files_are_not_read_again(tmp_path: Path, at_once: bool) -> None:
     files = Files(tmp_path)
     before = files.renewal.certificates
-    files.renewal.look(at_once=at_once)
+    files.renewal.poll(at_once=at_once)
     assert files.renewal.certificates is before
     assert not files.observer.events
