@@ -304,7 +304,7 @@ class CommandTable:
                 raise spec.refuse_arity()
             subcommand = spec.subcommands.get(arguments[1].lower())
             if subcommand is None:
-                shown = _shown(arguments[1], _SHOWN_BYTES_MAX)
+                shown = printable(arguments[1], _SHOWN_BYTES_MAX)
                 name = spec.name.upper()
                 raise CommandError(f"ERR unknown subcommand '{shown}'. Try {name} HELP.")
             spec = subcommand
@@ -372,7 +372,7 @@ def _audited_form(spec: CommandSpec, arguments: list[bytes]) -> CommandSpec:
     return spec.audited_form
 
 
-def _shown(word: bytes, size_max: int) -> str:
+def printable(word: bytes, size_max: int = _SHOWN_BYTES_MAX) -> str:
     """Show a word in an error as Redis does: cut, up to a NUL, on one line."""
     return word.split(b"\0", 1)[0][:size_max].decode("utf-8", "surrogateescape")
 
@@ -384,6 +384,6 @@ def _unknown_command(arguments: list[bytes]) -> str:
     for argument in arguments[1:]:
         if len(shown) >= _SHOWN_BYTES_MAX:
             break
-        shown += f"'{_shown(argument, _SHOWN_BYTES_MAX - len(shown))}' "
-    name = _shown(arguments[0], _SHOWN_BYTES_MAX)
+        shown += f"'{printable(argument, _SHOWN_BYTES_MAX - len(shown))}' "
+    name = printable(arguments[0], _SHOWN_BYTES_MAX)
     return f"ERR unknown command '{name}', with args beginning with: {shown}"

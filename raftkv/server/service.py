@@ -295,7 +295,7 @@ class Service(Generic[C]):
         if address and not self.replica.password_warning:
             self.observer.event("no_password", address=address)
         self.replica.password_warning = address and (
-            f"whoever reaches {address} can read and write everything: set a password with "
+            f"anyone who can reach {address} can read and write everything: set a password with "
             "ACL SETUSER default"
         )
 

@@ -21,27 +21,27 @@ _SHOWN: Final = 10
 
 HELP: Final = """ACL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 CAT [<category>]
-    List the categories of commands, or the commands that belong to <category>.
+    List the command categories, or the commands in <category>.
 DELUSER <username> [<username> ...]
-    Remove users, and end their connections.
+    Delete users and close their connections.
 DRYRUN <username> <command> [<arg> ...]
-    Tell whether a user may send a request, without carrying it out.
+    Check whether a user may run a command, without running it.
 GETUSER <username>
-    Describe a user.
+    Return a user's flags, password hashes and permissions.
 GENPASS [<bits>]
-    Make a password of 256 bits, or of another number.
+    Generate a random password of <bits> bits (default: 256).
 LIST
     List the users with their rules.
 LOAD
-    Refused: there is no file of users.
+    Not supported: users are stored in the Raft log, not in an ACL file.
 LOG [<count> | RESET]
-    Return what this node has refused lately, and to whom.
+    Return this node's recent denied commands and failed logins, or clear them.
 SAVE
-    Accepted for compatibility: users are in the log.
+    Accepted for compatibility; users are already stored in the Raft log.
 SETUSER <username> [<rule> ...]
-    Make or change a user, on all nodes.
+    Create or modify a user on all nodes.
 USERS
-    List the names of the users.
+    List all usernames.
 WHOAMI
     Return the user of this connection.
 HELP
@@ -113,7 +113,7 @@ def handle_save(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_load(context: CommandContext, arguments: list[bytes]) -> object:
     """ACL LOAD"""
-    raise CommandError("ERR users are in the log of the cluster: there is no file to load")
+    raise CommandError("ERR ACL LOAD is not supported: users are stored in the Raft log")
 
 
 def handle_help(context: CommandContext, arguments: list[bytes]) -> object:

@@ -20,9 +20,9 @@ _TYPES = (b"normal", b"master", b"replica", b"slave", b"pubsub")
 
 HELP = """CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 CACHING (YES|NO)
-    Say whether the next command counts for tracking, in its modes OPTIN and OPTOUT.
+    Include or exclude the next command's keys in tracking mode OPTIN or OPTOUT.
 GETREDIR
-    Return the ID of the connection that is told instead of this one.
+    Return the ID of the connection that receives this connection's invalidations.
 GETNAME
     Return the name of the current connection.
 ID
@@ -36,24 +36,24 @@ KILL <option> <value> [<option> <value> [...]]
 LIST [TYPE <type> | ID <id> [<id> ...]]
     Return information about client connections.
 NO-EVICT (ON|OFF)
-    Accepted for compatibility: connections are never evicted.
+    Accepted for compatibility; has no effect.
 NO-TOUCH (ON|OFF)
-    Accepted for compatibility: reads leave no trace at a key.
+    Accepted for compatibility; key access times are not tracked.
 PAUSE <milliseconds> [WRITE|ALL]
-    Let all requests to this node wait, or from the first write of each connection on.
+    Pause this node's clients: at once (ALL), or at each connection's first write (WRITE).
 REPLY (ON|OFF|SKIP)
-    Answer the current connection, or not, or leave out the next reply.
+    Turn replies on or off for the current connection, or skip the next reply.
 SETINFO (LIB-NAME|LIB-VER) <value>
-    Name the library that uses the current connection.
+    Record the name or version of the client library.
 SETNAME <name>
     Assign the name <name> to the current connection.
 TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]
          [OPTIN] [OPTOUT] [NOLOOP]
-    Tell the current connection when to forget keys that it has read.
+    Turn invalidation messages for client-side caching on or off.
 TRACKINGINFO
-    Describe the tracking of the current connection.
+    Return the tracking settings of the current connection.
 UNPAUSE
-    Let all requests go on.
+    End a pause started by CLIENT PAUSE.
 UNBLOCK <clientid> [TIMEOUT|ERROR]
     Unblock the specified blocked client.
 HELP

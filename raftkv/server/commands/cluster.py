@@ -19,7 +19,7 @@ _LAST_SLOT = SLOT_COUNT - 1
 
 HELP = """CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 COUNTKEYSINSLOT <slot>
-    Return the number of keys in <slot>, as of this node.
+    Return the number of keys in <slot> in this node's copy of the data.
 INFO
     Return information about the cluster.
 KEYSLOT <key>

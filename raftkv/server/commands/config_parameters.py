@@ -172,7 +172,9 @@ def _change_clients_max(owners: ParameterOwners, text: str) -> Change:
     number = _parse_number(text, 1, 1_000_000)
     possible = owners.clients.clients_possible
     if number > possible:
-        raise ValueError(f"the process has descriptors for {possible} clients")
+        raise ValueError(
+            f"the file descriptor limit allows at most {possible} clients, got {number}"
+        )
     return lambda: setattr(owners.clients, "clients_max", number)
 
 
@@ -184,8 +186,8 @@ def _change_events(owners: ParameterOwners, text: str) -> Change:
     return lambda: owners.set_notify_flags(flags)
 
 
-_OF_DATASET: Final = "the leader's limits.maxmemory decides, on all nodes alike"
-_OF_LOG: Final = "every write is in the log on disk before it is answered, as durability.sync says"
+_OF_DATASET: Final = "set limits.maxmemory in the config file; the leader's value applies"
+_OF_LOG: Final = "every write is logged before its reply and synced according to durability.sync"
 
 
 def _change_exceptions(owners: ParameterOwners, text: str) -> Change:
@@ -205,10 +207,10 @@ def _cap(owner: str, name: str) -> Setting:
 
 
 SETTINGS: Final[dict[str, Setting]] = {
-    "activedefrag": _given(lambda _: "no", "the allocator of this process moves nothing"),
+    "activedefrag": _given(lambda _: "no", "active defragmentation is not supported"),
     "activerehashing": _idle_switch("no"),
     "aof-rewrite-incremental-fsync": _idle_switch("yes"),
-    "appendfsync": _given(_sync, "durability.sync in the config of each node decides"),
+    "appendfsync": _given(_sync, "set durability.sync in each node's config file"),
     # Every write is in a log on disk before it is acknowledged as `appendfsync` says.
     "appendonly": _given(lambda _: "yes", _OF_LOG),
     "auto-aof-rewrite-min-size": _idle_number(0),
@@ -218,7 +220,7 @@ SETTINGS: Final[dict[str, Setting]] = {
     "busy-reply-threshold": _idle_number(0),
     "client-output-buffer-limit": _given(
         _buffer_limits,
-        "limits.output_buffer_bytes_max and limits.push_buffer_bytes_max in the config decide",
+        "set limits.output_buffer_bytes_max and limits.push_buffer_bytes_max in the config file",
     ),
     "cluster-allow-reads-when-down": _fixed(lambda _: "no"),
     "cluster-enabled": _fixed(lambda _: "yes"),
@@ -237,7 +239,7 @@ SETTINGS: Final[dict[str, Setting]] = {
     "io-threads": _fixed(lambda _: "1"),
     "latency-monitor-threshold": _number(lambda owners: owners.slow_runs, "spike_ms", 0, _LONG_MAX),
     "latency-tracking": _given(
-        lambda _: "no", "commands are carried out in batches, and have no times of their own"
+        lambda _: "no", "commands run in batches and are not timed individually"
     ),
     "lazyfree-lazy-eviction": _idle_switch("yes"),
     "lazyfree-lazy-expire": _idle_switch("yes"),
@@ -253,12 +255,13 @@ SETTINGS: Final[dict[str, Setting]] = {
     "maxmemory": _given(lambda owners: str(owners.replica.status().dataset_bytes_max), _OF_DATASET),
     "maxmemory-clients": _number(lambda owners: owners.clients, "clients_memory_max", 0, 1 << 50),
     "maxmemory-policy": _given(
-        lambda _: "noeviction", "nothing is evicted: above limits.maxmemory, writes are refused"
+        lambda _: "noeviction",
+        "eviction is not supported: writes are rejected above limits.maxmemory",
     ),
     "maxmemory-samples": _idle_number(5, 1, 2**31 - 1),
     "min-replicas-to-write": _given(
         lambda owners: str(owners.replica.configuration.quorum - 1),
-        "a write is answered when a majority of the members has it",
+        "a write is always acknowledged once a majority of the voters has it",
     ),
     "no-appendfsync-on-rewrite": _idle_switch("no"),
     "notify-keyspace-events": Setting(
@@ -270,9 +273,7 @@ SETTINGS: Final[dict[str, Setting]] = {
     "rdbchecksum": _fixed(lambda _: "yes"),
     "rdbcompression": _idle_switch("yes"),
     "repl-backlog-size": _idle_number(0),
-    "save": _given(
-        lambda _: "", f"{_OF_LOG}; snapshots are taken as limits.snapshot_log_bytes says"
-    ),
+    "save": _given(lambda _: "", f"{_OF_LOG}; limits.snapshot_log_bytes controls snapshots"),
     "set-max-intset-entries": _idle_number(512),
     "slowlog-log-slower-than": _number(
         lambda owners: owners.slow_runs, "log_slower_than_us", -1, _LONG_MAX

@@ -20,7 +20,7 @@ from raftkv.server.commands.client import check_client_name
 from raftkv.server.commands.context import CommandContext
 
 _ONE_DATABASE = (
-    "ERR there is only database 0 before all members of the cluster have been upgraded: see "
+    "ERR only database 0 is available until all cluster members are upgraded: see "
     "raft_upgrade_waits_for in RAFT STATUS"
 )
 _NOT_LOGGED_IN = (

@@ -32,7 +32,7 @@ from raftkv.kv.catalog.opcodes import (
     RangeReadFlag,
 )
 from raftkv.kv.scripts.eval import SCRIPT_COMMANDS, SCRIPT_KIND_BITS
-from raftkv.server.command_table import CommandTable, check_inside
+from raftkv.server.command_table import CommandTable, check_inside, printable
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.commands.kv_lease import HELP as LEASE_HELP
 from raftkv.server.commands.kv_lease import parse_lease, parse_leased_set
@@ -61,40 +61,41 @@ _COMPARISONS: Final = {
 
 HELP = f"""KV <subcommand> [<arg> ...]. Subcommands are:
 GET <key> [REV <revision>]
-    Return a value with its create revision, modify revision, version and type, as it is
-    or as it was behind a revision.
+    Return a key's value, create revision, modify revision, version and type, now or as of
+    <revision>.
 RANGE <start> <end> | PREFIX <prefix> [FROM <key>] [LIMIT <n>] [REV <revision>] [KEYSONLY] [COUNT]
-    Return keys in order with values and revisions, from start up to but without end, which
-    is empty for no end. There is more if the reply says so: repeat the command with FROM
-    the next key it names, and REV the revision it is as of. COUNT returns only a number.
+    Return keys in order, with values and revisions, from <start> up to but excluding <end>
+    (empty for no bound). If the reply has `more` set, repeat the command with FROM set to its
+    `next` and REV to its `revision`. COUNT returns only the number of keys.
 DBSIZE|RANDOMKEY|FLUSHDB <database>
-    Do the same as without KV, in a database that need not be selected.
+    Run DBSIZE, RANDOMKEY or FLUSHDB on <database> without selecting it.
 EVAL <database> EVAL|EVALSHA|FCALL <script> <numkeys> [<key> ...] [<arg> ...]
-    Run a script or a function in a database. EVAL_RO does so for the forms that end so.
+    Run a script or function in <database>. Use KV EVAL_RO for the read-only (_RO) commands.
 HISTORY
-    Return the newest and the oldest revision that can be read, and what they take.
+    Return the newest and oldest readable revisions, and the size of the history.
 REVISIONS <key> [<key> ...]
-    Return the modify revision of each key, 0 for one that does not exist.
+    Return the modify revision of each key, or 0 if it does not exist.
 TXN <n> [<key> <target> <op> <operand>]... <n> [<words> <word>...]... <n> [<words> <word>...]...
-    If all n compares hold, execute the first n commands, else the others. Targets are
-    VALUE, EXISTS, CREATE, MODIFY and VERSION; ops are =, !=, < and >. Each command is
-    preceded by the number of its words. Returns 1 or 0, the replies, and the revision.
+    If all compares hold, execute the first list of commands, otherwise the second. Targets are
+    VALUE, EXISTS, CREATE, MODIFY and VERSION; ops are =, !=, < and >. Each list starts with its
+    length, and each command with its number of arguments, including its name. Returns 1 or 0,
+    the replies, and the revision.
 EXEC <n> [<key> <revision>]... <n> [<words> <word>...]...
-    Execute n commands as MULTI and EXEC do, if the keys have these modify revisions.
+    Execute the commands as one transaction if each key still has the given modify revision.
 {LEASE_HELP}
 WATCH KEY <key> | PREFIX <prefix> [FROM <revision>] [PREV]
-    Be told the changes of a key, or of those with a prefix, in the order of revisions.
+    Receive every change to a key or key prefix, in revision order.
 UNWATCH [<watch> ...]
-    End watches of this connection, or all of them.
+    Cancel the given watches of this connection (default: all).
 PROGRESS [<watch> ...]
-    Be told up to which revision watches of this connection have been told everything.
+    Request a progress message with the revision up to which each watch is complete.
 SESSION OPEN [TTL <ms>] | KEEPALIVE <id> | CLOSE <id> | INFO <id> | LIST
-    Open a session for writes that are executed once, keep it alive, close or show it.
+    Open, renew, close, inspect or list sessions for exactly-once writes.
 ONCE <session> <number> <lowest> <command> [<arg> ...]
-    Execute a write, or answer a copy of it with the first result. The lowest number that
-    is not finished frees the results of those below it.
+    Execute a write exactly once; a retry returns the first result. <lowest> is the lowest
+    number whose result the client still needs; earlier results are freed.
 OUTCOME <session> <number>
-    Return applied and the result, or fence the number so that it never is.
+    Return `applied` and the write's result, or `fenced` if it has not run and now never will.
 HELP
     Print this help."""
 
@@ -145,7 +146,7 @@ class _Words:
         """Return the next words."""
         words = self._words[self._position : self._position + count]
         if len(words) < count:
-            raise CommandError(f"{SYNTAX_ERROR}: more words are announced than given")
+            raise CommandError(f"{SYNTAX_ERROR}: fewer arguments than the counts specify")
         self._position += count
         return words
 
@@ -153,7 +154,7 @@ class _Words:
         """Return the next word as a number from 0 to `most`."""
         number = parse_integer(self.take()[0])
         if number is None or number < 0:
-            raise CommandError(f"{SYNTAX_ERROR}: word {self._position} has to be a count")
+            raise CommandError(f"{SYNTAX_ERROR}: argument {self._position} must be a count")
         if number > most:
             raise CommandError(f"ERR transaction exceeds {limit} ({most})")
         return number
@@ -161,7 +162,7 @@ class _Words:
     def end(self) -> None:
         """Check that nothing is left."""
         if self._position != len(self._words):
-            raise CommandError(f"{SYNTAX_ERROR}: more words are given than announced")
+            raise CommandError(f"{SYNTAX_ERROR}: more arguments than the counts specify")
 
 
 class KvParser:
@@ -240,7 +241,7 @@ class KvParser:
         for _ in range(count):
             size = words.take_count(limits.request_arguments_max, "limits.request_arguments_max")
             if not size:
-                raise CommandError(f"{SYNTAX_ERROR}: a command without words")
+                raise CommandError(f"{SYNTAX_ERROR}: a command's argument count must be at least 1")
             inside = self._parse_inside(words.take(size), limits, answers_errors=answers_errors)
             command.append(len(inside))
             command += inside
@@ -250,7 +251,7 @@ class KvParser:
         check_inside(spec)
         if spec.group == "scripting" and not answers_errors:
             # Which branch it is in would decide whether it runs.
-            raise CommandError("ERR KV TXN takes no scripts; MULTI and KV EXEC do")
+            raise CommandError("ERR scripts are not allowed in KV TXN; use MULTI or KV EXEC")
         try:
             answer = _ANSWERS.get(spec.name)
             return spec.parse(words, limits) if answer is None else answer(words)
@@ -310,7 +311,9 @@ def _parse_range(words: list[bytes], limits: Limits) -> Command:
         else:
             number = parse_integer(value)
             if number is None or number < 1:
-                raise CommandError("ERR LIMIT takes a number from 1")
+                raise CommandError(
+                    f"ERR LIMIT must be a positive integer, got '{printable(value)}'"
+                )
             limit = number
     for key in (start, end, position):
         check_key(key, limits)
@@ -320,7 +323,7 @@ def _parse_range(words: list[bytes], limits: Limits) -> Command:
 def _revision(word: bytes) -> int:
     number = parse_integer(word)
     if number is None or number < 0:
-        raise CommandError("ERR REV takes a revision, a number from 0")
+        raise CommandError(f"ERR REV must be a non-negative integer, got '{printable(word)}'")
     return number
 
 
@@ -330,10 +333,15 @@ def _parse_compare(
     check_key(key, limits)
     chosen = _TARGETS.get(target.upper())
     if chosen is None:
-        raise CommandError("ERR a compare is of VALUE, EXISTS, CREATE, MODIFY or VERSION")
+        raise CommandError(
+            "ERR compare target must be VALUE, EXISTS, CREATE, MODIFY or VERSION, "
+            f"got '{printable(target)}'"
+        )
     how = _COMPARISONS.get(comparison)
     if how is None:
-        raise CommandError("ERR a compare is one of =, !=, < and >")
+        raise CommandError(
+            f"ERR compare operator must be =, !=, < or >, got '{printable(comparison)}'"
+        )
     value = operand if chosen is CompareTarget.VALUE else _number(operand)
     return (key, int(chosen), int(how), value)
 
@@ -341,7 +349,8 @@ def _parse_compare(
 def _number(word: bytes) -> int:
     number = parse_integer(word)
     if number is None or number < 0:
-        raise CommandError("ERR a revision, version or EXISTS is compared with a number from 0")
+        # The operand is not shown: with the wrong target, it may be a stored value.
+        raise CommandError("ERR a revision, version or EXISTS operand must be an integer >= 0")
     return number
 
 
@@ -354,7 +363,7 @@ def _whole(words: _Words, command: list[object], limits: Limits) -> Command:
     most = limits.request_bytes_max + limits.batch_bytes_max
     if size > most:
         raise CommandError(
-            f"ERR transaction exceeds what a log entry holds ({most} bytes): "
+            f"ERR transaction exceeds the maximum log entry size ({most} bytes): "
             "see limits.request_bytes_max"
         )
     return tuple(command)

@@ -24,21 +24,21 @@ from raftkv.kv.state.leases import LEASE_ID_MAX, TTL_MS_MAX, TTL_MS_MIN
 LIST_IDS_MAX: Final = 1000
 
 HELP: Final = """LEASE GRANT <ttl-ms> [ID <id>]
-    Grant a lease, to which keys can be bound, and return its id.
+    Create a lease to which keys can be attached, and return its id.
 LEASE KEEPALIVE <id>
-    Let a lease live for its whole time again and return the remaining milliseconds.
+    Renew a lease for its full TTL and return the remaining milliseconds.
 LEASE REVOKE <id>
-    End a lease and the keys bound to it; return how many they were.
+    Revoke a lease, delete its keys, and return how many there were.
 LEASE TTL <id> [KEYS]
-    Describe a lease, with its keys; null if there is no such lease.
+    Return a lease's TTL and key count, and optionally its keys; null if it does not exist.
 LEASE LIST [AFTER <id>] [COUNT <n>]
     Return the ids of leases in ascending order, a page at a time.
 LEASE ATTACH <id> <key> [<key> ...]
-    Bind keys to a lease and return how many of them exist.
+    Attach keys to a lease and return how many of them exist.
 LEASE DETACH <key> [<key> ...]
-    Release keys and return how many had a lease.
+    Detach keys from their leases and return how many had one.
 SET <key> <value> LEASE <id> [<option> ...]
-    Set a key, with the options of SET, and bind it to a lease in one step."""
+    Atomically set a key and attach it to a lease. Takes the options of SET."""
 
 
 def _grant(words: list[bytes], limits: Limits) -> Command:

@@ -9,15 +9,15 @@ from __future__ import annotations
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, check_key
 from raftkv.kv.state.history import CompactedError
+from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
 
-_NO_REVISION = "ERR a revision is a number from 1"
 _REVISION_MAX = 2**63 - 1
 
 
 def _parse_revision(word: bytes) -> int:
     if not word.isdigit() or len(word) > 19 or not 1 <= int(word) <= _REVISION_MAX:
-        raise CommandError(_NO_REVISION)
+        raise CommandError(f"ERR revision must be a positive integer, got '{printable(word)}'")
     return int(word)
 
 
@@ -56,8 +56,9 @@ def _chosen(context: CommandContext, words: list[bytes]) -> list[int]:
     """Return the numbers of existing watches that a request names, or all."""
     if not words:
         return list(context.client.mailbox.watches)
-    if not all(word.isdigit() and len(word) < 19 for word in words):
-        raise CommandError("ERR a watch is named by its number")
+    for word in words:
+        if not word.isdigit() or len(word) >= 19:
+            raise CommandError(f"ERR watch id must be a number, got '{printable(word)}'")
     numbers = [number for number in map(int, words) if number in context.client.mailbox.watches]
     return list(dict.fromkeys(numbers))
 

@@ -17,26 +17,26 @@ from raftkv.server.ports import WriteTimes
 
 SLOWLOG_HELP = """SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 GET [<count>]
-    Return the newest <count> entries (default: 10, -1 for all). Each has a number, the Unix time,
-    the microseconds from arrival to answer, the words, the address and the name of the client.
+    Return the newest <count> entries (default: 10, -1 for all). Each has an ID, a Unix time,
+    the microseconds from request to reply, the arguments, and the client's address and name.
 LEN
     Return the number of entries.
 RESET
-    Forget all entries.
+    Delete all entries.
 HELP
     Print this help."""
 
 LATENCY_HELP = """LATENCY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 DOCTOR
-    Say in words how long requests take.
+    Return a readable summary of request latency.
 HISTORY <event>
-    Return the seconds in which <event> was slow, and its longest time in each.
+    Return the timestamp and peak latency of each second in which <event> was slow.
 LATEST
-    Return the newest slow second of each event, and the longest time of all.
+    Return each event's latest sample and its maximum latency since the last reset.
 RESET [<event> ...]
-    Forget the times of events, or of all.
+    Delete the samples of the given events (default: all).
 HISTOGRAM [<name> ...]
-    Return how long writes took, as a cumulative histogram with the name `write`.
+    Return a cumulative histogram of write latency, named `write`.
 HELP
     Print this help."""
 
@@ -122,14 +122,14 @@ def handle_doctor(context: CommandContext, arguments: list[bytes]) -> object:
     lines = []
     if not slow.spike_ms:
         lines.append(
-            "Slow requests are not counted. CONFIG SET latency-monitor-threshold <milliseconds> "
-            "changes that until the node stops."
+            "The latency monitor is off. CONFIG SET latency-monitor-threshold <milliseconds> "
+            "turns it on until the node stops."
         )
     for name, _, _, longest_ms in slow.spikes.latest():
         seconds = len(slow.spikes.history(name))
         lines.append(
             f"{name}: slower than {slow.spike_ms} ms in {seconds} of the seconds since the last "
-            f"reset; the longest took {longest_ms} ms. SLOWLOG GET shows which requests did."
+            f"reset; the maximum was {longest_ms} ms. SLOWLOG GET lists the slow requests."
         )
     if slow.spike_ms and len(lines) == 0:
         lines.append(f"No request took {slow.spike_ms} ms or more.")
@@ -138,7 +138,7 @@ def handle_doctor(context: CommandContext, arguments: list[bytes]) -> object:
         within = [
             f"{share}% within {_bound_of(times, count * share / 100)}" for share in (50, 90, 99)
         ]
-        lines.append(f"Writes since the start of this node: {', '.join(within)}.")
+        lines.append(f"Write latency since this node started: {', '.join(within)}.")
     return Verbatim("".join(f"{line}\n" for line in lines).encode())
 
 

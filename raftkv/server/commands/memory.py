@@ -14,15 +14,15 @@ from raftkv.server.diagnostics.process_memory import peak_bytes, resident_bytes
 
 HELP = """MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 DOCTOR
-    Say what is wrong with the memory of this node, if anything is.
+    Check this node's memory use and report any problems.
 MALLOC-STATS
-    Return what the allocator tells of itself.
+    Accepted for compatibility; the allocator provides no statistics.
 PURGE
-    Give free memory back to the system.
+    Release free memory to the operating system.
 STATS
-    Return what the memory of this node is used for.
+    Return a breakdown of this node's memory use.
 USAGE <key> [SAMPLES <count>]
-    Return the bytes that <key> and its value count for.
+    Return the bytes that <key> and its value count toward the memory limit.
 HELP
     Print this help."""
 
@@ -85,20 +85,20 @@ def _findings(node: NodeContext) -> list[str]:
     found = []
     if limit and 100 * status.dataset_bytes >= _FULL_PERCENT * limit:
         found.append(
-            f"The dataset takes {100 * status.dataset_bytes // limit}% of limits.maxmemory; above "
-            "it, commands that need more memory are refused. Delete keys or raise the limit."
+            f"The dataset uses {100 * status.dataset_bytes // limit}% of limits.maxmemory; above "
+            "it, commands that need more memory are rejected. Delete keys or raise the limit."
         )
     if resident < _SMALL_BYTES:
         return found
     if 100 * clients >= _CLIENTS_PERCENT * resident:
         found.append(
-            "Requests and replies of clients take much of the memory. CLIENT LIST shows whose "
-            "(tot-mem); limits.maxmemory_clients bounds them."
+            "Client buffers use a large share of the memory. CLIENT LIST shows each client's use "
+            "(tot-mem); limits.maxmemory_clients limits the total."
         )
     if 100 * peak >= _PEAK_PERCENT * resident:
         found.append(
-            "The process once took much more than now. Leave room for that again: snapshots and "
-            "bursts of writes need it."
+            "Peak memory use was much higher than current use. Keep that much available: "
+            "snapshots and write bursts need it."
         )
     return found
 
@@ -106,7 +106,7 @@ def _findings(node: NodeContext) -> list[str]:
 def handle_doctor(context: CommandContext, arguments: list[bytes]) -> object:
     """MEMORY DOCTOR"""
     found = _findings(context.node)
-    lines = [f"* {text}" for text in found] or ["No problem with the memory of this node."]
+    lines = [f"* {text}" for text in found] or ["No memory problems found on this node."]
     return Verbatim("".join(f"{line}\n" for line in lines).encode())
 
 
@@ -118,7 +118,7 @@ def handle_purge(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_malloc_stats(context: CommandContext, arguments: list[bytes]) -> object:
     """MEMORY MALLOC-STATS"""
-    return Verbatim(b"The allocator of this process has no statistics; see MEMORY STATS.\n")
+    return Verbatim(b"Allocator statistics are not available; see MEMORY STATS.\n")
 
 
 def handle_help(context: CommandContext, arguments: list[bytes]) -> object:

@@ -8,7 +8,7 @@ from raftkv.server.commands.context import CommandContext
 
 HELP = """MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 LIST
-    Return the loaded modules: there are none, as no foreign code is loaded.
+    Return an empty list; modules are not supported.
 HELP
     Print this help."""
 

@@ -17,6 +17,7 @@ from raftkv.seams import Slot
 from raftkv.server.clients.runs import Later, Run
 from raftkv.server.clients.session import Session
 from raftkv.server.cluster.topology import redis_address
+from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
 from raftkv.types import (
     ChangeKind,
@@ -38,29 +39,29 @@ STATUS
 MEMBERS
     Return the members of the cluster.
 ROUTING [REDIRECT|PROXY]
-    Return or choose what a follower does with requests of this connection.
+    Get or set whether a follower redirects or proxies this connection's requests.
 READS [LINEARIZABLE|LEASE|BOUNDED <ms>|STALE|DEFAULT]
-    Return or choose the read level of this connection.
+    Get or set the read level of this connection.
 STALENESS
-    Return how old this node's store is at most, in milliseconds.
+    Return an upper bound on the staleness of this node's data, in milliseconds.
 TOKEN
-    Return a token of what this connection has seen.
+    Return a token that covers everything this connection has read or written.
 AFTER <token>
-    Wait until this node has applied what a token names; read nothing older here.
+    Wait until this node has caught up with <token>. Later reads never return older data.
 TRACE NEXT|LAST
-    Follow the next request of this connection, or return its steps with their times.
+    Trace this connection's next request, or return the timed steps of the last trace.
 MEMBER ADD <id> <client address> <peer address>
-    Add a node as a learner; it gets the log and does not vote.
+    Add a node as a learner, which receives the log but does not vote.
 MEMBER PROMOTE|DEMOTE|REMOVE <id>
-    Let a learner that has caught up vote, make a voter a learner, or remove a node.
+    Promote a caught-up learner to voter, demote a voter to learner, or remove a member.
 MEMBER MOVE <id> <client address> <peer address>
     Change the addresses of a member.
 TRANSFER [<id>]
-    Hand leadership over, to a certain voter or the most advanced one.
+    Transfer leadership to <id>, or to the most up-to-date voter.
 SNAPSHOT
     Write a snapshot of this node and return the index that it covers.
 RESETUSER [<username> <record> <proof>]
-    For `raftkv acl reset`: give a user a new password by the secret of the nodes.
+    Reset a user's password, authorized by the peer secret. Used by `raftkv acl reset`.
 HELP
     Print this help."""
 
@@ -162,7 +163,9 @@ def handle_routing(context: CommandContext, arguments: list[bytes]) -> object:
     if choice is None:
         return b"proxy" if context.client.session.proxied else b"redirect"
     if choice not in (b"redirect", b"proxy"):
-        raise CommandError("ERR routing is one of redirect, proxy")
+        raise CommandError(
+            f"ERR routing must be REDIRECT or PROXY, got '{printable(arguments[2])}'"
+        )
     context.client.session.proxied = choice == b"proxy"
     return "OK"
 
@@ -180,7 +183,9 @@ def handle_reads(context: CommandContext, arguments: list[bytes]) -> object:
         return "OK"
     if words[0] not in READ_LEVELS:
         known = ", ".join(map(bytes.decode, READ_LEVELS))
-        raise CommandError(f"ERR read level is one of {known}, default")
+        raise CommandError(
+            f"ERR read level must be {known} or default, got '{printable(arguments[2])}'"
+        )
     bound_ms = _bound_ms(words[1]) if len(words) == 2 else reads.staleness_ms_max
     context.client.session.choose_reads(words[0].decode(), bound_ms)
     return "OK"
@@ -196,7 +201,9 @@ def _level(session: Session) -> bytes:
 
 def _bound_ms(word: bytes) -> int:
     if not word.isdigit() or len(word) > 9 or int(word) == 0:
-        raise CommandError("ERR the bound is a number of milliseconds above 0")
+        raise CommandError(
+            f"ERR staleness bound must be 1 to 999999999 ms, got '{printable(word)}'"
+        )
     return int(word)
 
 
@@ -212,7 +219,9 @@ def handle_trace(context: CommandContext, arguments: list[bytes]) -> object:
         steps = context.client.trace_steps
         return [[step.name.encode(), step.at_us, step.detail.encode()] for step in steps]
     if word != b"next":
-        raise CommandError("ERR RAFT TRACE takes NEXT or LAST")
+        raise CommandError(
+            f"ERR RAFT TRACE option must be NEXT or LAST, got '{printable(arguments[2])}'"
+        )
     context.client.trace_next_request()
     return "OK"
 
@@ -231,7 +240,9 @@ def handle_after(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT AFTER token"""
     term, slash, index = arguments[2].partition(b"/")
     if not slash or not term.isdigit() or not index.isdigit() or len(arguments[2]) > 40:
-        raise CommandError("ERR a token is what RAFT TOKEN returns")
+        raise CommandError(
+            f"ERR token must be a reply of RAFT TOKEN, got '{printable(arguments[2])}'"
+        )
     position = Index(int(index))
     session = context.client.session
     session.floor_index = max(session.floor_index, position)
@@ -265,7 +276,10 @@ def _by_leader(context: CommandContext, start: Callable[[Slot], None]) -> Later:
         raise CommandError(_NO_LEADER)
     address = context.address_of(leader)
     if not address:
-        raise CommandError(f"ERR ask {leader.id}, which leads, and has no port for this client")
+        raise CommandError(
+            f"ERR send this command to the leader, {leader.id}, "
+            "which has no known port for this connection type (TLS or plain)"
+        )
     raise CommandError(f"MOVED 0 {redis_address(address)}")
 
 
@@ -280,7 +294,7 @@ def handle_transfer(context: CommandContext, arguments: list[bytes]) -> object:
         if member is None or not member.voter:
             raise CommandError(f"ERR {target} is not a voter")
         if replica.is_leader and target == replica.node_id:
-            raise CommandError(f"ERR {target} leads already")
+            raise CommandError(f"ERR {target} is already the leader")
     return _by_leader(context, lambda slot: replica.transfer_leadership(target, slot))
 
 
@@ -292,7 +306,10 @@ def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT MEMBER ADD|PROMOTE|DEMOTE|REMOVE|MOVE node [client peer]"""
     kind = _CHANGES.get(arguments[2].lower())
     if kind is None:
-        raise CommandError("ERR a member change is one of add, promote, demote, remove, move")
+        raise CommandError(
+            "ERR member change must be ADD, PROMOTE, DEMOTE, REMOVE or MOVE, "
+            f"got '{printable(arguments[2])}'"
+        )
     if len(arguments) != (6 if kind in _WITH_ADDRESSES else 4):
         raise CommandError("ERR wrong number of arguments for 'raft|member' command")
     addresses = [_address(word) for word in arguments[4:]] or ["", ""]
@@ -304,14 +321,18 @@ def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
         any(".:" in address for address in addresses)
         and replica.status().level < cluster_version.SAID
     ):
-        raise CommandError("ERR not all members take host names that end with a dot: upgrade them")
+        raise CommandError("ERR host names ending in a dot require all members to be upgraded")
     return _by_leader(context, lambda slot: replica.change_membership(change, slot))
 
 
 def _node_id(word: bytes) -> NodeId:
     text = word.decode("utf-8", "replace")
     if not is_node_id(text):
-        raise CommandError("ERR the name of a node is letters, digits, '-', '_' and '.'")
+        raise CommandError(
+            "ERR node id must be 1 to 63 letters, digits, '-', '_' or '.', "
+            "starting with a letter or digit, "
+            f"got '{printable(word)}'"
+        )
     return NodeId(text)
 
 

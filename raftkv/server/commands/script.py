@@ -9,15 +9,15 @@ from raftkv.server.commands.context import CommandContext
 
 HELP: Final = """SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 DEBUG (YES|SYNC|NO)
-    NO is accepted. There is no debugger.
+    Only NO is accepted; script debugging is not supported.
 EXISTS <sha1> [<sha1> ...]
-    Tell which of the scripts are known.
+    Return whether each script is in the script cache.
 FLUSH [ASYNC|SYNC]
-    Forget all scripts.
+    Empty the script cache.
 KILL
-    End the script that runs. There never is one that lasts: each has a short limit.
+    Always returns NOTBUSY; scripts are stopped by timing.script_timeout_ms instead.
 LOAD <script>
-    Remember a script on all nodes, and return its digest.
+    Cache a script on all nodes and return its SHA1 digest.
 HELP
     Print this help."""
 
@@ -29,16 +29,16 @@ DUMP
 FLUSH [ASYNC|SYNC]
     Remove all libraries.
 KILL
-    End the function that runs. There never is one that lasts: each has a short limit.
+    Always returns NOTBUSY; functions are stopped by timing.script_timeout_ms instead.
 LIST [LIBRARYNAME <pattern>] [WITHCODE]
-    Tell which libraries and functions there are.
+    List the libraries and their functions.
 LOAD [REPLACE] <code>
     Add a library on all nodes, and return its name.
 RESTORE <payload> [FLUSH|APPEND|REPLACE]
-    Add the libraries of a payload: all of them or, if one is there already, none.
-    FLUSH removes the others before, REPLACE those of the same names.
+    Load all libraries in a payload, or none if one already exists. FLUSH first deletes all
+    libraries; REPLACE overwrites those with the same names.
 STATS
-    Tell how many libraries and functions there are.
+    Return the number of libraries and functions.
 HELP
     Print this help."""
 
@@ -52,7 +52,7 @@ def handle_debug(context: CommandContext, arguments: list[bytes]) -> object:
     """SCRIPT DEBUG YES | SYNC | NO"""
     if arguments[2].upper() == b"NO":
         return "OK"
-    raise CommandError("ERR there is no debugger for scripts")
+    raise CommandError("ERR script debugging is not supported")
 
 
 def handle_help(context: CommandContext, arguments: list[bytes]) -> object:

@@ -16,17 +16,17 @@ from raftkv.server.push.sentinel_events import MASTER_NAME
 
 HELP = """SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 CKQUORUM <master-name>
-    Check if a majority of the members has a leader.
+    Check whether the cluster has a leader.
 GET-MASTER-ADDR-BY-NAME <master-name>
     Return the host and port of the leader.
 MASTER <master-name>
     Show the state of the leader.
 MASTERS
-    Show a list of masters: the leader.
+    List the masters; the only one is the leader.
 REPLICAS <master-name>
     Show the other members.
 SENTINELS <master-name>
-    Show the other members, each of which answers SENTINEL too.
+    Show the other members as Sentinels; every member answers SENTINEL commands.
 HELP
     Print this help."""
 

@@ -38,10 +38,7 @@ from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.service import Service
 
 CLIENTS_MAX_REPLY = encode_error("ERR max number of clients reached")
-_EVICTED = (
-    "ERR client evicted: clients hold more than {}; the request that was not complete was not "
-    "executed"
-)
+_EVICTED = "ERR client evicted: client buffers exceed {}; the incomplete request was not executed"
 
 # While requests are held or wait for a key, reading goes on so that a closed connection is
 # noticed, but only for this much more input.

@@ -13,9 +13,9 @@ from raftkv.config.schema import Config, is_loopback
 from raftkv.server.auth.accounts import STRANGER
 from raftkv.server.net.connection import ClientConnection, ClientService
 
-TOO_SLOW: Final = "This page read its replies too slowly: too many waited for it."
-TOO_MUCH: Final = "Clients held more than {}, and this page the most."
-DEFECT: Final = "The node could not go on with this connection. Its log says why."
+TOO_SLOW: Final = "This page read its replies too slowly and exceeded the output buffer limit."
+TOO_MUCH: Final = "Client buffers exceeded {}, and this page used the most memory."
+DEFECT: Final = "The node closed this connection after an internal error. See the node's log."
 
 
 class PageClient(ClientConnection):

@@ -270,7 +270,7 @@ REFUSED_COMMANDS = [
     (("SET", "a", "b", "IFEQ", "c", "NX"), "ERR syntax error"),
     (("DELEX", "a", "IFEQ"), "ERR syntax error"),
     (("KV", "TXN", "0"), "ERR wrong number of arguments for 'kv|txn' command"),
-    (("KV", "TXN", "x", "0", "0"), "ERR syntax error: word 3 has to be a count"),
+    (("KV", "TXN", "x", "0", "0"), "ERR syntax error: argument 3 must be a count"),
     (("KV", "TXN", "0", "2", "3", "SET", "a", "b", "0"), None),
     (("KV", "EXEC", "0", "1", "1", "INFO"), "ERR Command not allowed inside a transaction"),
     (("KV", "EXEC", "0", "1", "5", "KV", "EXEC", "0", "0", "0"), None),

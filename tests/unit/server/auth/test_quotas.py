@@ -194,7 +194,7 @@ def test_buffers_of_one_user_make_room_among_themselves() -> None:
     node.wait(50)
     assert [client.transport.closed for client in clients] == [True, False, False]
     (refusal,) = clients[0].replies()
-    assert "hold more than limits.address_buffer_bytes_max" in refusal
+    assert "buffers exceed limits.address_buffer_bytes_max" in refusal
     assert node.service.statistics.connections_evicted == 1
 
 

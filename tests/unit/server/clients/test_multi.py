@@ -470,19 +470,22 @@ class TestOutcomes:
 
 TXN_ERRORS = [
     ("KV TXN 0", "ERR wrong number of arguments for 'kv|txn' command"),
-    ("KV TXN x 0 0", "ERR syntax error: word 3 has to be a count"),
-    ("KV TXN -1 0 0", "ERR syntax error: word 3 has to be a count"),
-    ("KV TXN 1 0 0", "ERR syntax error: more words are announced than given"),
-    ("KV TXN 0 1 0", "ERR syntax error: a command without words"),
-    ("KV TXN 0 1 2 GET", "ERR syntax error: more words are announced than given"),
-    ("KV TXN 0 0 0 0", "ERR syntax error: more words are given than announced"),
+    ("KV TXN x 0 0", "ERR syntax error: argument 3 must be a count"),
+    ("KV TXN -1 0 0", "ERR syntax error: argument 3 must be a count"),
+    ("KV TXN 1 0 0", "ERR syntax error: fewer arguments than the counts specify"),
+    ("KV TXN 0 1 0", "ERR syntax error: a command's argument count must be at least 1"),
+    ("KV TXN 0 1 2 GET", "ERR syntax error: fewer arguments than the counts specify"),
+    ("KV TXN 0 0 0 0", "ERR syntax error: more arguments than the counts specify"),
     ("KV TXN 99999999999 0 0", "ERR transaction exceeds limits.request_arguments_max (1048576)"),
     ("KV TXN 0 500000 0", "ERR transaction exceeds limits.transaction_commands_max (131072)"),
-    ("KV TXN 1 k NAME = v 0 0", "ERR a compare is of VALUE, EXISTS, CREATE, MODIFY or VERSION"),
-    ("KV TXN 1 k VALUE == v 0 0", "ERR a compare is one of =, !=, < and >"),
+    (
+        "KV TXN 1 k NAME = v 0 0",
+        "ERR compare target must be VALUE, EXISTS, CREATE, MODIFY or VERSION, got 'NAME'",
+    ),
+    ("KV TXN 1 k VALUE == v 0 0", "ERR compare operator must be =, !=, < or >, got '=='"),
     (
         "KV TXN 1 k VERSION = v 0 0",
-        "ERR a revision, version or EXISTS is compared with a number from 0",
+        "ERR a revision, version or EXISTS operand must be an integer >= 0",
     ),
     ("KV TXN 0 1 1 GET 0", "ERR wrong number of arguments for 'get' command"),
     ("KV TXN 0 1 1 FOO 0", "ERR unknown command 'FOO', with args beginning with: "),
@@ -491,25 +494,25 @@ TXN_ERRORS = [
     ("KV TXN 0 1 1 MULTI 0", NOT_INSIDE),
     ("KV TXN 0 1 4 SET k v foo 0", "ERR syntax error"),
     ("KV TXN 0 1 1 PING 1 3 PING a b", "ERR wrong number of arguments for 'ping' command"),
-    ("KV EXEC 1 k x 0", "ERR a revision, version or EXISTS is compared with a number from 0"),
+    ("KV EXEC 1 k x 0", "ERR a revision, version or EXISTS operand must be an integer >= 0"),
     ("KV EXEC 0", "ERR wrong number of arguments for 'kv|exec' command"),
     ("KV EXEC 0 1 1 INFO", NOT_INSIDE),
     ("KV GET", "ERR wrong number of arguments for 'kv|get' command"),
     ("KV GET k REV", "ERR syntax error"),
     ("KV GET k FOO 1", "ERR syntax error"),
     ("KV GET k REV 1 2", "ERR syntax error"),
-    ("KV GET k REV x", "ERR REV takes a revision, a number from 0"),
-    ("KV GET k REV -1", "ERR REV takes a revision, a number from 0"),
+    ("KV GET k REV x", "ERR REV must be a non-negative integer, got 'x'"),
+    ("KV GET k REV -1", "ERR REV must be a non-negative integer, got '-1'"),
     ("KV GET k REV 1", "ERR revision 1 is in the future; the newest is 0"),
     ("KV GET " + "k" * 70000, "ERR key exceeds limits.key_bytes_max (65536 bytes)"),
     ("KV RANGE", "ERR wrong number of arguments for 'kv|range' command"),
     ("KV RANGE a", "ERR wrong number of arguments for 'kv|range' command"),
     ("KV RANGE a b c", "ERR syntax error"),
     ("KV RANGE a b LIMIT", "ERR syntax error"),
-    ("KV RANGE a b LIMIT 0", "ERR LIMIT takes a number from 1"),
-    ("KV RANGE a b LIMIT x", "ERR LIMIT takes a number from 1"),
+    ("KV RANGE a b LIMIT 0", "ERR LIMIT must be a positive integer, got '0'"),
+    ("KV RANGE a b LIMIT x", "ERR LIMIT must be a positive integer, got 'x'"),
     ("KV RANGE PREFIX a REV", "ERR syntax error"),
-    ("KV RANGE PREFIX a REV 1.5", "ERR REV takes a revision, a number from 0"),
+    ("KV RANGE PREFIX a REV 1.5", "ERR REV must be a non-negative integer, got '1.5'"),
     ("KV RANGE PREFIX a REV 1", "ERR revision 1 is in the future; the newest is 0"),
     ("KV RANGE a b COUNT REV 1", "ERR revision 1 is in the future; the newest is 0"),
     ("KV RANGE a b FROM", "ERR syntax error"),
@@ -581,7 +584,7 @@ def test_a_transaction_that_grows_beyond_an_entry_is_refused() -> None:
     )
     client = Node(limits=limits).client()
     reply = client.ask("KV EXEC 0 400 " + "2 GET a " * 400)
-    assert reply.startswith("ERR transaction exceeds what a log entry holds (8192 bytes): see")
+    assert reply.startswith("ERR transaction exceeds the maximum log entry size (8192 bytes): see")
 
 
 def test_errors_without_text_of_utf8_do_not_leave_the_log_unreadable() -> None:

@@ -491,7 +491,7 @@ class TestRaft:
         node.replica.turn()
         assert client.replies() == [b"n2"]
         assert client.ask("RAFT TRANSFER n9") == "ERR n9 is not a voter"
-        assert client.ask("RAFT TRANSFER n1") == "ERR n1 leads already"
+        assert client.ask("RAFT TRANSFER n1") == "ERR n1 is already the leader"
         expected = "ERR wrong number of arguments for 'raft|transfer' command"
         assert client.ask("RAFT TRANSFER a b") == expected
 
@@ -512,7 +512,7 @@ class TestRaft:
         [
             (
                 "RAFT MEMBER x n4",
-                "ERR a member change is one of add, promote, demote, remove, move",
+                "ERR member change must be ADD, PROMOTE, DEMOTE, REMOVE or MOVE, got 'x'",
             ),
             ("RAFT MEMBER ADD n4", "ERR wrong number of arguments for 'raft|member' command"),
             ("RAFT MEMBER REMOVE", "ERR wrong number of arguments for 'raft|member' command"),

@@ -127,10 +127,10 @@ def test_the_histogram_is_that_of_all_writes() -> None:
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        ("appendfsync no", "durability.sync in the config of each node decides"),
-        ("save 60", "every write is in the log on disk before it is answered"),
-        ("maxmemory-policy allkeys-lru", "nothing is evicted"),
-        ("maxmemory 100mb", "limits.maxmemory decides"),
+        ("appendfsync no", "set durability.sync in each node's config file"),
+        ("save 60", "every write is logged before its reply"),
+        ("maxmemory-policy allkeys-lru", "eviction is not supported"),
+        ("maxmemory 100mb", "set limits.maxmemory"),
         ("min-replicas-to-write 2", "a majority"),
     ],
 )

@@ -479,6 +479,6 @@ def test_routing_of_the_config_and_of_the_connection(on_follower: str) -> None:
     assert client.ask("RAFT ROUTING") == on_follower.encode()
     assert client.ask("RAFT ROUTING PROXY") == b"OK"
     assert client.ask("RAFT ROUTING") == b"proxy"
-    assert client.ask("RAFT ROUTING x") == "ERR routing is one of redirect, proxy"
+    assert client.ask("RAFT ROUTING x") == "ERR routing must be REDIRECT or PROXY, got 'x'"
     assert client.ask("RESET") == b"RESET"
     assert client.ask("RAFT ROUTING") == on_follower.encode()

@@ -28,13 +28,20 @@ class TestLevels:
     @pytest.mark.parametrize(
         ("words", "error"),
         [
-            ("often", "ERR read level is one of linearizable, lease, bounded, stale, default"),
+            (
+                "often",
+                "ERR read level must be linearizable, lease, bounded, stale or default, "
+                "got 'often'",
+            ),
             ("lease 5", "ERR wrong number of arguments for 'raft|reads' command"),
             ("bounded 5 5", "ERR wrong number of arguments for 'raft|reads' command"),
-            ("bounded 0", "ERR the bound is a number of milliseconds above 0"),
-            ("bounded -1", "ERR the bound is a number of milliseconds above 0"),
-            ("bounded x", "ERR the bound is a number of milliseconds above 0"),
-            ("bounded 9999999999", "ERR the bound is a number of milliseconds above 0"),
+            ("bounded 0", "ERR staleness bound must be 1 to 999999999 ms, got '0'"),
+            ("bounded -1", "ERR staleness bound must be 1 to 999999999 ms, got '-1'"),
+            ("bounded x", "ERR staleness bound must be 1 to 999999999 ms, got 'x'"),
+            (
+                "bounded 9999999999",
+                "ERR staleness bound must be 1 to 999999999 ms, got '9999999999'",
+            ),
         ],
     )
     def test_bad_levels_change_nothing(self, words: str, error: str) -> None:
@@ -150,7 +157,8 @@ class TestTokens:
     @pytest.mark.parametrize("token", ["1", "/", "1/", "/1", "x/1", "1/x", "-1/1", "1/" + "9" * 60])
     def test_what_is_no_token_is_refused(self, token: str) -> None:
         client = Node().client()
-        assert client.ask(f"RAFT AFTER {token}") == "ERR a token is what RAFT TOKEN returns"
+        error = f"ERR token must be a reply of RAFT TOKEN, got '{token}'"
+        assert client.ask(f"RAFT AFTER {token}") == error
 
     def test_a_token_asks_the_leader_once_another_node_has_answered(self) -> None:
         cluster = Cluster(on_follower="proxy")
