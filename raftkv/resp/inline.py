@@ -31,29 +31,29 @@ def split_inline(line: bytes) -> list[bytes]:
     """
     if _DOUBLE not in line and _SINGLE not in line:
         return line.replace(b"\x00", b" ").split()
-    words: list[bytes] = []
+    args: list[bytes] = []
     position = 0
     while True:
         while position < len(line) and line[position] in _SPACES:
             position += 1
         if position == len(line):
-            return words
-        word, position = _read_argument(line, position)
-        words.append(word)
+            return args
+        arg, position = _read_argument(line, position)
+        args.append(arg)
 
 
 def _read_argument(line: bytes, position: int) -> tuple[bytes, int]:
-    word = bytearray()
+    arg = bytearray()
     while position < len(line) and line[position] not in _SPACES:
         byte = line[position]
         if byte == _DOUBLE:
-            position = _read_double_quoted(line, position + 1, word)
+            position = _read_double_quoted(line, position + 1, arg)
         elif byte == _SINGLE:
-            position = _read_single_quoted(line, position + 1, word)
+            position = _read_single_quoted(line, position + 1, arg)
         else:
-            word.append(byte)
+            arg.append(byte)
             position += 1
-    return bytes(word), position
+    return bytes(arg), position
 
 
 def _end_quote(line: bytes, position: int) -> int:
@@ -63,27 +63,27 @@ def _end_quote(line: bytes, position: int) -> int:
     return position + 1
 
 
-def _read_double_quoted(line: bytes, position: int, word: bytearray) -> int:
+def _read_double_quoted(line: bytes, position: int, arg: bytearray) -> int:
     while position < len(line):
         byte = line[position]
         if byte == _DOUBLE:
             return _end_quote(line, position)
         if byte != _BACKSLASH or position + 1 == len(line):
-            word.append(byte)
+            arg.append(byte)
             position += 1
             continue
         escaped = line[position + 1]
         digits = line[position + 2 : position + 4]
         if escaped == 0x78 and len(digits) == 2 and all(digit in _HEX for digit in digits):
-            word.append(int(digits, 16))
+            arg.append(int(digits, 16))
             position += 4
         else:
-            word.append(_ESCAPES.get(escaped, escaped))
+            arg.append(_ESCAPES.get(escaped, escaped))
             position += 2
     raise UnbalancedQuotesError
 
 
-def _read_single_quoted(line: bytes, position: int, word: bytearray) -> int:
+def _read_single_quoted(line: bytes, position: int, arg: bytearray) -> int:
     while position < len(line):
         byte = line[position]
         if byte == _SINGLE:
@@ -91,6 +91,6 @@ def _read_single_quoted(line: bytes, position: int, word: bytearray) -> int:
         if byte == _BACKSLASH and line[position + 1 : position + 2] == b"'":
             byte = _SINGLE
             position += 1
-        word.append(byte)
+        arg.append(byte)
         position += 1
     raise UnbalancedQuotesError

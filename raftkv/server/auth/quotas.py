@@ -127,8 +127,8 @@ class Quotas:
         quotas = tuple(self._quotas_of(client))
         now_ms = self._clock.now_ms()
         for quota in quotas:
-            most = quota.caps.clients_max
-            if not always and most and client not in quota.clients and len(quota.clients) >= most:
+            limit = quota.caps.clients_max
+            if not always and limit and client not in quota.clients and len(quota.clients) >= limit:
                 self._statistics.connections_limited += 1
                 self._log_limit(quota, "clients_max", now_ms)
                 return f"ERR max number of clients reached: {quota.shown('clients_max')}"
@@ -235,10 +235,10 @@ class Quotas:
     def _refuse(self, requests: list[Request], reason: str) -> list[Request]:
         refusal = RefusedRequest(f"NOTAPPLIED {reason}")
         answered: list[Request] = []
-        for words in requests:
-            spec = self._table.find(words)
+        for args in requests:
+            spec = self._table.find(args)
             if spec is None or (spec.kind in _NEVER_REFUSED and spec.name not in _REFUSED):
-                answered.append(words)
+                answered.append(args)
             else:
                 spec.rejected += 1
                 self._statistics.requests_limited += 1

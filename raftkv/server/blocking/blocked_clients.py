@@ -130,11 +130,11 @@ class BlockedRun(Run):
 
     def _rest_of_request(self) -> list[bytes]:
         """Return the request with its remaining timeout, for another leader."""
-        words = list(self.requests[self.first])
+        args = list(self.requests[self.first])
         if self.deadline_ms:
             left_ms = max(self.deadline_ms - self.asker.clock.now_ms(), 1)
-            words[self.pop.timeout_at] = self.pop.timeout_word(left_ms)
-        return words
+            args[self.pop.timeout_at] = self.pop.timeout_word(left_ms)
+        return args
 
 
 class BlockedClients:

@@ -96,8 +96,8 @@ class Pauses:
             client.set_paused(True)
         return requests[:position]
 
-    def _is_held(self, words: Request) -> bool:
-        spec = self._table.find(words)
+    def _is_held(self, args: Request) -> bool:
+        spec = self._table.find(args)
         if self._holds_all or spec is None:
             return self._holds_all
         return spec.kind in _WRITES or spec.name in _LIKE_WRITES

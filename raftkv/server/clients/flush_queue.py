@@ -64,8 +64,8 @@ class Agenda:
     def write_all(self) -> None:
         """Flush each queued pipeline once."""
         dirty, self.dirty = self.dirty, []
-        for stream in dirty:
-            stream.flush()
+        for pipeline in dirty:
+            pipeline.flush()
 
 
 def _leave_to_the_tick(*_: object) -> None:

@@ -125,15 +125,15 @@ class Transaction:
         if self.queue is not None and len(self.queue) >= limit:
             raise CommandError(f"ERR transaction exceeds limits.transaction_commands_max ({limit})")
 
-    def enqueue(self, words: list[bytes]) -> None:
+    def enqueue(self, args: list[bytes]) -> None:
         """Queue one command.
 
         Raises:
             CommandError: A size limit would be exceeded.
         """
         assert self.queue is not None
-        self._charge([b"%d" % len(words), *words])
-        self.queue.append(words)
+        self._charge([b"%d" % len(args), *args])
+        self.queue.append(args)
 
     def watch(self, keys: list[bytes], revisions: list[int]) -> None:
         """Watch keys for the next EXEC; a key that is already watched keeps its revision.
@@ -146,22 +146,22 @@ class Transaction:
                 self._charge([key, b"%d" % revision])
                 self.watched[key] = revision
 
-    def _charge(self, words: list[bytes]) -> None:
+    def _charge(self, args: list[bytes]) -> None:
         """Count arguments of the future `KV EXEC` request against the limits.
 
         Raises:
             CommandError: The request or the shared memory budget would overflow.
         """
         limits = self._limits
-        count = self._request_arguments + len(words)
-        size = self._request_bytes + sum(map(len, words))
+        count = self._request_arguments + len(args)
+        size = self._request_bytes + sum(map(len, args))
         if count > limits.request_arguments_max - _FIXED_ARGUMENTS:
             limit = limits.request_arguments_max
             raise CommandError(f"ERR transaction exceeds limits.request_arguments_max ({limit})")
         if size > limits.request_bytes_max - _FIXED_BYTES:
             limit = limits.request_bytes_max
             raise CommandError(f"ERR transaction exceeds limits.request_bytes_max ({limit} bytes)")
-        held = size - self._request_bytes + _ARGUMENT_OVERHEAD_BYTES * len(words)
+        held = size - self._request_bytes + _ARGUMENT_OVERHEAD_BYTES * len(args)
         if self.queued_bytes + held > limits.uncommitted_bytes_max:
             # Unlike an overload, a retry would not help.
             limit = limits.uncommitted_bytes_max
@@ -200,9 +200,9 @@ def request_of(
     for key, revision in watched.items():
         request += (key, b"%d" % revision)
     request.append(b"%d" % len(queue))
-    for words in queue:
-        request.append(b"%d" % len(words))
-        request += words
+    for args in queue:
+        request.append(b"%d" % len(args))
+        request += args
     return request
 
 
@@ -258,8 +258,8 @@ class Announcements:
         self, queue: list[list[bytes]], watched: dict[bytes, int], noted: list[list[bytes]]
     ) -> list[bytes]:
         """Build a transaction's request without its PUBLISH commands, and save those for later."""
-        messages = [(place, words) for place, words in enumerate(queue) if publishes(words)]
-        request = request_of([words for words in queue if not publishes(words)], watched, noted)
+        messages = [(position, args) for position, args in enumerate(queue) if publishes(args)]
+        request = request_of([args for args in queue if not publishes(args)], watched, noted)
         if messages:
             self._messages[id(request)] = (request, messages)
         return request
@@ -291,8 +291,8 @@ class Announcements:
             return result
         # Copy the list: the original may be cached for a retry.
         replies = list(result)
-        for place, words in messages:
-            replies.insert(place, self._publish(words))
+        for position, args in messages:
+            replies.insert(position, self._publish(args))
         return replies
 
     def _completed_encoded(self, reply: bytes, messages: _Messages, protocol: int) -> bytes:
@@ -300,11 +300,11 @@ class Announcements:
         if not reply.startswith(b"*") or reply.startswith(b"*-"):
             return reply
         replies = split_array(reply)
-        for place, words in messages:
-            replies.insert(place, encode(self._publish(words), protocol))
+        for position, args in messages:
+            replies.insert(position, encode(self._publish(args), protocol))
         return join_array(replies)
 
 
-def publishes(words: list[bytes]) -> bool:
+def publishes(args: list[bytes]) -> bool:
     """Whether a queued command is PUBLISH or SPUBLISH."""
-    return words[0].lower() in (b"publish", b"spublish")
+    return args[0].lower() in (b"publish", b"spublish")

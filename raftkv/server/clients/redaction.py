@@ -22,108 +22,108 @@ _ARGUMENTS_MAX: Final = 32
 _ARGUMENT_BYTES_MAX: Final = 128
 
 
-def inside(words: list[bytes]) -> list[bytes]:
+def inside(args: list[bytes]) -> list[bytes]:
     """Return the write wrapped in a KV ONCE request, or any other request unchanged."""
-    if len(words) > _ONCE_ARGUMENTS and words[0].upper() == b"KV" and words[1].upper() == b"ONCE":
-        return words[_ONCE_ARGUMENTS:]
-    return words
+    if len(args) > _ONCE_ARGUMENTS and args[0].upper() == b"KV" and args[1].upper() == b"ONCE":
+        return args[_ONCE_ARGUMENTS:]
+    return args
 
 
-def without_secrets(words: list[bytes]) -> list[bytes]:
+def without_secrets(args: list[bytes]) -> list[bytes]:
     """Redact every argument that may be part of a password.
 
     A password with a space, typed without quotes, spans several arguments.
     """
-    name = name_of(words)
+    name = name_of(args)
     if name == b"AUTH":
-        return _hidden_from(1, words)
+        return _hidden_from(1, args)
     if name == b"ACL|SETUSER":
-        return _hidden_from(_RULES_AT, words)
+        return _hidden_from(_RULES_AT, args)
     if name.startswith(b"CONFIG|"):
-        return _config_without_secrets(words)
+        return _config_without_secrets(args)
     if name == b"HELLO":
-        return _hello_without_secrets(words)
+        return _hello_without_secrets(args)
     if name.startswith(b"KV|") and any(
-        inner in _WITH_SECRETS for inner, _ in requests_in(name, words)
+        inner in _WITH_SECRETS for inner, _ in requests_in(name, args)
     ):
-        return _hidden_from(2, words)
-    return words
+        return _hidden_from(2, args)
+    return args
 
 
-def _hidden_from(start: int, words: list[bytes]) -> list[bytes]:
-    return [*words[:start], *[HIDDEN] * (len(words) - start)]
+def _hidden_from(start: int, args: list[bytes]) -> list[bytes]:
+    return [*args[:start], *[HIDDEN] * (len(args) - start)]
 
 
-def _config_without_secrets(words: list[bytes]) -> list[bytes]:
+def _config_without_secrets(args: list[bytes]) -> list[bytes]:
     """Redact Redis' secret settings; raftkv has none, but a user may still try to set one."""
-    for place, word in enumerate(words):
-        if any(one in word.lower() for one in _SECRETS):
-            is_only_a_name = word.replace(b"-", b"").isalpha()
-            return _hidden_from(place + 1 if is_only_a_name else place, words)
-    return words
+    for position, arg in enumerate(args):
+        if any(one in arg.lower() for one in _SECRETS):
+            is_only_a_name = arg.replace(b"-", b"").isalpha()
+            return _hidden_from(position + 1 if is_only_a_name else position, args)
+    return args
 
 
-def _hello_without_secrets(words: list[bytes]) -> list[bytes]:
+def _hello_without_secrets(args: list[bytes]) -> list[bytes]:
     """Redact all but the protocol version, the option names and the client name."""
     return [
-        word
-        if place == 0
-        or (place == 1 and word.isdigit())
-        or word.upper() in (b"AUTH", b"SETNAME")
-        or (words[place - 1].upper() == b"SETNAME" and words[place - 2].upper() != b"AUTH")
+        arg
+        if position == 0
+        or (position == 1 and arg.isdigit())
+        or arg.upper() in (b"AUTH", b"SETNAME")
+        or (args[position - 1].upper() == b"SETNAME" and args[position - 2].upper() != b"AUTH")
         else HIDDEN
-        for place, word in enumerate(words)
+        for position, arg in enumerate(args)
     ]
 
 
-def rules_without_secrets(words: list[bytes]) -> list[bytes]:
+def rules_without_secrets(args: list[bytes]) -> list[bytes]:
     """Return an ACL SETUSER request, redacted from the first possible password on.
 
     In an accepted request, passwords have already been replaced by hashes. A plain password occurs
     only in a rejected request, where the arguments after it may be part of it.
     """
-    shown = words[: _RULES_AT - 1]
-    for place, word in enumerate(words[_RULES_AT - 1 :], start=_RULES_AT - 1):
-        text = shown_rule(word).encode("utf-8", "surrogateescape")
-        if text != word and not word.startswith((b"$", b"!$")):
-            return [*shown, text, *[HIDDEN] * (len(words) - place - 1)]
-        if place >= _RULES_AT and not _looks_like_a_rule(word):
-            return [*shown, *[HIDDEN] * (len(words) - place)]
+    shown = args[: _RULES_AT - 1]
+    for position, arg in enumerate(args[_RULES_AT - 1 :], start=_RULES_AT - 1):
+        text = shown_rule(arg).encode("utf-8", "surrogateescape")
+        if text != arg and not arg.startswith((b"$", b"!$")):
+            return [*shown, text, *[HIDDEN] * (len(args) - position - 1)]
+        if position >= _RULES_AT and not _looks_like_a_rule(arg):
+            return [*shown, *[HIDDEN] * (len(args) - position)]
         shown.append(text)
     return shown
 
 
-def _looks_like_a_rule(word: bytes) -> bool:
-    word = word.strip(b"()")
-    if word.startswith((b"+", b"-", b"~", b"%", b"&", b"$", b"!$")):
+def _looks_like_a_rule(arg: bytes) -> bool:
+    arg = arg.strip(b"()")
+    if arg.startswith((b"+", b"-", b"~", b"%", b"&", b"$", b"!$")):
         return True
     try:
-        User(0).with_rule(word, checks_names=False)
+        User(0).with_rule(arg, checks_names=False)
     except RuleError:
         return False
     return True
 
 
-def cut(words: list[bytes], size_max: int = _ARGUMENT_BYTES_MAX) -> list[bytes]:
+def cut(args: list[bytes], size_max: int = _ARGUMENT_BYTES_MAX) -> list[bytes]:
     """Truncate long arguments, appending the number of omitted bytes."""
     return [
-        word
-        if len(word) <= size_max
-        else b"%b... (%d more bytes)" % (word[:size_max], len(word) - size_max)
-        for word in words
+        arg
+        if len(arg) <= size_max
+        else b"%b... (%d more bytes)" % (arg[:size_max], len(arg) - size_max)
+        for arg in args
     ]
 
 
 def summary(requests: list[list[bytes]]) -> list[bytes]:
     """Return the first request, truncated as in Redis' SLOWLOG, and a count of the others."""
-    words = inside(requests[0])
+    args = inside(requests[0])
     shown = cut(
-        without_secrets(words)[
-            : _ARGUMENTS_MAX if len(words) <= _ARGUMENTS_MAX else _ARGUMENTS_MAX - 1
+        without_secrets(args)[
+            : _ARGUMENTS_MAX if len(args) <= _ARGUMENTS_MAX else _ARGUMENTS_MAX - 1
         ]
     )
-    if len(words) > _ARGUMENTS_MAX:
-        shown.append(b"... (%d more arguments)" % (len(words) - _ARGUMENTS_MAX + 1))
+    if len(args) > _ARGUMENTS_MAX:
+        shown.append(b"... (%d more arguments)" % (len(args) - _ARGUMENTS_MAX + 1))
     if len(requests) > 1:
         shown.append(b"... (%d more requests of the same batch)" % (len(requests) - 1))
     return shown

@@ -32,23 +32,23 @@ class Parting:
         self.streams: dict[Hashable, tuple[int, int]] = {}
         self._clock = clock
 
-    def redirected(self, stream: Hashable) -> None:
+    def redirected(self, pipeline: Hashable) -> None:
         """Record that a client received MOVED."""
         now_ms = self._clock.now_ms()
-        first_ms, _ = self.streams.get(stream, (now_ms, now_ms))
-        self.streams[stream] = first_ms, now_ms
+        first_ms, _ = self.streams.get(pipeline, (now_ms, now_ms))
+        self.streams[pipeline] = first_ms, now_ms
 
-    def forget(self, stream: Hashable) -> None:
+    def forget(self, pipeline: Hashable) -> None:
         """Drop a client that has already disconnected."""
-        self.streams.pop(stream, None)
+        self.streams.pop(pipeline, None)
 
     def take_due(self, now_ms: int) -> set[Hashable]:
         """Remove and return the clients that have gone quiet or reached the maximum delay."""
         due = {
-            stream
-            for stream, (first_ms, last_ms) in self.streams.items()
+            pipeline
+            for pipeline, (first_ms, last_ms) in self.streams.items()
             if now_ms - last_ms >= _QUIET_MS or now_ms - first_ms >= _DELAY_MS_MAX
         }
-        for stream in due:
-            del self.streams[stream]
+        for pipeline in due:
+            del self.streams[pipeline]
         return due

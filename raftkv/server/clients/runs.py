@@ -124,7 +124,7 @@ class JudgedRun(Run):
         self.asker.refresh_rights()
         judge = self.asker.session.judge
         if judge is not None:
-            refusals = (judge.refusal(words) for words in self.requests[self.first : self.end])
+            refusals = (judge.refusal(args) for args in self.requests[self.first : self.end])
             results = [
                 result if refusal is None else CommandError(refusal.message)
                 for result, refusal in zip(results, refusals, strict=True)

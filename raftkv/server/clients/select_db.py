@@ -48,35 +48,35 @@ class SelectedDatabase:
     def rename(self, requests: list[Request]) -> list[Request]:
         """Return the requests with stored key names; invalid ones become `RefusedRequest`."""
         renamed: list[Request] = []
-        for words in requests:
-            if self._database and words[0] in ONE_KEY and len(words) > 1:
-                words = [words[0], prefix_of(self._database) + words[1], *words[2:]]
-            elif (database := database_chosen_by(words)) is not None:
+        for args in requests:
+            if self._database and args[0] in ONE_KEY and len(args) > 1:
+                args = [args[0], prefix_of(self._database) + args[1], *args[2:]]
+            elif (database := database_chosen_by(args)) is not None:
                 self._database = database
-            elif self._database or any(word.startswith(MARK) for word in words):
-                words = self._qualified(words)
-            renamed.append(words)
+            elif self._database or any(arg.startswith(MARK) for arg in args):
+                args = self._qualified(args)
+            renamed.append(args)
         return renamed
 
-    def _qualified(self, words: Request) -> Request:
-        if type(words) is not list:
-            return words  # Built by the server, not sent by the client.
+    def _qualified(self, args: Request) -> Request:
+        if type(args) is not list:
+            return args  # Built by the server, not sent by the client.
         try:
-            return qualify(words, self._database)
+            return qualify(args, self._database)
         except CommandError as error:
-            if name_of(words) in _READS:
-                return ReadByStoredName(words)
+            if name_of(args) in _READS:
+                return ReadByStoredName(args)
             return RefusedRequest(error.message)
 
 
-def database_chosen_by(words: Request) -> int | None:
+def database_chosen_by(args: Request) -> int | None:
     """Return the database that a valid SELECT or RESET switches to; None for other requests."""
-    name = words[0].upper()
-    if name == b"RESET" and len(words) == 1:
+    name = args[0].upper()
+    if name == b"RESET" and len(args) == 1:
         return 0
-    if name != b"SELECT" or len(words) != 2:
+    if name != b"SELECT" or len(args) != 2:
         return None
     try:
-        return parse_database(words[1])
+        return parse_database(args[1])
     except CommandError:
         return None

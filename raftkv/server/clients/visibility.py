@@ -16,20 +16,22 @@ from raftkv.kv.catalog.key_specs import key_places, name_of
 _SCRIPTS: Final = frozenset(b"EVAL EVALSHA FCALL EVAL_RO EVALSHA_RO FCALL_RO".split())
 
 
-def may_see(judge: Judge | None, words: Sequence[bytes], *, is_whole: bool = True) -> bool:
+def may_see(judge: Judge | None, args: Sequence[bytes], *, is_whole: bool = True) -> bool:
     """Whether a user may see a request.
 
     Args:
         judge: The user's ACL checker; None if everything is allowed.
-        words: A request for a known command.
+        args: A request for a known command.
         is_whole: False if the request was truncated, so that some keys may be missing.
     """
     if judge is None:
         return True
-    if judge.refusal(words) is not None:
+    if judge.refusal(args) is not None:
         return False
     if judge.may_read_all_keys:
         return True
-    if not is_whole or any(name in _SCRIPTS for name, _ in requests_in(name_of(words), words)):
+    if not is_whole or any(name in _SCRIPTS for name, _ in requests_in(name_of(args), args)):
         return False
-    return all(judge.may_read(words[place]) for place in key_places(words) if place < len(words))
+    return all(
+        judge.may_read(args[position]) for position in key_places(args) if position < len(args)
+    )

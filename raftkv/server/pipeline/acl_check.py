@@ -28,15 +28,15 @@ _ANY_READ: Final = (int(Opcode.ACL_USERS),)
 class _Confirmation:
     """Completion of the read-index request that precedes the second ACL check."""
 
-    __slots__ = ("_run", "_stream")
+    __slots__ = ("_pipeline", "_run")
 
-    def __init__(self, stream: RequestStream, run: Run) -> None:
-        self._stream = stream
+    def __init__(self, pipeline: RequestStream, run: Run) -> None:
+        self._pipeline = pipeline
         self._run = run
 
     def resolve(self, _results: Sequence[object]) -> None:
-        self._stream.refresh_rights()
-        self._stream.judged_again = self._run.requests[0]
+        self._pipeline.refresh_rights()
+        self._pipeline.judged_again = self._run.requests[0]
         # The request was definitely not executed; NOT_LEADER reroutes it in order.
         self._run.fail(NOT_LEADER)
 
@@ -61,34 +61,34 @@ class Judgement:
             raise DeniedError(refusal)
 
     def begins_again(
-        self, stream: RequestStream, error: CommandError, arguments: list[bytes]
+        self, pipeline: RequestStream, error: CommandError, arguments: list[bytes]
     ) -> bool:
         """Retry a denied request if this node's ACL state may be stale; return whether it will."""
         replica = self._context.replica
         if (
             not isinstance(error, DeniedError)
             or error.refusal.reason == AUTH
-            or stream.session.is_relayed
+            or pipeline.session.is_relayed
             or replica.is_leader
             or not replica.can_read_by_index
-            or stream.judged_again is arguments
+            or pipeline.judged_again is arguments
         ):
-            stream.judged_again = None
+            pipeline.judged_again = None
             return False
-        run = Run(stream, [arguments], 0, 1)
-        stream.begin_alone(run)
-        replica.read_by_index((_ANY_READ,), _Confirmation(stream, run))
+        run = Run(pipeline, [arguments], 0, 1)
+        pipeline.begin_alone(run)
+        replica.read_by_index((_ANY_READ,), _Confirmation(pipeline, run))
         return True
 
-    def note(self, stream: RequestStream, error: CommandError, context: str) -> None:
+    def note(self, pipeline: RequestStream, error: CommandError, context: str) -> None:
         """Record a denial in the ACL log of the client's own node.
 
         Missing authentication is not recorded: every client starts that way, and some probe.
         """
-        session = stream.session
+        session = pipeline.session
         if not isinstance(error, DeniedError) or session.is_relayed:
             return
         if error.refusal.reason != AUTH:
             self._context.denials.add(
-                error.refusal, user=session.user, context=context, describe=stream.client.describe
+                error.refusal, user=session.user, context=context, describe=pipeline.client.describe
             )

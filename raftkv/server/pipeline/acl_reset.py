@@ -91,11 +91,11 @@ class Resets:
         session = Session(self._config)
         session.proxied = session.is_logged_in = True
         session.user, session.user_number = _NAME, OPERATOR
-        stream = self._open_stream(_Operator(origin, run, self._answered), session)
-        stream.ending = True
+        pipeline = self._open_stream(_Operator(origin, run, self._answered), session)
+        pipeline.ending = True
         first, *others = _RULES
-        stream.take([PreparedRequest((b"ACL", b"SETUSER", name, first, b"$" + record, *others))])
-        stream.flush()
+        pipeline.take([PreparedRequest((b"ACL", b"SETUSER", name, first, b"$" + record, *others))])
+        pipeline.flush()
 
 
 class _Operator:

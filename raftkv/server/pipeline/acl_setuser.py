@@ -37,14 +37,14 @@ class ChangesOfUsers:
         self._logins = logins
         self._agenda = agenda
 
-    def prepare(self, stream: RequestStream, words: list[bytes]) -> None:
+    def prepare(self, pipeline: RequestStream, args: list[bytes]) -> None:
         """Hash the request's passwords, then reroute it; later requests wait."""
-        note = note_for(stream.context.observer, stream, words)
-        run = AuditedRun(stream, [words], 0, note)
-        stream.begin_alone(run)
-        user = self._accounts.find(words[2]) or User(0)
+        note = note_for(pipeline.context.observer, pipeline, args)
+        run = AuditedRun(pipeline, [args], 0, note)
+        pipeline.begin_alone(run)
+        user = self._accounts.find(args[2]) or User(0)
         salt = secrets.token_bytes(SALT_BYTES)
-        rules = words[_RULES_AT:]
+        rules = args[_RULES_AT:]
         job = partial(_outcome, user, rules, salt)
         if has_password(rules):
             self._logins.worker.submit(job, partial(self._finish, run))

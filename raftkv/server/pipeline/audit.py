@@ -41,25 +41,25 @@ _NULLS: Final = (b"*-1\r\n", b"_\r\n")
 Note = Callable[[object], None]
 
 
-def shown(words: Sequence[bytes]) -> str:
+def shown(args: Sequence[bytes]) -> str:
     """Format a request for the log, truncated and with secrets redacted."""
-    words = inside(list(words[:_ARGUMENTS_MAX]))
-    if [word.upper() for word in words[:2]] == [b"ACL", b"SETUSER"]:
-        words = rules_without_secrets(words)
+    args = inside(list(args[:_ARGUMENTS_MAX]))
+    if [arg.upper() for arg in args[:2]] == [b"ACL", b"SETUSER"]:
+        args = rules_without_secrets(args)
     else:
-        words = without_secrets(words)
-    return b" ".join(cut(words)).decode("utf-8", "backslashreplace")
+        args = without_secrets(args)
+    return b" ".join(cut(args)).decode("utf-8", "backslashreplace")
 
 
-def note_for(observer: Observer, stream: RequestStream, words: Request) -> Note:
+def note_for(observer: Observer, pipeline: RequestStream, args: Request) -> Note:
     """Return a callback that logs a request once its result is known."""
-    session = stream.session
-    if isinstance(words, AuditedRequest):
-        acts = [ActInside(inner, None) for inner in words.noted]
+    session = pipeline.session
+    if isinstance(args, AuditedRequest):
+        acts = [ActInside(inner, None) for inner in args.noted]
     else:
-        acts = acts_inside(inside(words)) or [ActInside(words, None)]
+        acts = acts_inside(inside(args)) or [ActInside(args, None)]
     actions = [(shown(act.words), act.branch) for act in acts]
-    client_fields = _client_fields(stream)
+    client_fields = _client_fields(pipeline)
 
     def note(result: object) -> None:
         if session.is_relayed:
@@ -80,11 +80,11 @@ def note_script(observer: Observer, act: ScriptAct) -> None:
     observer.event("audit", **client_fields, action=f"{shown(act)} (by a script)", result="OK")
 
 
-def _client_fields(stream: RequestStream) -> dict[str, str]:
-    session = stream.session
+def _client_fields(pipeline: RequestStream) -> dict[str, str]:
+    session = pipeline.session
     return {
         "user": session.user.decode("utf-8", "backslashreplace"),
-        "client": stream.client.origin,
+        "client": pipeline.client.origin,
         "name": session.name.decode("utf-8", "backslashreplace"),
     }
 
@@ -120,8 +120,10 @@ def _outcome(result: object) -> str:
 class AuditedRun(Run):
     """The run of a single request whose result goes to the audit log."""
 
-    def __init__(self, stream: RequestStream, requests: list[Request], at: int, note: Note) -> None:
-        super().__init__(stream, requests, at, at + 1)
+    def __init__(
+        self, pipeline: RequestStream, requests: list[Request], at: int, note: Note
+    ) -> None:
+        super().__init__(pipeline, requests, at, at + 1)
         self._note = note
 
     def resolve(self, results: Sequence[object]) -> None:

@@ -153,31 +153,33 @@ class RequestDispatcher:
             Way.REFUSE_LOCAL: self._refuse_local,
         }
 
-    def carry_out(self, stream: RequestStream, requests: list[list[bytes]], position: int) -> int:
+    def carry_out(self, pipeline: RequestStream, requests: list[list[bytes]], position: int) -> int:
         """Execute the request at `position`; return the number consumed, or 0 to stop."""
-        if stream.replies.is_full:
-            stream.wait(requests, position)
+        if pipeline.replies.is_full:
+            pipeline.wait(requests, position)
             return 0
-        transaction = stream.transaction
+        transaction = pipeline.transaction
         if transaction is not None and transaction.queue is not None:
-            return self._handle_in_multi(stream, transaction, requests, position)
+            return self._handle_in_multi(pipeline, transaction, requests, position)
         arguments = requests[position]
         try:
-            spec, command = self._parse(stream, arguments)
+            spec, command = self._parse(pipeline, arguments)
         except UnpreparedError:
-            self._changes_of_users.prepare(stream, arguments)
-            stream.wait(requests, position + 1)
+            self._changes_of_users.prepare(pipeline, arguments)
+            pipeline.wait(requests, position + 1)
             return 0
         except CommandError as error:
-            if self._judgement.begins_again(stream, error, arguments):
-                stream.wait(requests, position + 1)
+            if self._judgement.begins_again(pipeline, error, arguments):
+                pipeline.wait(requests, position + 1)
                 return 0
-            self._judgement.note(stream, error, "toplevel")
-            return int(stream.refuse(error, arguments))
-        handler = self._route_handlers[route(spec, stream, self._situation)]
-        return handler(stream, (requests, position, spec, command))
+            self._judgement.note(pipeline, error, "toplevel")
+            return int(pipeline.refuse(error, arguments))
+        handler = self._route_handlers[route(spec, pipeline, self._situation)]
+        return handler(pipeline, (requests, position, spec, command))
 
-    def _parse(self, stream: RequestStream, arguments: list[bytes]) -> tuple[CommandSpec, Command]:
+    def _parse(
+        self, pipeline: RequestStream, arguments: list[bytes]
+    ) -> tuple[CommandSpec, Command]:
         """Look up, authorize and parse a request; the command is empty for a local command.
 
         Raises:
@@ -186,7 +188,7 @@ class RequestDispatcher:
         spec = self._table.by_word.get(arguments[0])
         if spec is None or not spec.low <= len(arguments) <= spec.high:
             spec = self._table.resolve(arguments)
-        session = stream.session
+        session = pipeline.session
         self._judgement.check(session, arguments)
         if (
             session.is_subscribed
@@ -211,85 +213,85 @@ class RequestDispatcher:
 
     # ---------------------------------------------------- on this node
 
-    def _execute_local(self, stream: RequestStream, single: Single) -> int:
+    def _execute_local(self, pipeline: RequestStream, single: Single) -> int:
         """Run the handler of a local command, which may change the session."""
         requests, position, spec, _ = single
         arguments = requests[position]
         needs_databases = spec.name == "select" and arguments[1] != b"0"
-        if needs_databases and stream.is_patient and self._replica.is_raising_level:
+        if needs_databases and pipeline.is_patient and self._replica.is_raising_level:
             self._situation.awaits_level = True
-            return self._hold(stream, single)
+            return self._hold(pipeline, single)
         spec.calls += 1
-        selected = stream.session.selected
-        note = note_for(self._context.observer, stream, arguments) if spec.is_audited else None
+        selected = pipeline.session.selected
+        note = note_for(self._context.observer, pipeline, arguments) if spec.is_audited else None
         try:
-            value = spec.handle(self._command_context(stream.client), arguments)
+            value = spec.handle(self._command_context(pipeline.client), arguments)
         except CommandError as error:
             if note is not None:
                 note(error)
-            stream.reply_error(error)
-            return int(not stream.quitting)
-        stream.choose_words()
-        if selected is None and stream.session.selected is not None:
+            pipeline.reply_error(error)
+            return int(not pipeline.quitting)
+        pipeline.choose_words()
+        if selected is None and pipeline.session.selected is not None:
             # These requests were read before the key translator existed.
-            requests[position + 1 :] = stream.session.selected.rename(requests[position + 1 :])
+            requests[position + 1 :] = pipeline.session.selected.rename(requests[position + 1 :])
         if isinstance(value, Later):
-            run = Run(stream, [arguments], 0, 1)
+            run = Run(pipeline, [arguments], 0, 1)
             if note is not None:
-                run = AuditedRun(stream, [arguments], 0, note)
+                run = AuditedRun(pipeline, [arguments], 0, note)
             run.forwarded = value.forwarded
-            stream.begin_alone(run)
+            pipeline.begin_alone(run)
             value.start(run)
-            stream.wait(requests, position + 1)
+            pipeline.wait(requests, position + 1)
             return 0
         if note is not None:
             note(value)
-        stream.replies.add(encode(value, stream.session.protocol))
-        return int(not stream.quitting)
+        pipeline.replies.add(encode(value, pipeline.session.protocol))
+        return int(not pipeline.quitting)
 
-    def _propose(self, stream: RequestStream, single: Single) -> int:
+    def _propose(self, pipeline: RequestStream, single: Single) -> int:
         """Propose a write that cannot join a run, such as a blocking pop."""
         requests, position, spec, command = single
         spec.calls += 1
         if spec.kind == _BLOCKING:
             arguments = requests[position]
-            words = with_last_ids(arguments, command, self._last_id)
-            if words is not arguments:
-                command = spec.parse(words, self._limits)
-            blocked = self._blocked_run(stream, words, command)
+            args = with_last_ids(arguments, command, self._last_id)
+            if args is not arguments:
+                command = spec.parse(args, self._limits)
+            blocked = self._blocked_run(pipeline, args, command)
             if blocked is not None:
-                stream.begin_alone(blocked)
+                pipeline.begin_alone(blocked)
                 self._blocked.begin(blocked, command)
-                stream.wait(requests, position + 1)
+                pipeline.wait(requests, position + 1)
                 return 0
-        run = _run_of(stream, single)
+        run = _run_of(pipeline, single)
         run.logged = True
-        stream.propose(stream.for_log([command]), stream.begin(run))
+        pipeline.propose(pipeline.for_log([command]), pipeline.begin(run))
         return 1
 
-    def _read(self, stream: RequestStream, single: Single) -> int:
+    def _read(self, pipeline: RequestStream, single: Single) -> int:
         """Read linearizably on the leader; later requests wait for the result."""
         requests, position, spec, command = single
         spec.calls += 1
         if spec.kind == _SLICED:
-            self._read_sliced(stream, single, linearizable=True)
+            self._read_sliced(pipeline, single, linearizable=True)
         else:
-            self._replica.read([command], stream.begin_alone(_run_of(stream, single)))
-            stream.wait(requests, position + 1)
+            self._replica.read([command], pipeline.begin_alone(_run_of(pipeline, single)))
+            pipeline.wait(requests, position + 1)
         return 0
 
-    def _read_local(self, stream: RequestStream, single: Single) -> int:
+    def _read_local(self, pipeline: RequestStream, single: Single) -> int:
         """Read the local store, unless it is staler than the client allows."""
         requests, position, spec, command = single
         spec.calls += 1
-        session, replica = stream.session, self._replica
+        session, replica = pipeline.session, self._replica
         is_bound = session.bound_ms is not None or session.floor_index > 0
         if spec.kind == _SLICED:
             value = None
             if is_bound:
                 value = replica.local_refusal(session.bound_ms, session.floor_index)
             if value is None:
-                self._read_sliced(stream, single, linearizable=False)
+                self._read_sliced(pipeline, single, linearizable=False)
                 return 0
         elif is_bound:
             value = replica.read_local(command, session.bound_ms, session.floor_index)
@@ -297,92 +299,92 @@ class RequestDispatcher:
             value = replica.read_stale(command)
         if session.database:
             value = client_result(requests[position], value, session.database)
-        stream.replies.add(encode(value, session.protocol), slow=spec.kind == _ALONE)
+        pipeline.replies.add(encode(value, session.protocol), slow=spec.kind == _ALONE)
         return 1
 
-    def _read_sliced(self, stream: RequestStream, single: Single, *, linearizable: bool) -> None:
+    def _read_sliced(self, pipeline: RequestStream, single: Single, *, linearizable: bool) -> None:
         requests, position, _, command = single
-        slot = stream.begin_alone(SlicedRun(stream, requests, position, position + 1))
+        slot = pipeline.begin_alone(SlicedRun(pipeline, requests, position, position + 1))
         self._replica.read_sliced(command, slot, linearizable=linearizable)
-        stream.wait(requests, position + 1)
+        pipeline.wait(requests, position + 1)
 
-    def _refuse_growth(self, stream: RequestStream, single: Single) -> int:
+    def _refuse_growth(self, pipeline: RequestStream, single: Single) -> int:
         requests, position, _, _ = single
-        stream.refuse(CommandError(OUT_OF_MEMORY), requests[position])
+        pipeline.refuse(CommandError(OUT_OF_MEMORY), requests[position])
         return 1
 
-    def _refuse_local(self, stream: RequestStream, single: Single) -> int:
+    def _refuse_local(self, pipeline: RequestStream, single: Single) -> int:
         _, _, spec, _ = single
-        stream.replies.add(encode_error(f"ERR '{spec.name}' cannot be proxied"))
+        pipeline.replies.add(encode_error(f"ERR '{spec.name}' cannot be proxied"))
         return 1
 
     # --------------------------------------------------- through the leader
 
-    def _redirect(self, stream: RequestStream, single: Single) -> int:
+    def _redirect(self, pipeline: RequestStream, single: Single) -> int:
         requests, position, _, _ = single
         leader = self._replica.leader
         assert leader is not None
-        self._reply_moved(stream, requests[position], leader)
+        self._reply_moved(pipeline, requests[position], leader)
         return 1
 
-    def _reply_moved(self, stream: RequestStream, arguments: list[bytes], leader: Member) -> None:
-        places = key_places(arguments)
-        slot = key_slot(client_name(arguments[places[0]])) if places else 0
-        address = self._situation.addresses.of(leader, tls=stream.session.is_tls)
-        stream.replies.add(encode_error(f"MOVED {slot} {redis_address(address)}"))
-        if self._situation.is_settling and not stream.session.readonly:
-            self._parting.redirected(stream)
+    def _reply_moved(self, pipeline: RequestStream, arguments: list[bytes], leader: Member) -> None:
+        positions = key_places(arguments)
+        slot = key_slot(client_name(arguments[positions[0]])) if positions else 0
+        address = self._situation.addresses.of(leader, tls=pipeline.session.is_tls)
+        pipeline.replies.add(encode_error(f"MOVED {slot} {redis_address(address)}"))
+        if self._situation.is_settling and not pipeline.session.readonly:
+            self._parting.redirected(pipeline)
 
-    def _read_by_index(self, stream: RequestStream, single: Single) -> int:
+    def _read_by_index(self, pipeline: RequestStream, single: Single) -> int:
         """Serve consecutive reads locally once the leader's read index is applied."""
         requests, position, _, _ = single
         commands: list[Command] = []
         for arguments in requests[position : position + FORWARD_COMMANDS_MAX]:
             try:
-                spec, command = self._parse(stream, arguments)
+                spec, command = self._parse(pipeline, arguments)
             except CommandError:
                 break
             if spec.kind != _READ:
                 break
             spec.calls += 1
             commands.append(command)
-        run = JudgedRun(stream, requests, position, position + len(commands))
+        run = JudgedRun(pipeline, requests, position, position + len(commands))
         run.forwarded = True
-        self._replica.read_by_index(commands, stream.begin(run))
+        self._replica.read_by_index(commands, pipeline.begin(run))
         return len(commands)
 
-    def _forward(self, stream: RequestStream, single: Single) -> int:
+    def _forward(self, pipeline: RequestStream, single: Single) -> int:
         """Forward consecutive requests to the leader; one forward at a time preserves order."""
         leader = self._replica.leader
         assert leader is not None
         requests, position, spec, command = single
         blocked = None
         if spec.kind == _BLOCKING:
-            blocked = self._blocked_run(stream, requests[position], command)
+            blocked = self._blocked_run(pipeline, requests[position], command)
         if blocked is not None:
             run: Run = blocked
         elif spec.kind in _FORWARDED_ALONE or _is_audited(spec, requests[position]):
-            run = _run_of(stream, single)
+            run = _run_of(pipeline, single)
         else:
-            run = Run(stream, requests, position, self._forward_end(stream, requests, position))
-        stream.replies.expect(run)
+            run = Run(pipeline, requests, position, self._forward_end(pipeline, requests, position))
+        pipeline.replies.expect(run)
         if self._forwards.forward(run, leader.id):
-            stream.was_forwarded = True
+            pipeline.was_forwarded = True
             if spec.kind not in _FORWARDED_ALONE:
                 return run.end - position
             # The result of a WATCH decides a later EXEC, and no request may overtake a blocked one.
-            stream.let_nothing_pass(run)
-            stream.wait(requests, position + 1)
+            pipeline.let_nothing_pass(run)
+            pipeline.wait(requests, position + 1)
             return 0
-        stream.replies.withdraw(run)
-        stream.blocked = None
-        if not stream.is_patient:
-            stream.replies.add(OVERLOADED_REPLY)
+        pipeline.replies.withdraw(run)
+        pipeline.blocked = None
+        if not pipeline.is_patient:
+            pipeline.replies.add(OVERLOADED_REPLY)
             return 1
-        stream.hold(requests, position)
+        pipeline.hold(requests, position)
         return 0
 
-    def _forward_end(self, stream: RequestStream, requests: list[list[bytes]], first: int) -> int:
+    def _forward_end(self, pipeline: RequestStream, requests: list[list[bytes]], first: int) -> int:
         """Return the end of the consecutive requests that fit in one forward."""
         size_max = min(FORWARD_BYTES_MAX, self._limits.peer_frame_bytes_max - OVERHEAD_BYTES)
         size = 0
@@ -393,37 +395,37 @@ class RequestDispatcher:
                 if size > size_max:
                     break
                 try:
-                    spec, _ = self._parse(stream, arguments)
+                    spec, _ = self._parse(pipeline, arguments)
                 except CommandError:
                     break
                 if (
                     _is_audited(spec, arguments)
                     or spec.kind in _NEVER_APPENDED
-                    or looks(spec, stream, leads=False)
+                    or looks(spec, pipeline, leads=False)
                 ):
                     break
             position += 1
         return position
 
-    def _wait(self, stream: RequestStream, single: Single) -> int:
+    def _wait(self, pipeline: RequestStream, single: Single) -> int:
         requests, position, _, _ = single
-        stream.wait(requests, position)
+        pipeline.wait(requests, position)
         return 0
 
-    def _hold(self, stream: RequestStream, single: Single) -> int:
+    def _hold(self, pipeline: RequestStream, single: Single) -> int:
         requests, position, _, _ = single
-        stream.hold(requests, position)
+        pipeline.hold(requests, position)
         return 0
 
     def _blocked_run(
-        self, stream: RequestStream, arguments: list[bytes], command: Command
+        self, pipeline: RequestStream, arguments: list[bytes], command: Command
     ) -> BlockedRun | None:
         """Return the run for a blocking request; None if this request does not block."""
         pop = blocking_pop(arguments, command)
         if pop is None:
             return None
-        run = BlockedRun(stream, arguments, pop, self._blocked)
-        stream.blocked = run
+        run = BlockedRun(pipeline, arguments, pop, self._blocked)
+        pipeline.blocked = run
         return run
 
     def _last_id(self, key: bytes) -> bytes:
@@ -435,7 +437,7 @@ class RequestDispatcher:
 
     def _handle_in_multi(
         self,
-        stream: RequestStream,
+        pipeline: RequestStream,
         transaction: Transaction,
         requests: list[list[bytes]],
         position: int,
@@ -444,33 +446,33 @@ class RequestDispatcher:
         arguments = requests[position]
         try:
             spec = self._table.resolve(arguments)
-            self._judgement.check(stream.session, arguments)
+            self._judgement.check(pipeline.session, arguments)
             if spec.name == "exec":
-                return self._execute(stream, transaction, requests, position)
+                return self._execute(pipeline, transaction, requests, position)
             if spec.name not in _NOT_QUEUED:
-                self._enqueue(stream, transaction, spec, arguments)
+                self._enqueue(pipeline, transaction, spec, arguments)
                 return 1
         except CommandError as error:
-            if self._judgement.begins_again(stream, error, arguments):
-                stream.wait(requests, position + 1)
+            if self._judgement.begins_again(pipeline, error, arguments):
+                pipeline.wait(requests, position + 1)
                 return 0
             transaction.has_failed = True
-            self._judgement.note(stream, error, "multi")
+            self._judgement.note(pipeline, error, "multi")
             if arguments[0].lower() == b"exec":
                 transaction.discard()
-                stream.choose_words()
+                pipeline.choose_words()
                 if isinstance(error, DeniedError):
                     text = f"EXECABORT Transaction discarded because of: {error.message}"
                     error = CommandError(text)
-            return int(stream.refuse(error, arguments) and not stream.quitting)
+            return int(pipeline.refuse(error, arguments) and not pipeline.quitting)
         if spec.kind == _WATCH:
-            stream.reply_error(CommandError("ERR WATCH inside MULTI is not allowed"))
+            pipeline.reply_error(CommandError("ERR WATCH inside MULTI is not allowed"))
             return 1
-        return self._execute_local(stream, (requests, position, spec, ()))
+        return self._execute_local(pipeline, (requests, position, spec, ()))
 
     def _enqueue(
         self,
-        stream: RequestStream,
+        pipeline: RequestStream,
         transaction: Transaction,
         spec: CommandSpec,
         arguments: list[bytes],
@@ -481,81 +483,81 @@ class RequestDispatcher:
             CommandError: The command is not allowed in a transaction, or exceeds a limit.
         """
         transaction.check(spec)
-        if spec.name == "select" and arguments[1] != b"%d" % stream.session.database:
+        if spec.name == "select" and arguments[1] != b"%d" % pipeline.session.database:
             # EXEC may or may not run, so the database of later requests would be unknown.
-            stream.quit()
+            pipeline.quit()
             raise CommandError(_SELECT_INSIDE)
         if spec.grows and self._situation.leads and self._situation.is_full:
             raise CommandError(OUT_OF_MEMORY)
-        if spec.kind != _LOCAL and (leader := self._redirects_to(stream)) is not None:
+        if spec.kind != _LOCAL and (leader := self._redirects_to(pipeline)) is not None:
             transaction.has_failed = True
-            self._reply_moved(stream, arguments, leader)
+            self._reply_moved(pipeline, arguments, leader)
             return
         transaction.enqueue(arguments)
-        stream.replies.add(_QUEUED)
+        pipeline.replies.add(_QUEUED)
 
     def _execute(
         self,
-        stream: RequestStream,
+        pipeline: RequestStream,
         transaction: Transaction,
         requests: list[list[bytes]],
         position: int,
     ) -> int:
         """Submit the transaction as one request; the result is that of `carry_out`."""
         queue, watched, has_failed = transaction.take()
-        stream.choose_words()
+        pipeline.choose_words()
         self._table.by_word[b"exec"].calls += 1
         if has_failed:
-            stream.reply_error(CommandError(ABORTED))
+            pipeline.reply_error(CommandError(ABORTED))
         elif not queue and not watched:
-            stream.replies.add(_EMPTY_ARRAY)
-        elif (leader := self._redirects_to(stream)) is not None:
+            pipeline.replies.add(_EMPTY_ARRAY)
+        elif (leader := self._redirects_to(pipeline)) is not None:
             first = queue[0] if queue else [b"WATCH", *watched]
-            self._reply_moved(stream, first, leader)
+            self._reply_moved(pipeline, first, leader)
         else:
             self._table.count(queue)
-            noted = [words for words in queue if self._table.resolve(words).is_audited]
-            for words in filter(publishes, queue):
+            noted = [args for args in queue if self._table.resolve(args).is_audited]
+            for args in filter(publishes, queue):
                 # The other commands are checked again as part of the combined request.
-                self._judgement.check(stream.session, words)
+                self._judgement.check(pipeline.session, args)
             if any(map(publishes, queue)):
-                if stream.announcements is None:
-                    stream.announcements = Announcements(self._publish)
-                request = stream.announcements.separate(queue, watched, noted)
+                if pipeline.announcements is None:
+                    pipeline.announcements = Announcements(self._publish)
+                request = pipeline.announcements.separate(queue, watched, noted)
             else:
                 request = request_of(queue, watched, noted)
-            stream.take([request])
-            if stream.is_stopped:
-                stream.wait_last(requests[position + 1 :])
+            pipeline.take([request])
+            if pipeline.is_stopped:
+                pipeline.wait_last(requests[position + 1 :])
                 return 0
         return 1
 
-    def _redirects_to(self, stream: RequestStream) -> Member | None:
+    def _redirects_to(self, pipeline: RequestStream) -> Member | None:
         """Return the leader that a request would be redirected to, if any."""
         situation = self._situation
-        return None if stream.session.proxied or situation.leads else situation.leader
+        return None if pipeline.session.proxied or situation.leads else situation.leader
 
 
 def _is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:
     return spec.is_audited or type(arguments) is AuditedRequest
 
 
-def _run_of(stream: RequestStream, single: Single) -> Run:
+def _run_of(pipeline: RequestStream, single: Single) -> Run:
     """Return the run for a single request; audited commands and WATCH inspect the result."""
     requests, position, spec, _ = single
     if _is_audited(spec, requests[position]):
-        note = note_for(stream.context.observer, stream, requests[position])
-        return AuditedRun(stream, requests, position, note)
-    if spec.kind == _WATCH and stream.transaction is not None:
-        return WatchRun(stream, requests, position, stream.transaction)
-    return Run(stream, requests, position, position + 1)
+        note = note_for(pipeline.context.observer, pipeline, requests[position])
+        return AuditedRun(pipeline, requests, position, note)
+    if spec.kind == _WATCH and pipeline.transaction is not None:
+        return WatchRun(pipeline, requests, position, pipeline.transaction)
+    return Run(pipeline, requests, position, position + 1)
 
 
 def _refuse_with(reply: bytes) -> Callable[[RequestStream, Single], int]:
     """Return a route handler that replies with a fixed error."""
 
-    def refuse(stream: RequestStream, _: Single) -> int:
-        stream.replies.add(reply)
+    def refuse(pipeline: RequestStream, _: Single) -> int:
+        pipeline.replies.add(reply)
         return 1
 
     return refuse

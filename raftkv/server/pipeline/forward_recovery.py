@@ -118,7 +118,7 @@ class LostForwards:
                 sent.results = ()
             else:
                 # Compare by identity: a client may have stored the same bytes.
-                first = next(place for place, one in enumerate(results, 1) if one is name)
+                first = next(position for position, one in enumerate(results, 1) if one is name)
                 sent.results = results[first : first + sent.run.end - sent.run.first]
 
     def lose(self, number: int) -> bool:

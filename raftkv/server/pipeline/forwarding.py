@@ -164,7 +164,7 @@ class Forwarder:
         parts = self._head(run)
         for request in run.requests[run.first : run.end]:
             parts.append(b"*%d\r\n" % len(request))
-            parts += [b"$%d\r\n%b\r\n" % (len(word), word) for word in request]
+            parts += [b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in request]
         if type(run) is Run and not self._has_older():
             self.lost.expect(self._number, run)
         context.statistics.forwards_sent += 1
@@ -382,12 +382,12 @@ class Forwarder:
             return
         client = RelayedClient(self, node, number, len(requests))
         self._relayed[node, number] = client
-        stream = self._open_stream(client, session)
+        pipeline = self._open_stream(client, session)
         if mark:
-            stream.propose = partial(
+            pipeline.propose = partial(
                 propose_marked, self._context.replica, term, mark, len(requests)
             )
-        client.carry_out(stream, requests)
+        client.carry_out(pipeline, requests)
 
     def _cancelled(self, node: NodeId, number: int) -> None:
         client = self._relayed.get((node, number))
@@ -429,8 +429,8 @@ class RelayedClient:
         "_node",
         "_number",
         "_parts",
+        "_pipeline",
         "_size",
-        "_stream",
         "writable",
     )
 
@@ -444,20 +444,20 @@ class RelayedClient:
         self._parts: list[bytes] = []
         self._size = 0
         # Cleared at the end, to break the reference cycle with the pipeline.
-        self._stream: RequestStream | None = None
+        self._pipeline: RequestStream | None = None
 
-    def carry_out(self, stream: RequestStream, requests: list[list[bytes]]) -> None:
+    def carry_out(self, pipeline: RequestStream, requests: list[list[bytes]]) -> None:
         """Execute the requests; the replies are sent when the last one finishes."""
-        self._stream = stream
-        stream.ending = True
-        stream.take(requests)
-        if stream.replies.ready or stream.dirty or not stream.replies.queue:
-            stream.flush()
+        self._pipeline = pipeline
+        pipeline.ending = True
+        pipeline.take(requests)
+        if pipeline.replies.ready or pipeline.dirty or not pipeline.replies.queue:
+            pipeline.flush()
 
     def stop_waiting(self) -> None:
         """Cancel a pending blocking command, because its client is gone."""
-        if self._stream is not None and self._stream.blocked is not None:
-            self._stream.quit()
+        if self._pipeline is not None and self._pipeline.blocked is not None:
+            self._pipeline.quit()
 
     @property
     def origin(self) -> str:
@@ -478,8 +478,8 @@ class RelayedClient:
 
     def all_answered(self) -> None:
         """Send the replies back."""
-        stream, self._stream = self._stream, None
-        if stream is None:
+        pipeline, self._pipeline = self._pipeline, None
+        if pipeline is None:
             return
         if self._size > REPLIES_BYTES_MAX:
             outcome = _TOO_LARGE
@@ -487,7 +487,7 @@ class RelayedClient:
             # Nothing was executed, so the sender may reroute the whole forward.
             outcome, self._parts = _REFUSED, []
         else:
-            outcome = _ANSWERED_UNKNOWN if stream.replies.has_unknown else _ANSWERED
+            outcome = _ANSWERED_UNKNOWN if pipeline.replies.has_unknown else _ANSWERED
         self._forwarder.reply(self._node, self._number, outcome, self._parts)
 
     def _is_refused(self) -> bool:
@@ -497,7 +497,7 @@ class RelayedClient:
 
     def fail(self) -> None:
         """Send no reply, so that the sender times out: the outcome is unknown."""
-        self._stream = None
+        self._pipeline = None
         self._forwarder.forget(self._node, self._number)
 
     def messages_taken(self) -> None:

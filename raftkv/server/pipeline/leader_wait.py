@@ -51,14 +51,14 @@ class Holding:
         """Retry the held requests if a leader is known or the node is draining."""
         situation = self._situation
         if self.streams and (situation.leads or situation.leader is not None or situation.draining):
-            for stream in list(self.streams):
-                stream.try_again()
+            for pipeline in list(self.streams):
+                pipeline.try_again()
 
     def refuse_late(self, now_ms: int) -> None:
         """Reject requests that have waited too long."""
-        for stream in list(self.streams):
-            if now_ms >= stream.held_until_ms:
-                stream.try_again(expired=True)
+        for pipeline in list(self.streams):
+            if now_ms >= pipeline.held_until_ms:
+                pipeline.try_again(expired=True)
 
     def expire(self, now_ms: int) -> None:
         """Fail the runs whose deadline has passed."""

@@ -23,24 +23,22 @@ def remove_prefixes(run: Run, level: int) -> None:
     if run.results is not None:
         if may_hold_keys(run.results):
             run.results = [
-                _converted(words, result, run.database, level)
-                for words, result in zip(
-                    run.requests[run.first : run.end], run.results, strict=True
-                )
+                _converted(args, result, run.database, level)
+                for args, result in zip(run.requests[run.first : run.end], run.results, strict=True)
             ]
     elif run.has_stored_names and run.replies and MARK in (data := b"".join(run.replies)):
         requests = run.requests[run.first : run.end]
         run.replies = [
-            _encoded(_converted(words, _decoded(reply, 0)[0], run.database, cluster_version.SAID))
+            _encoded(_converted(args, _decoded(reply, 0)[0], run.database, cluster_version.SAID))
             if MARK in reply
             else reply
-            for words, reply in zip(requests, split_values(data), strict=False)
+            for args, reply in zip(requests, split_values(data), strict=False)
         ]
 
 
-def _converted(words: list[bytes], result: Any, database: int, level: int) -> Any:
-    result = client_result(words, result, database)
-    if level < cluster_version.VERSION_4 and name_of(words) == b"KV|OUTCOME":
+def _converted(args: list[bytes], result: Any, database: int, level: int) -> Any:
+    result = client_result(args, result, database)
+    if level < cluster_version.VERSION_4 and name_of(args) == b"KV|OUTCOME":
         return of_unknown_command(result, database)
     return result
 

@@ -65,7 +65,7 @@ def _holds_scripts(spec: CommandSpec) -> bool:
 class Dispatcher(Protocol):
     """Executes the requests that do not join a run; implemented in `dispatch`."""
 
-    def carry_out(self, stream: RequestStream, requests: list[list[bytes]], position: int) -> int:
+    def carry_out(self, pipeline: RequestStream, requests: list[list[bytes]], position: int) -> int:
         """Execute the request at `position`; return the number consumed, or 0 to stop."""
         ...
 

@@ -107,49 +107,49 @@ class Stream(Protocol):
         ...
 
 
-def route(spec: CommandSpec, stream: Stream, node: Node) -> Way:
+def route(spec: CommandSpec, pipeline: Stream, node: Node) -> Way:
     """Choose the route of a request."""
-    kind, session = spec.kind, stream.session
+    kind, session = spec.kind, pipeline.session
     if kind == _LOCAL:
         if session.is_relayed:
             return Way.REFUSE_LOCAL
-        return Way.WAIT if spec.ordered and stream.awaits_answers else Way.HERE
+        return Way.WAIT if spec.ordered and pipeline.awaits_answers else Way.HERE
     leads = node.leads
-    if (session.stale_reads or session.readonly) and looks(spec, stream, leads=leads):
-        return Way.WAIT if stream.awaits_answers else Way.LOOK
+    if (session.stale_reads or session.readonly) and looks(spec, pipeline, leads=leads):
+        return Way.WAIT if pipeline.awaits_answers else Way.LOOK
     if not leads:
-        return _route_to_leader(kind, stream, node)
-    if spec.grows and node.is_full and not stream.awaits_writes:
+        return _route_to_leader(kind, pipeline, node)
+    if spec.grows and node.is_full and not pipeline.awaits_writes:
         return Way.REFUSE_GROWTH
-    if stream.awaits_answers:
+    if pipeline.awaits_answers:
         return Way.WAIT
     return Way.PROPOSE if kind in _WRITES else Way.READ
 
 
-def looks(spec: CommandSpec, stream: Stream, *, leads: bool) -> bool:
+def looks(spec: CommandSpec, pipeline: Stream, *, leads: bool) -> bool:
     """Whether a request is served directly from the local, possibly stale, store."""
-    session = stream.session
+    session = pipeline.session
     return (
         spec.kind in _READS
         and (session.stale_reads or (session.readonly and not leads))
-        and not stream.has_watched
+        and not pipeline.has_watched
     )
 
 
-def _route_to_leader(kind: int, stream: Stream, node: Node) -> Way:
+def _route_to_leader(kind: int, pipeline: Stream, node: Node) -> Way:
     """Route a request that needs the leader, on a node that is not the leader."""
-    session = stream.session
+    session = pipeline.session
     if session.is_relayed:
         return Way.REFUSE_RELAYED
     if node.leader is None:
         if node.draining:
             return Way.REFUSE_DRAINING
-        return Way.HOLD if stream.is_patient else Way.REFUSE_LEADERLESS
+        return Way.HOLD if pipeline.is_patient else Way.REFUSE_LEADERLESS
     if not session.proxied and node.leader_address(tls=session.is_tls):
         return Way.REDIRECT
-    if stream.is_late:
+    if pipeline.is_late:
         return Way.REFUSE_LEADERLESS
-    if stream.awaits_answers:
+    if pipeline.awaits_answers:
         # One at a time, so that earlier requests have taken effect.
         return Way.WAIT
     return Way.READ_BY_INDEX if kind == _READ and node.can_read_by_index else Way.FORWARD

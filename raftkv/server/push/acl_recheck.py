@@ -36,13 +36,13 @@ def first_refusal(
     if judge is None:
         return None
     requests = _requests_of(client.mailbox)
-    for words in requests:
-        if (refusal := judge.refusal(words)) is not None:
+    for args in requests:
+        if (refusal := judge.refusal(args)) is not None:
             return refusal
     if monitors and (refusal := judge.refusal([b"MONITOR"])) is not None:
         return refusal
     if tracked is not None and tracked.modes.broadcasts:
-        prefixes = [word for prefix in tracked.prefixes for word in (b"PREFIX", prefix)]
+        prefixes = [arg for prefix in tracked.prefixes for arg in (b"PREFIX", prefix)]
         return judge.refusal([b"CLIENT", b"TRACKING", b"ON", b"BCAST", *prefixes])
     return None
 

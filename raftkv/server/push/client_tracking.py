@@ -272,9 +272,9 @@ def check_prefixes(client: TrackedClient | None, prefixes: list[bytes]) -> None:
         CommandError: One prefix starts with another.
     """
     known = client.prefixes if client is not None else []
-    for place, prefix in enumerate(prefixes):
+    for position, prefix in enumerate(prefixes):
         pairs = [("an existing", other) for other in known]
-        pairs += [("another provided", other) for other in prefixes[place + 1 :]]
+        pairs += [("another provided", other) for other in prefixes[position + 1 :]]
         for what, other in pairs:
             if prefix.startswith(other) or other.startswith(prefix):
                 first, second = (

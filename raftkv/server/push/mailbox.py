@@ -71,8 +71,8 @@ class Mailbox:
 
     __slots__ = (
         "_message_bytes",
+        "_pipeline",
         "_senders",
-        "_stream",
         "_watch_bytes",
         "_watch_number",
         "channels",
@@ -82,9 +82,9 @@ class Mailbox:
         "watches",
     )
 
-    def __init__(self, senders: Senders, stream: RequestStream) -> None:
+    def __init__(self, senders: Senders, pipeline: RequestStream) -> None:
         self._senders = senders
-        self._stream = stream
+        self._pipeline = pipeline
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}
@@ -97,15 +97,15 @@ class Mailbox:
     @property
     def is_tls(self) -> bool:
         """Whether the client connected over TLS."""
-        return self._stream.session.is_tls
+        return self._pipeline.session.is_tls
 
     def _changed(self, size: int) -> None:
         """Account for an added or removed subscription; `size` is the change in bytes."""
         self._senders.allowance.used_bytes += size
-        self._stream.session.is_subscribed = bool(
+        self._pipeline.session.is_subscribed = bool(
             self.channels or self.patterns or self.shard_channels or self.watches
         )
-        self._stream.choose_words()
+        self._pipeline.choose_words()
 
     # ------------------------------------------------------------ subscriptions
 
@@ -203,7 +203,7 @@ class Mailbox:
     @property
     def protocol(self) -> int:
         """RESP version of the messages."""
-        return self._stream.session.protocol
+        return self._pipeline.session.protocol
 
     @property
     def values_bytes_max(self) -> int:
@@ -214,7 +214,7 @@ class Mailbox:
     @property
     def is_writable(self) -> bool:
         """Whether the client accepts output; `WatchHub.resume` is called when it does again."""
-        return self._stream.client.writable and not self._stream.ending
+        return self._pipeline.client.writable and not self._pipeline.ending
 
     def has_room(self) -> bool:
         """Whether another watch message may be sent now."""
@@ -222,12 +222,12 @@ class Mailbox:
 
     def may_know(self, key: bytes) -> bool:
         """Whether the user may read a key."""
-        judge = self._stream.session.judge
+        judge = self._pipeline.session.judge
         return judge is None or judge.may_read(key)
 
     def push(self, message: Encoded) -> None:
         """Send a Pub/Sub, MONITOR or tracking message; disconnect a client that is too slow."""
-        if self._stream.ending:
+        if self._pipeline.ending:
             return
         data = message.encoded(self.protocol)
         size = self._message_bytes + len(data)
@@ -240,14 +240,14 @@ class Mailbox:
     def push_parts(self, parts: list[bytes]) -> int:
         """Send an encoded watch message; return its size in bytes."""
         size = sum(map(len, parts))
-        if not self._stream.ending:
+        if not self._pipeline.ending:
             self._watch_bytes += size
             self._send(parts)
         return size
 
     def _send(self, parts: list[bytes]) -> None:
         self._senders.statistics.messages_pushed += 1
-        self._stream.push(parts)
+        self._pipeline.push(parts)
 
     def taken(self) -> None:
         """Record that the client's output has been drained."""
@@ -260,10 +260,10 @@ class Mailbox:
 
     def _end_too_slow(self) -> None:
         """Send a final error after the client's last message, and close the connection."""
-        senders, stream = self._senders, self._stream
+        senders, pipeline = self._senders, self._pipeline
         senders.statistics.connections_closed_slow += 1
-        senders.observer.event("subscriber_too_slow", client=stream.client.origin)
+        senders.observer.event("subscriber_too_slow", client=pipeline.client.origin)
         self.clear()
         self.is_too_slow = True
-        stream.farewell = encode_error(TOO_SLOW)
-        stream.finish_soon()
+        pipeline.farewell = encode_error(TOO_SLOW)
+        pipeline.finish_soon()

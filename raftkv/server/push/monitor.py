@@ -108,23 +108,23 @@ class Monitors:
             client.client_address.encode(),
         )
         for request in requests:
-            words = inside(request)
-            spec = self._table.find(words)
-            if spec is None or "admin" in spec.flags or not spec.low <= len(words) <= spec.high:
+            args = inside(request)
+            spec = self._table.find(args)
+            if spec is None or "admin" in spec.flags or not spec.low <= len(args) <= spec.high:
                 continue
-            line = Line(b"%b %b\r\n" % (head, _quoted(words)))
+            line = Line(b"%b %b\r\n" % (head, _quoted(args)))
             for reader in list(self._readers):
-                if may_see(reader.session.judge, words):
+                if may_see(reader.session.judge, args):
                     reader.mailbox.push(line)
         return requests
 
 
-def _quoted(words: list[bytes]) -> bytes:
+def _quoted(args: list[bytes]) -> bytes:
     """Format a request as Redis does, with each argument quoted and escaped."""
-    shown = cut(without_secrets(words)[:_ARGUMENTS_MAX], _ARGUMENT_BYTES_MAX)
-    if len(words) > _ARGUMENTS_MAX:
-        shown.append(b"... (%d more arguments)" % (len(words) - _ARGUMENTS_MAX))
-    return b" ".join(b'"%b"' % _SPECIAL.sub(_escape, word) for word in shown)
+    shown = cut(without_secrets(args)[:_ARGUMENTS_MAX], _ARGUMENT_BYTES_MAX)
+    if len(args) > _ARGUMENTS_MAX:
+        shown.append(b"... (%d more arguments)" % (len(args) - _ARGUMENTS_MAX))
+    return b" ".join(b'"%b"' % _SPECIAL.sub(_escape, arg) for arg in shown)
 
 
 def _escape(match: re.Match[bytes]) -> bytes:

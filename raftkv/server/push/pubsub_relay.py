@@ -67,9 +67,9 @@ class Publications:
                 context.agenda.call_soon(self.flush)
         return self._subscriptions.deliver(channel, text, sharded=sharded)
 
-    def publish_words(self, words: list[bytes]) -> int:
+    def publish_words(self, args: list[bytes]) -> int:
         """Execute a PUBLISH or SPUBLISH that was queued in a transaction."""
-        return self.publish(words[1], words[2], sharded=words[0].lower() == b"spublish")
+        return self.publish(args[1], args[2], sharded=args[0].lower() == b"spublish")
 
     def flush(self) -> None:
         """Send the pending messages to every peer whose queue has room."""

@@ -106,10 +106,10 @@ class TrackedClient:
     def see(self, requests: list[Request]) -> list[Request]:
         """Inspect requests that are about to be executed."""
         self.has_read = True
-        for words in requests:
+        for args in requests:
             if not self.modes.broadcasts:
-                self._see(words)
-            elif (database := database_chosen_by(words)) is not None:
+                self._see(args)
+            elif (database := database_chosen_by(args)) is not None:
                 self._database_prefixes.add(prefix_of(database))
         return requests
 
@@ -117,18 +117,18 @@ class TrackedClient:
         """Whether the client has selected the key's database since BCAST was enabled."""
         return prefix_in(key) in self._database_prefixes
 
-    def _see(self, words: Request) -> None:
-        name = words[0].lower()
+    def _see(self, args: Request) -> None:
+        name = args[0].lower()
         if name == b"client":
-            if len(words) == 3 and words[1].lower() == b"caching":
-                choice = words[2].lower()
+            if len(args) == 3 and args[1].lower() == b"caching":
+                choice = args[2].lower()
                 self.caching = self.modes.accepts(choice) or self.caching
             return
         self._in_multi = _IN_MULTI.get(name, self._in_multi)
         modes = self.modes
         counts = self.caching if modes.opts_in else not (modes.opts_out and self.caching)
         if counts:
-            for key in _keys_read(self._table, words):
+            for key in _keys_read(self._table, args):
                 self._register(key, self)
         if not self._in_multi:
             self.caching = False
@@ -190,26 +190,26 @@ class TrackedClient:
         return mark
 
 
-def _keys_read(table: CommandTable, words: Request) -> list[bytes]:
+def _keys_read(table: CommandTable, args: Request) -> list[bytes]:
     """Return the stored names of the keys whose values a client may cache after a request."""
-    name = name_of(words)
+    name = name_of(args)
     if name not in CONDITION_WORDS:
-        return _keys_of_command(table, words)
-    branches = transaction_parts(name, words).branches
-    commands = (words[command] for branch in branches for command in branch)
+        return _keys_of_command(table, args)
+    branches = transaction_parts(name, args).branches
+    commands = (args[command] for branch in branches for command in branch)
     return [key for inner in commands for key in _keys_of_command(table, inner)]
 
 
-def _keys_of_command(table: CommandTable, words: Request) -> list[bytes]:
-    spec = table.find(words)
-    if spec is None or len(words) < spec.low:
+def _keys_of_command(table: CommandTable, args: Request) -> list[bytes]:
+    spec = table.find(args)
+    if spec is None or len(args) < spec.low:
         return []
     prefix = b""
-    if name_of(words) in SCRIPTS_IN_DATABASE:
+    if name_of(args) in SCRIPTS_IN_DATABASE:
         try:
-            prefix = prefix_of(parse_database(words[2]))
+            prefix = prefix_of(parse_database(args[2]))
         except CommandError:
             return []
     elif "readonly" not in spec.flags and spec.group != "scripting":
         return []
-    return [prefix + words[place] for place in key_places(words)]
+    return [prefix + args[position] for position in key_places(args)]

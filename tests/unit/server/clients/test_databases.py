@@ -175,7 +175,7 @@ def test_a_select_that_is_refused_ends_the_connection(line: str, node: Node) -> 
 
 def test_select_inside_multi_names_the_same_database_or_nothing(node: Node) -> None:
     client = selected(node, 4)
-    assert "in use" in send_all(client, "MULTI", "SELECT 5", "SET a 1", "EXEC")[-1]
+    assert "current database" in send_all(client, "MULTI", "SELECT 5", "SET a 1", "EXEC")[-1]
     assert client.transport.closed
 
 
