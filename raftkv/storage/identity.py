@@ -32,7 +32,7 @@ _FIXED = struct.Struct("<HBBBBH")  # version, flags, three lengths, skipped entr
 _SKIPPED = struct.Struct("<QQ")  # index, term
 _FLAG_ADMITTED = 1
 _FLAG_WAL_CREATED = 2
-# Limit: ids are at most 255 bytes, so the whole file is about 1 KiB.
+# Ids are at most 255 bytes, so the whole file is about 1 KiB.
 _SIZE_MAX = HEADER_SIZE + _FIXED.size + 3 * 255 + SKIPPED_ENTRIES_MAX * _SKIPPED.size
 
 

@@ -47,7 +47,7 @@ _HEADER = struct.Struct("<HH4xQQQQQQ16sH6x")
 _STRING = struct.Struct("<H")
 _CHUNK = struct.Struct("<II")  # ordinal, unpacked size
 _PIECE = struct.Struct("<I")
-# chunks, pieces, unpacked bytes, image hash, digest
+# chunks, pieces, unpacked bytes, data hash, digest
 _FOOTER = struct.Struct("<I4xQQ16s32s")
 FOOTER_SIZE = HEADER_SIZE + _FOOTER.size
 _FLAG_VOTER = 1

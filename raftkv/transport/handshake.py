@@ -187,8 +187,8 @@ class LocalIdentity(NamedTuple):
         incarnation: 16 random bytes, generated at process start.
         hello: Called at the last moment, so that term and index are current.
         is_member: Whether a node id may link with this node.
-        is_news: Whether a non-member may link anyway. Its log is ahead of this node's, so it may
-            have joined by a change that this node missed.
+        is_news: Whether a non-member may link anyway. Its term or log is ahead of this node's, so
+            it may have joined by a change that this node missed.
     """
 
     node_id: NodeId
