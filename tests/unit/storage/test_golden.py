@@ -17,11 +17,12 @@ from raftkv.storage.encryption_keys import DataKeys
 from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal
+from tests.support.repo import GOLDEN
 from tests.support.storage.crashing_disk import EventList
 from tests.tools.golden import write_storage as golden
 
 CONTENT_ID = "9a2f61c8fd1a5a44d4d3e76330986afa"
-VERSION_1 = Path(golden.__file__).parent / "storage-v1"
+VERSION_1 = GOLDEN / "storage-v1"
 VERSION_2 = VERSION_1.with_name("storage-v2")
 
 
