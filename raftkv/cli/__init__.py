@@ -1,1 +1,1 @@
-"""The command `raftkv`: thin commands over the client library, the settings and the node."""
+"""The `raftkv` command line: thin wrappers over the client library, the config and the node."""

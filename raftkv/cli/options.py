@@ -1,11 +1,10 @@
-"""Options that all commands share which talk to a cluster, and the way they end.
+"""Options shared by all commands that talk to a cluster.
 
-Owns `--nodes`, `--json`, `--deadline` and how to get in (`--tls`, `--cacert`, `--cert`, `--key`,
-`--user`, `--password-file`), the making of the client from them, and the turning of errors into
-exit codes. A command receives a `Target`.
+`target_options` adds `--nodes`, `--json`, `--deadline` and the TLS and login options, passes the
+command a `Target`, and converts errors to exit codes.
 
-A password is in a file, in the variable RAFTKV_PASSWORD, or typed at a prompt: others on the
-machine can read the words of a command.
+The password comes from a file, from RAFTKV_PASSWORD or from a prompt, because other users of the
+machine can see command-line arguments.
 """
 
 from __future__ import annotations
@@ -30,9 +29,9 @@ if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
 NODES_DEFAULT = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
-# A person at a terminal should not wait for a cluster that is not there.
+# Fail fast when the cluster is unreachable.
 REACH_S_MAX = 2.0
-# Where `_read_nodes` leaves what the URLs of nodes say besides: rediss://, and user and password.
+# Context keys under which `_read_nodes` stores the TLS flag and credentials of the node URLs.
 _WITH_TLS = "raftkv.with_tls"
 _WITH_LOGIN = "raftkv.with_login"
 _PASSWORD = "RAFTKV_PASSWORD"
@@ -42,10 +41,10 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class ValueCommand(click.Command):
-    """A command with keys and values among its arguments, which may be numbers such as -5."""
+    """A command whose keys and values may be negative numbers such as -5."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Take what begins as a negative number does for an argument."""
+        """Treat negative numbers as arguments, not options."""
         if any(_NEGATIVE.match(one) for one in args):
             ctx.ignore_unknown_options = True
         try:
@@ -57,7 +56,7 @@ class ValueCommand(click.Command):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """How to get in: arguments of `Client` by their names."""
+    """TLS and login options, named like the parameters of `Client`."""
 
     tls: bool = False
     cacert: str | None = None
@@ -69,7 +68,7 @@ class Access:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """The cluster a command talks to, and how its results are written."""
+    """The cluster that a command talks to, and its output format."""
 
     addresses: tuple[str, ...]
     json: bool
@@ -81,8 +80,8 @@ class Target:
 
         Args:
             keep_state: See `Client`.
-            exactly_once: For many writes. One command is not worth a session, and exit
-                code 5 tells of what is lost.
+            exactly_once: For bulk writes. A single command is not worth a session; exit code 5
+                reports an unknown outcome instead.
         """
         try:
             return Client(
@@ -97,11 +96,11 @@ class Target:
             raise click.UsageError(str(error)) from None
 
     def with_login(self, user: str | None, password: str | None) -> Target:
-        """Return the same cluster for this user."""
+        """Return a copy with these credentials."""
         return replace(self, access=replace(self.access, user=user, password=password))
 
     def tls(self) -> Tls | None:
-        """Return whom a connection that is made without a client has to trust."""
+        """Return the TLS settings for raw connections, or None."""
         access = self.access
         if not (access.tls or access.cacert or access.cert or access.key):
             return None
@@ -110,18 +109,18 @@ class Target:
         return Tls(access.cacert, access.cert, access.key)
 
     def login(self) -> Login | None:
-        """Return who logs in on a connection that is made without a client."""
+        """Return the credentials for raw connections, or None."""
         return parse_login((), self.access.user, self.access.password)
 
     def show(self, value: Any) -> None:
-        """Write a result."""
+        """Print a result."""
         if self.json:
             terminal.echo_json(value)
         else:
             terminal.echo_value(value)
 
     def fail(self, error: BaseException) -> NoReturn:
-        """Say why a command failed and end."""
+        """Print an error and exit with its code."""
         terminal.echo_error(error, as_json_line=self.json)
         raise SystemExit(terminal.exit_code_of(error))
 
@@ -136,7 +135,7 @@ def _read_nodes(context: click.Context, parameter: click.Parameter, value: str) 
 
 
 def _login(target: Target, user: str | None, path: str | None) -> tuple[str | None, str | None]:
-    """Return user and password from where they are; None and None for nobody."""
+    """Return the user and password from the file, the environment, the URLs or a prompt."""
     named = click.get_current_context().meta[_WITH_LOGIN]
     if path:
         from raftkv.cli.password_file import choose_password
@@ -154,11 +153,11 @@ def _login(target: Target, user: str | None, path: str | None) -> tuple[str | No
         return None, None
     if not sys.stdin.isatty():
         raise click.UsageError(f"--user needs --password-file FILE, or {_PASSWORD}.")
-    return user, click.prompt(f"Password of {user}", hide_input=True, err=True)
+    return user, click.prompt(f"Password for {user}", hide_input=True, err=True)
 
 
-def _before_the_command(option: str, value: Any) -> Any:
-    """Return what `raftkv --option VALUE command` says, unless the command was told itself."""
+def _with_global_option(option: str, value: Any) -> Any:
+    """Return an option given before the subcommand, unless the subcommand overrides it."""
     context = click.get_current_context()
     given = context.find_root().obj or {}
     (own,) = (one for one in context.command.params if f"--{option}" in one.opts)
@@ -169,34 +168,34 @@ def _before_the_command(option: str, value: Any) -> Any:
 
 
 def target_options(function: Function) -> Function:
-    """Give a command the shared options; it receives a `Target` as `target`."""
+    """Add the shared options to a command, which receives them as `target`."""
 
     @click.option(
         "--nodes", "-n", envvar="RAFTKV_NODES", default=NODES_DEFAULT, callback=_read_nodes,
         metavar="HOST:PORT,...", show_default="the local cluster: 7001, 7002, 7003",
-        help="Some nodes of the cluster; or set RAFTKV_NODES.",
+        help="One or more nodes of the cluster (RAFTKV_NODES).",
     )  # fmt: skip
     @click.option("--json", "json_output", is_flag=True, help="Write JSON, one value per line.")
     @click.option(
         "--deadline", type=click.FloatRange(min=0.001), default=DEADLINE_S_DEFAULT,
         metavar="SECONDS", show_default=True, help="Give up after this time.",
     )  # fmt: skip
-    @click.option("--tls", is_flag=True, help="Connect over TLS, as to rediss://HOST:PORT.")
+    @click.option("--tls", is_flag=True, help="Connect over TLS; implied by rediss:// URLs.")
     @click.option(
         "--cacert", envvar="RAFTKV_CACERT", metavar="FILE",
-        help="CAs to trust instead of the system's; or set RAFTKV_CACERT.",
+        help="CA certificates to trust instead of the system's (RAFTKV_CACERT).",
     )  # fmt: skip
     @click.option(
         "--cert", envvar="RAFTKV_CERT", metavar="FILE",
-        help="Certificate to show; or set RAFTKV_CERT.",
+        help="Client certificate (RAFTKV_CERT).",
     )  # fmt: skip
     @click.option(
         "--key", "key_file", envvar="RAFTKV_KEY", metavar="FILE",
-        help="Its key; or set RAFTKV_KEY.",
+        help="Private key for --cert (RAFTKV_KEY).",
     )  # fmt: skip
     @click.option(
         "--user", envvar="RAFTKV_USER", metavar="NAME",
-        help="Who logs in; or set RAFTKV_USER.",
+        help="User to log in as (RAFTKV_USER).",
     )  # fmt: skip
     @click.option(
         "--password-file", envvar="RAFTKV_PASSWORD_FILE", metavar="FILE",
@@ -208,21 +207,21 @@ def target_options(function: Function) -> Function:
         tls: bool, cacert: str | None, cert: str | None, key_file: str | None,
         user: str | None, password_file: str | None, **options: Any,
     ) -> Any:  # fmt: skip
-        addresses = _before_the_command("nodes", nodes)
+        addresses = _with_global_option("nodes", nodes)
         wants_tls = click.get_current_context().meta[_WITH_TLS]
         target = Target(
             addresses=addresses,
-            json=_before_the_command("json", json_output),
-            deadline_s=_before_the_command("deadline", deadline),
+            json=_with_global_option("json", json_output),
+            deadline_s=_with_global_option("deadline", deadline),
             access=Access(
-                tls=_before_the_command("tls", tls) or wants_tls,
-                cacert=_before_the_command("cacert", cacert),
-                cert=_before_the_command("cert", cert),
-                key=_before_the_command("key", key_file),
+                tls=_with_global_option("tls", tls) or wants_tls,
+                cacert=_with_global_option("cacert", cacert),
+                cert=_with_global_option("cert", cert),
+                key=_with_global_option("key", key_file),
             ),
         )
-        user = _before_the_command("user", user)
-        password_file = _before_the_command("password-file", password_file)
+        user = _with_global_option("user", user)
+        password_file = _with_global_option("password-file", password_file)
         try:
             target = target.with_login(*_login(target, user, password_file))
             return function(*arguments, target=target, **options)

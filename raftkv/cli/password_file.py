@@ -1,7 +1,7 @@
-"""`--password-file` of the commands that log in to a cluster.
+"""The `--password-file` option of commands that log in.
 
-Version 0.2.0 took a comment, a byte order mark or further lines for a part of the password, and
-a cluster may still have such a password. It is tried after the real one, with a warning.
+Version 0.2.0 treated comments, a byte order mark and extra lines as part of the password, and a
+cluster may still have such a password. That reading is tried second, with a warning.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from raftkv.secret_files import older_passwords_of, password_of, password_warnin
 
 
 def choose_password(path: str, log_in: Callable[[str], object]) -> str:
-    """Return the password in a file; empty for an empty file.
+    """Return the password in a file, or an empty string if the file is empty.
 
     Args:
-        path: Of the file.
-        log_in: Tries a password on the cluster. Not called for a file with only a password.
+        path: Path of the file.
+        log_in: Tries a password on the cluster. Not called if the file contains only a password.
 
     Raises:
-        UsageError: The file cannot be read, or holds no password.
+        UsageError: The file is unreadable or contains no password.
     """
     try:
         file = read_option_file("--password-file", path)

@@ -1,7 +1,6 @@
-"""Replies as redis-cli writes them: typed, quoted, nested, numbered.
+"""Formats replies in the style of redis-cli.
 
-Owns the text form only. Colours come from `paint`, so that the same code
-writes to a terminal and to a file.
+Colours come from a `paint` function, so the same code serves terminals and files.
 """
 
 from __future__ import annotations
@@ -16,10 +15,10 @@ from raftkv.errors import CommandError, IndefiniteError, NotLeaderError, RaftKvE
 
 Paint = Callable[[str, str], str]  # text, kind -> text
 
-# Simple strings and bulk strings look the same in the client; these commands
-# answer with words of the protocol, not with somebody's data.
-_WORDS = {b"OK", b"PONG", b"RESET", b"QUEUED"}
-_ANSWER_DATA = frozenset(
+# The client cannot tell simple strings from bulk strings. These count as status replies, unless the
+# command is one that returns user data.
+_STATUS_REPLIES = {b"OK", b"PONG", b"RESET", b"QUEUED"}
+_DATA_COMMANDS = frozenset(
     b"GET MGET GETDEL GETEX GETSET GETRANGE SUBSTR ECHO KEYS SCAN RANDOMKEY OBJECT "
     b"HGET HMGET HGETALL HKEYS HVALS HRANDFIELD HSCAN LPOP RPOP LMPOP LMOVE RPOPLPUSH LRANGE "
     b"LINDEX SMEMBERS SPOP SRANDMEMBER SINTER SUNION SDIFF SSCAN ZRANGE ZREVRANGE "
@@ -48,34 +47,32 @@ _ESCAPES = {
 
 
 def coloured(text: str, kind: str) -> str:
-    """Paint for a terminal."""
     return click.style(text, **_COLOURS[kind])
 
 
 def uncoloured(text: str, kind: str) -> str:
-    """Paint for a file."""
     return text
 
 
 def quote(value: bytes) -> str:
-    """Return bytes in double quotes; readable text stays readable."""
+    """Return bytes in double quotes, escaping only what is not printable."""
     try:
         text = value.decode("utf-8")
     except UnicodeDecodeError:
         return '"' + "".join(_escape(chr(byte), byte, ascii_only=True) for byte in value) + '"'
-    return '"' + "".join(_escape(letter, ord(letter), ascii_only=False) for letter in text) + '"'
+    return '"' + "".join(_escape(char, ord(char), ascii_only=False) for char in text) + '"'
 
 
-def _escape(letter: str, code: int, *, ascii_only: bool) -> str:
+def _escape(char: str, code: int, *, ascii_only: bool) -> str:
     if code in _ESCAPES:
         return _ESCAPES[code]
-    if letter.isprintable() and (code < 128 or not ascii_only):
-        return letter
-    return "".join(f"\\x{byte:02x}" for byte in ([code] if ascii_only else letter.encode()))
+    if char.isprintable() and (code < 128 or not ascii_only):
+        return char
+    return "".join(f"\\x{byte:02x}" for byte in ([code] if ascii_only else char.encode()))
 
 
 def error_text(error: RaftKvError) -> str:
-    """Return an error as the server worded it, or what the client knows."""
+    """Return the server's error text, or the client's description of the failure."""
     if isinstance(error, CommandError):
         return error.message
     if isinstance(error, NotLeaderError):
@@ -86,11 +83,11 @@ def error_text(error: RaftKvError) -> str:
 
 
 def render(reply: Any, *, command: str = "", paint: Paint = coloured) -> str:
-    """Return a reply as lines of text, without a line feed at the end.
+    """Format a reply, without a trailing newline.
 
     Args:
-        reply: What the client returned, or an error.
-        command: Name of the command, which tells words such as OK from data.
+        reply: A result from the client, or an error.
+        command: Command name, used to distinguish a status such as OK from data.
         paint: Colours a piece of text by its kind.
     """
     return _render(reply, command.upper().encode("utf-8", "surrogateescape"), paint, 0)
@@ -102,7 +99,7 @@ def _render(reply: Any, command: bytes, paint: Paint, indent: int) -> str:
     if isinstance(reply, dict):
         return _render_map(reply, command, paint, indent)
     if isinstance(reply, bytes):
-        if command == b"TYPE" or (reply in _WORDS and command not in _ANSWER_DATA):
+        if command == b"TYPE" or (reply in _STATUS_REPLIES and command not in _DATA_COMMANDS):
             return paint(printable(reply), "word")
         if command == b"INFO" or (b"\r\n" in reply and command in (b"CLUSTER", b"CLIENT")):
             return printable(reply.replace(b"\r\n", b"\n").rstrip(b"\n"), "\n\t")

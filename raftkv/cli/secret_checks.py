@@ -1,8 +1,8 @@
-"""What `raftkv config check` says about secret files and certificates.
+"""The secret-file and certificate checks of `raftkv config check`.
 
-It reads them with the node's own functions, so the two agree. A file that a node would refuse
-is a problem. One that is missing or that this user may not read is only a warning, since a
-config is often checked on another machine or by another user.
+They use the node's own loaders, so the results agree. A file that a node would reject is a problem.
+A missing or unreadable file is only a warning, because a config is often checked on another machine
+or by another user.
 """
 
 from __future__ import annotations

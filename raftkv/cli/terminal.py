@@ -1,11 +1,7 @@
-"""Writing for people and for programs: values, tables, colours, errors, JSON.
+"""CLI output: values, tables, errors and JSON.
 
-Owns how results look. Everything is readable without a terminal too: then there
-are no colours, no boxes and no control characters, and a value is written as
-the bytes it is.
-
-Keys and values are bytes: as text where they are UTF-8, in JSON as
-`{"base64": ...}` where they are not.
+Without a terminal there are no colours or boxes, and values are written as raw bytes. In JSON, keys
+and values are strings if they are valid UTF-8, and `{"base64": ...}` otherwise.
 """
 
 from __future__ import annotations
@@ -27,12 +23,12 @@ EXIT_UNKNOWN = 5
 
 
 def is_terminal() -> bool:
-    """Whether a person watches the standard output."""
+    """Whether standard output is a terminal."""
     return sys.stdout.isatty()
 
 
 def as_json(value: Any) -> Any:
-    """Return a value that JSON can hold."""
+    """Convert a value to a JSON-serializable form."""
     if isinstance(value, bytes):
         try:
             return value.decode("utf-8")
@@ -60,15 +56,14 @@ def echo_json(value: Any) -> None:
 
 
 def printable_json(text: str) -> str:
-    """Return the same JSON with escapes for what could control a terminal."""
+    """Escape the non-printable characters in JSON text."""
     return "".join(
-        letter if letter.isprintable() or letter == "\n" else json.dumps(letter)[1:-1]
-        for letter in text
+        char if char.isprintable() or char == "\n" else json.dumps(char)[1:-1] for char in text
     )
 
 
 def echo_value(value: Any) -> None:
-    """Write one result: bytes as they are, lists one item a line."""
+    """Write one result: bytes unchanged, lists one item per line."""
     if value is None:
         click.echo(click.style("(nil)", dim=True) if is_terminal() else "")
     elif isinstance(value, bytes):
@@ -94,25 +89,25 @@ def _echo_text(text: str) -> None:
 
 
 def echo_bytes(value: bytes) -> None:
-    """Write bytes and a line feed; to a terminal without what could control it."""
+    """Write bytes and a newline; on a terminal, escape control characters."""
     click.echo(printable(value, "\n\t") if is_terminal() else value)
 
 
 def printable(value: bytes, kept: str = "\t") -> str:
-    """Return bytes as text without what could control a terminal, but for the letters `kept`."""
+    """Decode bytes, escaping the non-printable characters that are not in `kept`."""
     return "".join(
-        letter if letter.isprintable() or letter in kept else f"\\x{ord(letter):02x}"
-        for letter in value.decode("utf-8", "backslashreplace")
+        char if char.isprintable() or char in kept else f"\\x{ord(char):02x}"
+        for char in value.decode("utf-8", "backslashreplace")
     )
 
 
 def printable_text(text: str) -> str:
-    """Return text, which may have several lines, without what could control a terminal."""
+    """Escape non-printable characters, except newlines and tabs."""
     return printable(text.encode("utf-8", "surrogateescape"), "\n\t")
 
 
 def error_json(error: BaseException) -> dict[str, Any]:
-    """Return what a program has to know about an error."""
+    """Return the JSON form of an error."""
     return {
         "error": str(error),
         "type": type(error).__name__,
@@ -121,7 +116,7 @@ def error_json(error: BaseException) -> dict[str, Any]:
 
 
 def echo_error(error: BaseException | str, *, as_json_line: bool = False) -> None:
-    """Write an error to standard error, with what is known about its effect."""
+    """Write an error to standard error, noting if the outcome is unknown."""
     if as_json_line and isinstance(error, BaseException):
         click.echo(printable_json(json.dumps(error_json(error), ensure_ascii=False)), err=True)
         return
@@ -135,7 +130,7 @@ def echo_error(error: BaseException | str, *, as_json_line: bool = False) -> Non
     if isinstance(error, ConnectFailedError):
         click.echo(
             "No node could be reached. `raftkv up` starts a cluster here; "
-            "--nodes or RAFTKV_NODES names another one.",
+            "--nodes or RAFTKV_NODES selects another one.",
             err=True,
         )
 
@@ -146,7 +141,6 @@ def echo_warning(text: str) -> None:
 
 
 def exit_code_of(error: BaseException) -> int:
-    """Return the exit code that an error ends the process with."""
     return EXIT_UNKNOWN if isinstance(error, IndefiniteError) else EXIT_FAILED
 
 
@@ -155,29 +149,30 @@ Cell = str | tuple[str, str]  # text, or text and a colour
 
 
 def cell_text(cell: Cell) -> str:
-    """Return the text of a cell."""
     return cell if isinstance(cell, str) else cell[0]
 
 
 def plain_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> str:
-    """Return a table as aligned words, for pipes and logs."""
+    """Format a table as aligned plain text, for pipes and logs."""
     lines = [list(columns), *[[cell_text(cell) for cell in row] for row in rows]]
-    widths = [max(len(line[place]) for line in lines) for place in range(len(columns))]
+    widths = [max(len(line[column]) for line in lines) for column in range(len(columns))]
     return "\n".join(
-        "  ".join(word.ljust(width) for word, width in zip(line, widths, strict=True)).rstrip()
+        "  ".join(
+            cell_value.ljust(width) for cell_value, width in zip(line, widths, strict=True)
+        ).rstrip()
         for line in lines
     )
 
 
 def rich_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], *, title: str = "") -> Any:
-    """Return a table for a terminal. Numbers stand to the right."""
-    from rich import box  # costs more than most commands take
+    """Return a table for a terminal, with numeric columns right-aligned."""
+    from rich import box  # imported lazily: slower than most commands
     from rich.table import Table
     from rich.text import Text
 
     table = Table(box=box.ROUNDED, title=title or None, title_justify="left", header_style="bold")
-    for place, name in enumerate(columns):
-        numeric = bool(rows) and all(_is_number(cell_text(row[place])) for row in rows)
+    for column, name in enumerate(columns):
+        numeric = bool(rows) and all(_is_number(cell_text(row[column])) for row in rows)
         table.add_column(name, justify="right" if numeric else "left")
     for row in rows:
         cells = [(cell, "") if isinstance(cell, str) else cell for cell in row]
@@ -186,7 +181,7 @@ def rich_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], *, title:
 
 
 def _is_number(text: str) -> bool:
-    """Whether a cell holds a number such as -12 or 1,234.50, or stands for none."""
+    """Whether a cell is a number such as -12 or 1,234.50, or is blank."""
     return text in ("", "-") or text.lstrip("-").replace(",", "").replace(".", "", 1).isdigit()
 
 

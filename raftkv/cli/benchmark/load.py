@@ -1,17 +1,15 @@
-"""The load of `raftkv bench`: connections that ask, in a closed or an open loop.
+"""Closed-loop and open-loop load generator for `raftkv bench`.
 
-Owns the sockets, the requests and their times. A closed loop asks again when it
-was answered, as most benchmarks do; it waits with a server that stalls and so
-hides the stall. An open loop asks at fixed times whatever the server does, and
-measures from the time at which a request was due.
+A closed loop sends the next request when the reply arrives, as most benchmarks do; it waits along
+with a stalled server and so hides the stall. An open loop sends at fixed times regardless of the
+server, and measures from the time each request was due.
 
-Follows a leader that moves: a redirect or a lost connection sends the connection
-to the node that leads now. Nothing is sent twice; what had no result is counted
-by its kind. Everything is bounded: the run by time and count, an open loop by
+A redirect or lost connection causes a reconnect to the current leader. Nothing is resent; failed
+requests are counted by error kind. A run is bounded by time and count, and an open loop by the
 requests in flight.
 
-Invariants: replies come in the order of the requests of a connection, so that
-times alone are kept; the garbage collector is off while the run lasts.
+Invariants: replies arrive in request order on each connection, so only send times are stored. The
+garbage collector is off during the run.
 """
 
 from __future__ import annotations
@@ -36,19 +34,19 @@ from raftkv.client.tls import Tls, server_name
 from raftkv.errors import ConnectFailedError
 
 TICK_S = 0.001
-# Of an open loop; a server that is so far behind is not measured any more.
+# Open-loop limit; beyond it, requests are counted as not sent.
 IN_FLIGHT_MAX = 100_000
 KEY_PREFIX = b"bench:"
 KEY_DIGITS = 12
-# How long replies are waited for after the last request.
+# How long to wait for replies after the last request.
 DRAIN_S = 10.0
 CONNECT_S = 5.0
 CONNECTING_MAX = 64
-# Both ends compute for milliseconds, and each connection has its own limit of time.
+# A TLS handshake costs both ends milliseconds of CPU, and each connection has its own timeout.
 CONNECTING_WITH_TLS_MAX = 4
 _BACK_OFF_S = 0.02
 
-# Kinds of failures that no server worded.
+# Error kinds for failures without an error reply.
 LOST = "connection lost"
 NO_REPLY = "no reply"
 NOT_SENT = "not sent"
@@ -56,14 +54,14 @@ NOT_SENT = "not sent"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """What to ask, how often and how long.
+    """Parameters of a benchmark run.
 
     Attributes:
-        read_share: Part of the requests that are GETs, 0..1; the others are SETs.
-        requests: End after so many; None for `duration_s` alone.
-        rate: Requests a second of an open loop; None for a closed loop.
-        prefix: Begin of every key; a number of twelve digits follows.
-        in_order: Ask for the keys one after the other instead of at random.
+        read_share: Fraction of requests that are GETs, 0..1; the rest are SETs.
+        requests: Stop after this many; None to stop only after `duration_s`.
+        rate: Requests per second of an open loop; None for a closed loop.
+        prefix: Key prefix, followed by a 12-digit number.
+        in_order: Use the keys sequentially instead of at random.
     """
 
     read_share: float = 0.0
@@ -81,12 +79,12 @@ class Load:
 
 @dataclass(slots=True)
 class LoadResult:
-    """What came of it.
+    """Measurements of a run.
 
     Attributes:
-        seconds: From the first request to the last reply.
-        processor_s: Processor time of this process.
-        late: Delays of the open loop's own clock, in seconds.
+        seconds: Time from the first request to the last reply.
+        processor_s: CPU time of this process.
+        late: How late the open loop sent its requests, in seconds.
     """
 
     samples: Samples
@@ -97,7 +95,7 @@ class LoadResult:
 
 
 class Requests:
-    """Makes the bytes of requests."""
+    """Generates encoded requests."""
 
     def __init__(self, load: Load) -> None:
         self._random = random.Random(load.seed)
@@ -113,15 +111,15 @@ class Requests:
     def make(self, count: int) -> bytes:
         """Return `count` requests."""
         load = self._load
-        chance = self._random.random
+        draw = self._random.random
         parts = []
         for _ in range(count):
             if load.in_order:
                 key = self._next % load.keys
                 self._next += 1
             else:
-                key = int(chance() * load.keys)
-            if load.read_share and (load.read_share >= 1 or chance() < load.read_share):
+                key = int(draw() * load.keys)
+            if load.read_share and (load.read_share >= 1 or draw() < load.read_share):
                 parts.append(b"%b%012d\r\n" % (self._get_head, key))
             else:
                 parts.append(b"%b%012d%b" % (self._set_head, key, self._set_tail))
@@ -129,22 +127,22 @@ class Requests:
 
 
 class LoadConnection(asyncio.Protocol):
-    """One connection: what it waits for, and what it does with a reply."""
+    """One benchmark connection and its requests in flight."""
 
     def __init__(self, run: LoadRun) -> None:
         self._run = run
         self._reader = hiredis.Reader()
         self.transport: asyncio.WriteTransport | None = None
-        # When each request in flight was asked, and how many were asked then.
+        # (send time, request count) of each group in flight.
         self.waiting: deque[tuple[float, int]] = deque()
         self._of_first = 0
         self._login: asyncio.Future[object] | None = None
 
     async def log_in(self, login: Login) -> None:
-        """Become a user, before anything is asked.
+        """Authenticate before the first request.
 
         Raises:
-            ConnectionError: The user is not let in.
+            ConnectionError: The login was rejected.
         """
         assert self.transport is not None
         self._login = asyncio.get_running_loop().create_future()
@@ -157,17 +155,16 @@ class LoadConnection(asyncio.Protocol):
             raise ConnectionError(str(reply))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take the socket."""
         self.transport = cast("asyncio.WriteTransport", transport)
 
     def ask(self, asked_s: float, count: int) -> None:
-        """Send requests that are due since `asked_s`."""
+        """Send `count` requests that were due at `asked_s`."""
         assert self.transport is not None
         self.waiting.append((asked_s, count))
         self.transport.write(self._run.make(count))
 
     def data_received(self, data: bytes) -> None:
-        """Match replies with requests; in a closed loop ask again when all came."""
+        """Match replies to requests; a closed loop continues once all have arrived."""
         reader, run = self._reader, self._run
         reader.feed(data)
         if self._login is not None:
@@ -195,7 +192,7 @@ class LoadConnection(asyncio.Protocol):
             run.answered(self)
 
     def _answered(self, count: int) -> None:
-        """Count results of the requests that have waited longest."""
+        """Record `count` successful replies to the oldest requests."""
         if not count:
             return
         run = self._run
@@ -209,7 +206,7 @@ class LoadConnection(asyncio.Protocol):
             count -= taken
 
     def _refused(self, error: str) -> str:
-        """Count an error instead of a result; returns the address it redirects to, or nothing."""
+        """Record an error reply; return the redirect address, or an empty string."""
         if not self.waiting:
             return ""
         moved_to = self._run.take_error(error, self.waiting[0][0])
@@ -218,7 +215,7 @@ class LoadConnection(asyncio.Protocol):
         return moved_to
 
     def _take(self, count: int) -> None:
-        """Wait no longer for so many of the requests asked first."""
+        """Remove the `count` oldest requests from those in flight."""
         self._of_first += count
         if self._of_first == self.waiting[0][1]:
             self.waiting.popleft()
@@ -234,7 +231,6 @@ class LoadConnection(asyncio.Protocol):
         return count
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Find another connection."""
         self.transport = None
         if self._login is not None and not self._login.done():
             self._login.set_exception(ConnectionError("closed by the server"))
@@ -243,14 +239,14 @@ class LoadConnection(asyncio.Protocol):
 
 
 class LoadRun:
-    """One run against one cluster.
+    """One benchmark run against one cluster.
 
     Args:
-        addresses: Nodes, the leader first.
-        clock: Monotone seconds.
-        make: Returns the bytes of so many requests; None for those of the load.
-        tls: Whom to trust, for ports with TLS.
-        login: Who logs in on each connection.
+        addresses: Node addresses, leader first.
+        clock: Returns monotonic seconds.
+        make: Returns the given number of encoded requests; None to derive them from `load`.
+        tls: TLS settings, or None for plaintext.
+        login: Credentials for each connection, or None.
     """
 
     def __init__(
@@ -283,11 +279,10 @@ class LoadRun:
         self._attempts = 0
 
     async def run(self) -> LoadResult:
-        """Connect, ask, wait for the replies.
+        """Connect, send the load and wait for the replies.
 
         Raises:
-            ConnectFailedError: A connection could not be made at the beginning, or
-                the other side is no server of the Redis protocol.
+            ConnectFailedError: An initial connection failed, or the server does not speak RESP.
         """
         try:
             await self._connect_all()
@@ -371,7 +366,7 @@ class LoadRun:
     # ------------------------------------------------------------- closed loop
 
     def _ask(self, connection: LoadConnection) -> None:
-        """Ask the next requests of a closed loop, or end it."""
+        """Send the next requests of a closed loop, or end the run."""
         count = self._load.pipeline
         now_s = self.clock()
         if self._load.requests is not None:
@@ -385,14 +380,14 @@ class LoadRun:
         connection.ask(now_s, count)
 
     def answered(self, connection: LoadConnection) -> None:
-        """Go on with a connection that waits for nothing."""
+        """Continue a closed loop on a connection that has received all its replies."""
         if self._load.rate is None:
             self._ask(connection)
 
     # --------------------------------------------------------------- open loop
 
     async def _ask_on_time(self, begin_s: float, rate: float) -> None:
-        """Ask in every tick what is due since the last one, the connections in turn."""
+        """On each tick, send the requests that are due, round-robin over the connections."""
         duration_s = self._load.duration_s
         due_last = int(duration_s * rate)
         if self._load.requests is not None:
@@ -406,9 +401,9 @@ class LoadRun:
             await asyncio.sleep(max(0.0, begin_s + (tick + 1) * TICK_S - self.clock()))
 
     def _ask_due(self, begin_s: float, rate: float, due: int, turn: int) -> int:
-        """Ask everything up to the request number `due`; returns whose turn is next."""
+        """Send all requests up to number `due`; return the index of the next connection."""
         while self._asked < due:
-            # Requests of one tick are due together, at its begin.
+            # All requests of a tick are due at its start.
             tick = int(self._asked / rate / TICK_S)
             asked_s = begin_s + tick * TICK_S
             count = max(1, min(due, math.ceil((tick + 1) * TICK_S * rate)) - self._asked)
@@ -419,16 +414,16 @@ class LoadRun:
                 self.samples.add_error(NOT_SENT, asked_s, count)
                 continue
             self._in_flight += count
-            for place in range(min(count, len(connections))):
-                share = len(range(place, count, len(connections)))
-                connections[(turn + place) % len(connections)].ask(asked_s, share)
+            for index in range(min(count, len(connections))):
+                share = len(range(index, count, len(connections)))
+                connections[(turn + index) % len(connections)].ask(asked_s, share)
             turn = (turn + count) % len(connections)
         return turn
 
-    # ------------------------------------------------------------- what happens
+    # ------------------------------------------------------------------- events
 
     def settled(self, count: int) -> None:
-        """Note that requests are not in flight any more."""
+        """Record that `count` requests are no longer in flight."""
         self._last_s = self.clock()
         self._in_flight -= count
         if not self._in_flight and (
@@ -438,18 +433,18 @@ class LoadRun:
             self._done.set()
 
     def stop(self, failure: str) -> None:
-        """End the run because of something that no retry mends."""
+        """End the run because of an unrecoverable failure."""
         self._failure = failure
         self._done.set()
 
     def take_error(self, text: str, asked_s: float) -> str:
-        """Count an error reply; returns the address it redirects to, or nothing."""
-        words = text.split(" ")
-        self.samples.add_error(words[0], asked_s)
-        return words[2] if words[0] == "MOVED" and len(words) > 2 else ""
+        """Count an error reply; return the redirect address, or an empty string."""
+        fields = text.split(" ")
+        self.samples.add_error(fields[0], asked_s)
+        return fields[2] if fields[0] == "MOVED" and len(fields) > 2 else ""
 
     def move(self, connection: LoadConnection, address: str) -> None:
-        """Give up a connection to a node that does not lead."""
+        """Close a redirected connection, so that it reconnects to `address`."""
         host, _, port = address.rpartition(":")
         self._leader = address if host else f"{self._leader.rpartition(':')[0]}:{port}"
         if connection.transport is not None:
@@ -470,7 +465,7 @@ class LoadRun:
             try:
                 new = await self._connect(self._leader)
             except (OSError, ValueError):
-                # Whoever answers says who leads now.
+                # Try the next node; any live one redirects to the leader.
                 self._attempts += 1
                 self._leader = self._addresses[self._attempts % len(self._addresses)]
                 await asyncio.sleep(_BACK_OFF_S)
@@ -491,17 +486,17 @@ def run_load(
     tls: Tls | None = None,
     login: Login | None = None,
 ) -> LoadResult:
-    """Run a load and return what came of it.
+    """Run a load and return its measurements.
 
     Args:
-        load: What to ask.
-        addresses: Nodes, the leader first; a leader that moves is followed.
-        make: Returns the bytes of so many requests; None for those of the load.
-        tls: Whom to trust, for ports with TLS.
-        login: Who logs in; None for nobody.
+        load: Parameters of the run.
+        addresses: Node addresses, leader first. Leader changes are followed.
+        make: Returns the given number of encoded requests; None to derive them from `load`.
+        tls: TLS settings, or None for plaintext.
+        login: Credentials, or None.
 
     Raises:
-        ConnectFailedError: Nobody is there, or it is no server of the Redis protocol.
+        ConnectFailedError: The server is unreachable or does not speak RESP.
     """
 
     async def run() -> LoadResult:
@@ -517,5 +512,5 @@ def run_load(
 
 
 def key_names(prefix: bytes, first: int, end: int) -> list[bytes]:
-    """Return the names of some keys of a run."""
+    """Return the benchmark keys numbered from `first` up to, but not including, `end`."""
     return [b"%b%012d" % (prefix, key) for key in range(first, end)]

@@ -1,15 +1,13 @@
-"""What a load run measured: latencies, throughput over time, stalls, errors.
+"""Benchmark measurements: latencies, throughput over time, stalls and errors.
 
-Owns the histogram (exact below 2 ms, else within 0.1 %) and the numbers made from
-it. Memory is bounded whatever the run does: a histogram has as many entries as
-there are different latencies, the windows of the timeline grow wider once there
-are many of them, and stalls that overlap are one.
+The histogram is exact below 2 ms and within 0.1% above. Memory is bounded: a histogram has one
+entry per distinct bucket, timeline windows double in width when there are too many, and overlapping
+stalls are merged.
 
-A stall is a stretch of time in which some request waited longer than `STALL_S` for a
-result; a failed one waits until the next result of any, so that an outage counts
-however fast it refuses. Requests that wait at the same time belong to the same stall.
+A stall is a period in which some request waited longer than `STALL_S`. A failed request counts as
+waiting until the next success, so an outage is a stall even if errors come back quickly.
 
-Users: cli.bench_load fills it, cli.bench writes it. No I/O, no clock.
+No I/O and no clock.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ import math
 from dataclasses import dataclass, field
 from typing import Any
 
-# What nobody should wait for on a healthy cluster of machines side by side.
+# No request should take this long on a healthy cluster in a LAN.
 STALL_S = 0.05
 WINDOWS_MAX = 1200
 WINDOW_S_FIRST = 0.1
@@ -47,7 +45,7 @@ def latency_us_of(bucket: int) -> float:
 
 
 def percentile_ms(histogram: Histogram, percent: float) -> float:
-    """Return the latency in ms that `percent` of the requests did not exceed; 0 without any."""
+    """Return a latency percentile in ms; 0 for an empty histogram."""
     wanted = max(1, math.ceil(sum(histogram.values()) * percent / 100))
     for bucket in sorted(histogram):
         wanted -= histogram[bucket]
@@ -57,7 +55,6 @@ def percentile_ms(histogram: Histogram, percent: float) -> float:
 
 
 def merge(histograms: list[Histogram]) -> Histogram:
-    """Return the sum of some histograms."""
     merged: Histogram = {}
     for histogram in histograms:
         for bucket, count in histogram.items():
@@ -67,16 +64,15 @@ def merge(histograms: list[Histogram]) -> Histogram:
 
 @dataclass(slots=True)
 class Samples:
-    """What was measured so far.
+    """The measurements so far.
 
     Attributes:
-        begin_s: Time of the first request, on the clock of the caller.
-        windows: One histogram for each `window_s` since then, by time of the reply.
-        errors: How often each first word of an error was received, or a name of
-            ours in lower case where there was no reply.
+        begin_s: Time of the first request, on the caller's clock.
+        windows: One histogram per `window_s` since then, by reply time.
+        errors: Counts by error code, or by a lower-case label for requests without a reply.
         misses: Reads that found no key.
-        longest_s: Longest latency.
-        stalls: Begin and end of each, in order.
+        longest_s: Highest latency.
+        stalls: Start and end of each stall, in order.
     """
 
     begin_s: float
@@ -89,7 +85,7 @@ class Samples:
     _failing_since_s: float | None = None
 
     def add(self, asked_s: float, answered_s: float, count: int) -> None:
-        """Count requests that were asked and answered at the same times."""
+        """Record `count` requests with the same send and reply times."""
         waited_s = answered_s - asked_s
         number = int((answered_s - self.begin_s) / self.window_s)
         windows = self.windows
@@ -106,13 +102,13 @@ class Samples:
         self._add_stall(asked_s, answered_s)
 
     def add_error(self, kind: str, asked_s: float, count: int = 1) -> None:
-        """Count requests without a result that were asked at the same time."""
+        """Record `count` failed requests with the same send time."""
         self.errors[kind] = self.errors.get(kind, 0) + count
         if self._failing_since_s is None or asked_s < self._failing_since_s:
             self._failing_since_s = asked_s
 
     def end(self, end_s: float) -> None:
-        """Count what failed last as waiting until the end of the run."""
+        """Count trailing failures as a stall that lasts until the end of the run."""
         if self._failing_since_s is not None:
             self._add_stall(self._failing_since_s, end_s)
 
@@ -140,7 +136,7 @@ class Samples:
 
     @property
     def succeeded(self) -> int:
-        """Requests that were answered with a result."""
+        """Number of successful requests."""
         return sum(sum(window.values()) for window in self.windows)
 
     def latency_ms(self) -> dict[str, float]:

@@ -1,8 +1,8 @@
-"""`raftkv acl`: the way back in for an owner whom no password lets in any more.
+"""`raftkv acl`: recover access when no password works.
 
-Reads what only the operator of a machine can: the config of its node and the secret of the nodes.
-What a node makes of that is in `server.pipeline.acl_reset`. The password does not leave this
-process: the node gets a salted hash of it, and a proof that is good for one connection.
+Requires files that only the machine's operator can read: the node's config and the peer secret. The
+password never leaves this process; the node receives a salted hash and a proof that is valid for
+one connection. The server side is `server.pipeline.acl_reset`.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
     from raftkv.config.schema import Config
 
 _CONNECT_S_MAX = 5.0
-# The node answers each request within `timing.request_timeout_ms`, which is less.
+# Longer than `timing.request_timeout_ms`, within which the node replies.
 _REPLY_S_MAX = 10.0
 
 
 @click.group()
 def acl() -> None:
-    """Restore access when nobody can log in.
+    """Restore access when no user can log in.
 
-    Users are changed with `raftkv exec ACL SETUSER`.
+    To manage users otherwise, use `raftkv exec ACL SETUSER`.
     """
 
 
@@ -45,11 +45,11 @@ def acl() -> None:
 @click.option("--password-file", metavar="FILE", help="File with the new password.")
 @OVERRIDES
 def reset(user: str, path: str, password_file: str | None, overrides: tuple[str, ...]) -> None:
-    """Give USER a new password and all rights, on all nodes.
+    """Give USER a new password and full permissions, on all nodes.
 
-    Uses the peer secret (security.peer_secret_file) instead of a login. The node must be
-    running, and the cluster needs a leader. USER defaults to `default`, and is created if
-    necessary. The node logs the reset.
+    Uses the peer secret (security.peer_secret_file) instead of a login. The node must be running,
+    and the cluster needs a leader. USER defaults to `default`, and is created if necessary. The
+    node logs the reset.
     """
     from raftkv.transport.peer_secret import load_secrets
 
@@ -59,14 +59,14 @@ def reset(user: str, path: str, password_file: str | None, overrides: tuple[str,
     except ConfigError as error:
         refuse(error)
     if not any(known):
-        refuse(ConfigError(["security.peer_secret_file: is missing, and proves who asks"]))
+        refuse(ConfigError(["security.peer_secret_file: is required to authorize the reset"]))
     password = _read_password(password_file)
     try:
-        _ask(config, known, user.encode("utf-8", "surrogateescape"), password)
+        _send_reset(config, known, user.encode("utf-8", "surrogateescape"), password)
     except RaftKvError as error:
         terminal.echo_error(error)
         raise SystemExit(terminal.exit_code_of(error)) from None
-    click.echo(f"{user} has the new password and all rights, on all nodes")
+    click.echo(f"{user} has the new password and full permissions, on all nodes")
 
 
 def _read_password(path: str | None) -> bytes:
@@ -84,31 +84,33 @@ def _read_password(path: str | None) -> bytes:
         )
         password = typed.encode("utf-8", "surrogateescape")
     else:
-        raise click.UsageError("the new password needs --password-file FILE.")
+        raise click.UsageError(
+            "without a terminal, give the new password with --password-file FILE."
+        )
     return password
 
 
-def _ask(config: Config, known: Sequence[bytes], user: bytes, password: bytes) -> None:
-    """Let the node on this machine do it.
+def _send_reset(config: Config, known: Sequence[bytes], user: bytes, password: bytes) -> None:
+    """Send the reset to the local node.
 
     Raises:
-        ClickException: It cannot be reached.
-        RaftKvError: It refuses, or nobody knows what came of it.
+        ClickException: The node is unreachable.
+        RaftKvError: The node rejected the reset, or the outcome is unknown.
     """
     from raftkv.client._sync.connection import open_connection
     from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
     from raftkv.transport.peer_secret import sign, text_of_reset
 
     record = derive(redis_hash(password), secrets.token_bytes(SALT_BYTES))
-    address, tls = _way_in(config)
+    address, tls = _local_endpoint(config)
     try:
         connection = open_connection(address, connect_s_max=_CONNECT_S_MAX, tls=tls)
     except OSError as error:
         why = error.strerror or error
-        raise click.ClickException(f"the node has to run, and {address} says: {why}") from None
+        raise click.ClickException(f"the node must be running; {address}: {why}") from None
     try:
         challenge = _exchange(connection, b"RAFT", b"RESETUSER")
-        # A node that still runs an older version may know only the last of them.
+        # A node on an older version may know only the last secret.
         for secret in known:
             proof = sign(secret, text_of_reset(challenge, user, record))
             try:
@@ -121,8 +123,8 @@ def _ask(config: Config, known: Sequence[bytes], user: bytes, password: bytes) -
         connection.close()
 
 
-def _way_in(config: Config) -> tuple[str, Tls | None]:
-    """Return where this machine reaches its node, and whom to trust there."""
+def _local_endpoint(config: Config) -> tuple[str, Tls | None]:
+    """Return the address and TLS settings for connecting to the local node."""
     if plain := config.listen.client:
         host, port = split_address(plain)
         if is_wildcard(plain):
@@ -132,20 +134,20 @@ def _way_in(config: Config) -> tuple[str, Tls | None]:
     from raftkv.transport.tls_certificates import client_address
 
     files = config.tls
-    # Its certificate is for the name that clients use.
+    # The node's certificate is issued for the host name that clients use.
     return client_address(config), Tls(files.ca_file or None, files.cert_file, files.key_file)
 
 
-def _exchange(connection: Connection, *words: bytes) -> bytes:
+def _exchange(connection: Connection, *args: bytes) -> bytes:
     """Send a request and return its reply.
 
     Raises:
-        RaftKvError: An error, or none in time.
+        RaftKvError: The reply is an error or did not arrive.
     """
     from raftkv.client.protocol import encode_request
     from raftkv.client.retry_policy import Fate
 
-    outcome = connection.exchange(encode_request(words), 1, reply_s_max=_REPLY_S_MAX)
+    outcome = connection.exchange(encode_request(args), 1, reply_s_max=_REPLY_S_MAX)
     if outcome.fate is not Fate.COMPLETE:
         raise ConnectionLostError(outcome.detail)
     (reply,) = outcome.replies

@@ -1,10 +1,7 @@
-"""`raftkv bench`: how fast a running cluster is, as its clients see it.
+"""`raftkv bench`: measure the throughput and latency of a running cluster.
 
-Owns the options with their limits, the search for the leader, and the report.
-The load is made by cli.bench_load, in this process; the report says when this
-process was the limit instead of the cluster.
-
-The keys of a run begin with its prefix; they stay unless --clean is given.
+This module has the options, leader discovery and the report. cli.benchmark.load generates the load
+in this process, and the report warns if that was the bottleneck.
 """
 
 from __future__ import annotations
@@ -25,15 +22,15 @@ if TYPE_CHECKING:
 
 READ_SHARES = {"set": 0.0, "get": 1.0, "mixed": 0.9}
 DURATION_S_DEFAULT = 10.0
-# Of a run that is bounded by its number of requests.
+# Time limit of a run that is bounded by --requests.
 DURATION_S_MAX = 3600.0
 # Requests in flight are held in memory here and in the cluster.
 IN_FLIGHT_BYTES_MAX = 256 * 1024 * 1024
-# From this share of a processor on, the numbers say more about this process.
+# Above this CPU share, the load generator may be the bottleneck.
 BUSY_SHARE = 0.9
 _SPARKS = "▁▂▃▄▅▆▇█"
 _SPARKLINE_WIDTH = 60
-# What the first word of an error means for the request.
+# What each error code means for the request.
 _MEANINGS = {
     "MOVED": "not executed: another node leads",
     "CLUSTERDOWN": "not executed: no leader",
@@ -48,7 +45,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def load_options(function: Function) -> Function:
-    """Give a command the options of a load; it receives a `Load` as `load`."""
+    """Add the workload options to a command, which receives them as `load`."""
 
     @click.option("--clients", "-c", type=click.IntRange(1, 10_000), default=50,
                   show_default=True, help="Number of connections.")  # fmt: skip
@@ -57,7 +54,7 @@ def load_options(function: Function) -> Function:
     @click.option("--value-size", "-s", type=click.IntRange(0, 64 * 1024 * 1024), default=100,
                   metavar="BYTES", show_default=True, help="Size of a value.")  # fmt: skip
     @click.option("--keys", "-k", type=click.IntRange(1, 100_000_000), default=100_000,
-                  show_default=True, help="Different keys, chosen at random.")  # fmt: skip
+                  show_default=True, help="Number of distinct keys.")  # fmt: skip
     @click.option("--duration", "-d", type=click.FloatRange(0.1, DURATION_S_MAX), default=None,
                   metavar="SECONDS", help="Length of the run. [default: 10]")  # fmt: skip
     @click.option("--requests", "-r", type=click.IntRange(1, 1_000_000_000), default=None,
@@ -69,10 +66,10 @@ def load_options(function: Function) -> Function:
     @click.option("--reads", type=click.FloatRange(0, 1), default=None, metavar="SHARE",
                   help="Share of GETs in `mixed`. [default: 0.9]")  # fmt: skip
     @click.option("--prefix", default="bench:", show_default=True,
-                  help="Start of each key; a number of twelve digits follows.")  # fmt: skip
+                  help="Key prefix, which is followed by a 12-digit number.")  # fmt: skip
     @click.option("--in-order", is_flag=True, help="Use the keys in order instead of at random.")
     @click.option("--seed", type=int, default=1, show_default=True,
-                  help="The same seed repeats the random choices.")  # fmt: skip
+                  help="Random seed, for repeatable runs.")  # fmt: skip
     @functools.wraps(function)
     def run(*arguments: Any, workload: str, clients: int, pipeline: int, value_size: int,
             keys: int, duration: float | None, requests: int | None, rate: float | None,
@@ -98,16 +95,16 @@ def load_options(function: Function) -> Function:
 def _check_load(
     workload: str, in_flight_bytes: int, pipeline: int, rate: float | None, reads: float | None
 ) -> None:
-    """Refuse options that contradict each other."""
+    """Reject conflicting options."""
     if in_flight_bytes > IN_FLIGHT_BYTES_MAX:
         raise click.UsageError(
             f"--clients x --pipeline x --value-size is {in_flight_bytes:,} bytes in flight; "
             f"allowed: {IN_FLIGHT_BYTES_MAX:,}."
         )
     if reads is not None and workload != "mixed":
-        raise click.UsageError("--reads is for the workload `mixed`.")
+        raise click.UsageError("--reads requires the workload `mixed`.")
     if rate is not None and pipeline != 1:
-        raise click.UsageError("--rate decides what is in flight; it goes without --pipeline.")
+        raise click.UsageError("--rate cannot be combined with --pipeline.")
 
 
 @click.command()
@@ -132,22 +129,22 @@ def bench(workload: str, load: Load, fill: bool, clean: bool, target: Target) ->
         result = run_load(load, addresses, tls=target.tls(), login=target.login())
         if clean:
             _delete_keys(client, load)
-    said = report(workload, load, result)
+    stats = report(workload, load, result)
     if target.json:
-        terminal.echo_json(said)
+        terminal.echo_json(stats)
     else:
-        _show(said)
-    if not said["succeeded"]:
+        _show(stats)
+    if not stats["succeeded"]:
         raise SystemExit(terminal.EXIT_FAILED)
 
 
 def find_leader(client: Client[bytes]) -> tuple[str, ...]:
-    """Return the nodes, the leader first.
+    """Return the node addresses, leader first.
 
-    A single server without cluster commands is taken as it is.
+    Also works with a single server that has no cluster commands.
 
     Raises:
-        RequestError: Nobody answers, or there is no leader.
+        RequestError: No node is reachable, or there is no leader.
     """
     # Any read is redirected to the leader, and any connection learns the members.
     client.execute("GET", "bench:")
@@ -156,7 +153,7 @@ def find_leader(client: Client[bytes]) -> tuple[str, ...]:
 
 
 def filling(load: Load) -> Load:
-    """Return the load that writes every key of another one once."""
+    """Return a load that writes each key of `load` once."""
     from raftkv.cli.benchmark.load import Load
 
     depth = max(1, min(64, IN_FLIGHT_BYTES_MAX // (16 * max(1, load.value_bytes))))
@@ -179,7 +176,7 @@ def _delete_keys(client: Client[bytes], load: Load) -> None:
 
 
 def report(workload: str, load: Load, result: LoadResult) -> dict[str, Any]:
-    """Return everything that was measured, for a program."""
+    """Return all measurements as a JSON-serializable dict."""
     samples = result.samples
     succeeded = samples.succeeded
     return {
@@ -209,7 +206,7 @@ def report(workload: str, load: Load, result: LoadResult) -> dict[str, Any]:
 
 
 def sparkline(values: list[float], width: int = _SPARKLINE_WIDTH) -> str:
-    """Return a line of little bars; neighbours are joined where there are too many."""
+    """Return a sparkline, averaging adjacent values to fit `width`."""
     if not values:
         return ""
     step = -(-len(values) // width)
@@ -221,71 +218,71 @@ def sparkline(values: list[float], width: int = _SPARKLINE_WIDTH) -> str:
     return "".join(_SPARKS[min(7, int(value / highest * 7.99))] for value in joined)
 
 
-def headline(said: dict[str, Any]) -> str:
-    """Return what was run, in one line."""
+def headline(stats: dict[str, Any]) -> str:
+    """Return a one-line description of the run."""
     loop = (
-        f"pipeline {said['pipeline']}" if said["loop"] == "closed"
-        else f"open loop at {said['rate_wanted']:,.0f}/s"
+        f"pipeline {stats['pipeline']}" if stats["loop"] == "closed"
+        else f"open loop at {stats['rate_wanted']:,.0f}/s"
     )  # fmt: skip
-    share = f" ({said['read_share']:.0%} reads)" if said["workload"] == "mixed" else ""
+    share = f" ({stats['read_share']:.0%} reads)" if stats["workload"] == "mixed" else ""
     return (
-        f"{said['workload']}{share}: {terminal.count_of(said['clients'], 'client')}, {loop}, "
-        f"values of {said['value_bytes']:,} B, {terminal.count_of(said['keys'], 'key')}, "
-        f"{said['seconds']:.1f} s against {said['server']}"
+        f"{stats['workload']}{share}: {terminal.count_of(stats['clients'], 'client')}, {loop}, "
+        f"values of {stats['value_bytes']:,} B, {terminal.count_of(stats['keys'], 'key')}, "
+        f"{stats['seconds']:.1f} s against {stats['server']}"
     )
 
 
-def latency_rows(said: dict[str, Any]) -> list[list[terminal.Cell]]:
+def latency_rows(stats: dict[str, Any]) -> list[list[terminal.Cell]]:
     """Return the one row of the main table."""
-    latency = said["latency_ms"]
+    latency = stats["latency_ms"]
     names = ("p50", "p95", "p99", "p99_9", "max")
     return [[
-        f"{said['rate']:,.0f}", *[f"{latency[name]:,.2f}" for name in names],
-        f"{said['failed']:,}",
+        f"{stats['rate']:,.0f}", *[f"{latency[name]:,.2f}" for name in names],
+        f"{stats['failed']:,}",
     ]]  # fmt: skip
 
 
 COLUMNS = ("requests/s", "p50 ms", "p95 ms", "p99 ms", "p99.9 ms", "max ms", "errors")
 
 
-def error_rows(said: dict[str, Any]) -> list[list[terminal.Cell]]:
+def error_rows(stats: dict[str, Any]) -> list[list[terminal.Cell]]:
     """Return one row for each kind of error."""
     return [
         [(kind, "red"), f"{count:,}", _MEANINGS.get(kind, "not executed: refused by the server")]
-        for kind, count in said["errors"].items()
+        for kind, count in stats["errors"].items()
     ]
 
 
-def remarks(said: dict[str, Any]) -> list[str]:
-    """Return what a reader of the numbers has to know."""
+def remarks(stats: dict[str, Any]) -> list[str]:
+    """Return caveats about the measurements."""
     found = []
-    if said["stalls"]["count"]:
-        stalls = said["stalls"]
+    if stats["stalls"]["count"]:
+        stalls = stats["stalls"]
         found.append(
             f"{terminal.count_of(stalls['count'], 'stall')} over {stalls['over_ms']:.0f} ms, "
             f"the longest {stalls['longest_ms']:,.0f} ms"
         )
-    if said["misses"]:
-        found.append(f"{said['misses']:,} reads found no key; --fill writes the keys before")
-    share = said["generator"]["processor_share"]
+    if stats["misses"]:
+        found.append(f"{stats['misses']:,} reads found no key; use --fill to write the keys first")
+    share = stats["generator"]["processor_share"]
     if share >= BUSY_SHARE:
-        found.append(f"this process used {share:.0%} of a processor: it may have been the limit")
-    late = said["generator"]["late_ms"]
+        found.append(f"this process used {share:.0%} of a CPU and may be the bottleneck")
+    late = stats["generator"]["late_ms"]
     if late is not None and late["p99"] > 2:
-        found.append(f"this process asked late: p99 {late['p99']:.1f} ms, counted as latency")
+        found.append(f"this process sent late: p99 {late['p99']:.1f} ms, counted as latency")
     return found
 
 
-def _show(said: dict[str, Any]) -> None:
-    click.secho(headline(said), bold=True)
-    terminal.echo_table(COLUMNS, latency_rows(said))
-    timeline = said["timeline"]
+def _show(stats: dict[str, Any]) -> None:
+    click.secho(headline(stats), bold=True)
+    terminal.echo_table(COLUMNS, latency_rows(stats))
+    timeline = stats["timeline"]
     if len(timeline["rate"]) > 2:
         for name, values in (("requests/s", timeline["rate"]), ("p99 ms", timeline["p99_ms"])):
-            # The last window is not whole.
+            # The last window is incomplete.
             line = click.style(sparkline(values[:-1]), fg="cyan")
             click.echo(f"{name:>10}  {line}  to {max(values):,.0f}")
-    if said["errors"]:
-        terminal.echo_table(("error", "count", "meaning"), error_rows(said))
-    for remark in remarks(said):
+    if stats["errors"]:
+        terminal.echo_table(("error", "count", "meaning"), error_rows(stats))
+    for remark in remarks(stats):
         click.secho(f"* {remark}", fg="yellow")

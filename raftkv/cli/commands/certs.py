@@ -1,4 +1,4 @@
-"""`raftkv certs`: certificates for a cluster that has no CA of its own yet."""
+"""`raftkv certs`: create a CA and certificates for a cluster."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from raftkv.errors import ConfigError
               help="Directory for the files.")  # fmt: skip
 @click.option("--hosts", default="127.0.0.1,127.0.0.1,127.0.0.1", metavar="HOST,...",
               show_default="three nodes on this machine",
-              help="Machine of each node, in the order of `raftkv init`.")  # fmt: skip
+              help="Host of each node, in the same order as for `raftkv init`.")  # fmt: skip
 @click.option("--client", "clients", multiple=True, metavar="NAME",
-              help="Make a certificate for a client or user, too; may be repeated.")  # fmt: skip
+              help="Also create a client certificate for NAME; may be repeated.")  # fmt: skip
 @click.option("--cluster", default="raftkv", show_default=True, metavar="NAME",
-              help="Name of the cluster; its nodes accept no others.")  # fmt: skip
+              help="Cluster name; nodes reject peer certificates of other clusters.")  # fmt: skip
 @click.option("--days", type=click.IntRange(1, 3650), default=365, show_default=True,
               metavar="N", help="How long the certificates are valid.")  # fmt: skip
 def certs(directory: Path, hosts: str, clients: tuple[str, ...], cluster: str, days: int) -> None:
-    """Make a CA and a certificate for each node.
+    """Create a CA and a certificate for each node.
 
-    The CA is kept if there is one: the same command renews the certificates.
+    An existing CA is kept, so running the command again renews the certificates.
     """
     from raftkv.deploy.ca import write_certificates
 
@@ -39,6 +39,6 @@ def certs(directory: Path, hosts: str, clients: tuple[str, ...], cluster: str, d
     except ConfigError as error:
         refuse(error)
     click.echo(f"{authority.certificate} is the CA: nodes and clients trust it")
-    click.echo(f"{authority.key} signs for it: keep it away from the nodes")
+    click.echo(f"{authority.key} is the CA's private key: keep it away from the nodes")
     for owner, files in zip((*names, *clients), others, strict=True):
         click.echo(f"{files.certificate} and {files.key} are for {owner}")

@@ -1,9 +1,8 @@
-"""Commands about the cluster: status, members and their changes, INFO, PING.
+"""Cluster commands: status, member, transfer, info and ping.
 
-Owns the columns of their tables. `status` asks every node by itself and at the
-same time, so that one that hangs does not hide the others. A change of the
-members that cannot be made yet (a learner still catches up, another change is
-under way) is asked for again until the deadline.
+`status` queries all nodes concurrently, so a hung node does not hide the others. A membership
+change that is not possible yet (a learner is catching up, or another change is in progress) is
+retried until the deadline.
 """
 
 from __future__ import annotations
@@ -31,17 +30,17 @@ _WARNINGS = tuple(
 
 
 def ask_all(client: Client[bytes]) -> list[NodeStatus]:
-    """Ask every known node about itself, all at once."""
+    """Query the status of all known nodes concurrently."""
     statuses: dict[str, NodeStatus] = {}
     with ThreadPoolExecutor(max_workers=_THREADS_MAX) as threads:
-        # A node that answers may name further members.
+        # Connecting to a node may reveal more members.
         while missing := [address for address in client.addresses if address not in statuses]:
             statuses.update(zip(missing, threads.map(client.node_status, missing), strict=True))
     return merge_statuses(_named(client, list(statuses.values())))
 
 
 def _named(client: Client[bytes], statuses: list[NodeStatus]) -> list[NodeStatus]:
-    """Give nodes that do not answer the names that the others know them by."""
+    """Fill in the ids of unreachable nodes from another node's member list."""
     answered = next((one.address for one in statuses if not one.error), None)
     if answered is None or not any(one.error for one in statuses):
         return statuses
@@ -55,7 +54,7 @@ def _named(client: Client[bytes], statuses: list[NodeStatus]) -> list[NodeStatus
 
 
 def status_rows(statuses: list[NodeStatus]) -> list[list[Cell]]:
-    """Return the rows of the table, one a node."""
+    """Return one table row per node."""
     rows: list[list[Cell]] = []
     for status in statuses:
         if status.error:
@@ -73,10 +72,9 @@ def status_rows(statuses: list[NodeStatus]) -> list[list[Cell]]:
 
 
 def status_json(statuses: list[NodeStatus]) -> list[dict[str, Any]]:
-    """Return the statuses for a program."""
     return [
         {
-            # Null has always told programs that it is down.
+            # Scripts rely on null to detect a node that is down.
             "node": None if status.error else status.node_id or None,
             "address": status.address,
             "role": status.role or None,
@@ -94,7 +92,7 @@ def status_json(statuses: list[NodeStatus]) -> list[dict[str, Any]]:
 
 
 def summary(statuses: list[NodeStatus]) -> tuple[str, str]:
-    """Return one line that says how the cluster is."""
+    """Return a one-line summary of the cluster's state, and its colour."""
     up = [status for status in statuses if not status.error]
     leaders = [status for status in up if status.is_leader]
     count = f"{len(up)} of {terminal.count_of(len(statuses), 'node')} answer"
@@ -116,7 +114,7 @@ def summary(statuses: list[NodeStatus]) -> tuple[str, str]:
 
 
 def warnings(statuses: list[NodeStatus]) -> list[str]:
-    """Return what nodes say is wrong with them, one line each."""
+    """Return the warnings that the nodes report, one per line."""
     return [
         f"{status.node_id}: {status.fields[name]}"
         for status in statuses
@@ -133,7 +131,7 @@ def warnings(statuses: list[NodeStatus]) -> list[str]:
 def status(watch: bool, interval: float, target: Target) -> None:
     """Show the role, term, log and lag of each node.
 
-    Asks the given nodes and all members they know. The exit code is 1 if none answers.
+    Queries the given nodes and all members that they know. The exit code is 1 if none replies.
     """
     with target.open() as client:
         if watch:
@@ -158,12 +156,12 @@ def _show_status(statuses: list[NodeStatus], target: Target) -> None:
 
 
 def _watch(client: Client[bytes], interval_s: float, target: Target) -> None:
-    """Show the table again and again: in place in a terminal, below each other elsewhere."""
+    """Refresh the table: in place on a terminal, otherwise by printing it again."""
     if target.json or not terminal.is_terminal():
         while True:
             _show_status(ask_all(client), target)
             time.sleep(interval_s)
-    from rich.live import Live  # costs more than a single status takes
+    from rich.live import Live  # imported lazily: slower than a single status
 
     with Live(refresh_per_second=4, screen=False) as live:
         while True:
@@ -202,7 +200,7 @@ def list_members(target: Target) -> None:
 
 
 def _change(target: Target, kind: str, node: str, *addresses: str, done: str) -> None:
-    """Ask the leader for one change and say what it came to."""
+    """Request one membership change and print the result."""
     with target.open() as client:
         client.execute("RAFT", "MEMBER", kind, node, *addresses)
     if target.json:
@@ -217,9 +215,9 @@ def _change(target: Target, kind: str, node: str, *addresses: str, done: str) ->
 @click.argument("peer")
 @target_options
 def add_member(node: str, client: str, peer: str, target: Target) -> None:
-    """Add NODE as a learner, which gets the data but does not vote.
+    """Add NODE as a learner, which receives data but does not vote.
 
-    CLIENT and PEER are the HOST:PORT at which clients and other nodes reach it.
+    CLIENT and PEER are its HOST:PORT addresses for clients and for other nodes.
     """
     done = f"{node} is a learner now; let it vote with `raftkv member promote {node}`"
     _change(target, "add", node, client, peer, done=done)
@@ -229,7 +227,7 @@ def add_member(node: str, client: str, peer: str, target: Target) -> None:
 @click.argument("node")
 @target_options
 def promote_member(node: str, target: Target) -> None:
-    """Let the learner NODE vote, once it has caught up; waits until --deadline."""
+    """Make the learner NODE a voter once it has caught up; waits until --deadline."""
     _change(target, "promote", node, done=f"{node} votes now")
 
 
@@ -246,7 +244,7 @@ def demote_member(node: str, target: Target) -> None:
 @target_options
 def remove_member(node: str, target: Target) -> None:
     """Remove NODE from the cluster; its process ends with exit code 7."""
-    _change(target, "remove", node, done=f"{node} is no member any more")
+    _change(target, "remove", node, done=f"{node} is no longer a member")
 
 
 @member.command("move")
@@ -255,7 +253,7 @@ def remove_member(node: str, target: Target) -> None:
 @click.argument("peer")
 @target_options
 def move_member(node: str, client: str, peer: str, target: Target) -> None:
-    """Tell the cluster that NODE is now at CLIENT and PEER (each HOST:PORT)."""
+    """Change the addresses of NODE to CLIENT and PEER (each HOST:PORT)."""
     _change(target, "move", node, client, peer, done=f"{node} has new addresses")
 
 
@@ -263,7 +261,7 @@ def move_member(node: str, client: str, peer: str, target: Target) -> None:
 @click.argument("node", required=False)
 @target_options
 def transfer(node: str | None, target: Target) -> None:
-    """Hand leadership over to NODE, or to the most up-to-date voter."""
+    """Transfer leadership to NODE, or to the most up-to-date voter."""
     with target.open() as client:
         leader = client.execute("RAFT", "TRANSFER", *([node] if node else []))
     name = leader.decode() if isinstance(leader, bytes) else str(leader)
@@ -274,7 +272,7 @@ def transfer(node: str | None, target: Target) -> None:
 
 
 def _member_cell(name: str, value: Any) -> Cell:
-    """Return what a table shows of one field; flags become yes and no."""
+    """Format one member field for the table; flags become yes or no."""
     if name in ("voter", "leader", "connected") and value is not None:
         return ("yes", "green") if int(value) else "no"
     return "-" if value in (None, "") else str(value)
@@ -284,7 +282,7 @@ def _member_cell(name: str, value: Any) -> Cell:
 @click.argument("section", required=False)
 @target_options
 def info(section: str | None, target: Target) -> None:
-    """Show what a node reports about itself; SECTION is one of INFO's, such as raft."""
+    """Show a node's INFO fields, optionally of one SECTION, such as raft."""
     with target.open() as client:
         target.show(client.info(section))
 

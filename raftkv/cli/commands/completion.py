@@ -1,4 +1,4 @@
-"""`raftkv completion`: the script with which a shell completes subcommands and options."""
+"""`raftkv completion`: shell completion scripts."""
 
 from __future__ import annotations
 

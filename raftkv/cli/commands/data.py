@@ -1,7 +1,6 @@
-"""Commands on values: get, set, del and their kin, and `exec` for anything else.
+"""String commands such as get, set and del, and `exec` for any other command.
 
-Owns their options and help. Each opens a client, calls the method of the same
-name and writes the result; what is sent and retried is the client's business.
+Each opens a client, calls the method of the same name and prints the result.
 """
 
 from __future__ import annotations
@@ -41,7 +40,8 @@ def get(key: str, rev: int | None, raw: bool, target: Target) -> None:
     elif isinstance(value, bytes):
         click.echo(value, nl=False)
     else:
-        target.fail(RaftKvError(f"{key} {'does not exist' if value is None else 'is no string'}"))
+        problem = "does not exist" if value is None else "is not a string"
+        target.fail(RaftKvError(f"{key} {problem}"))
 
 
 @click.command("set", cls=ValueCommand)
@@ -53,7 +53,7 @@ def get(key: str, rev: int | None, raw: bool, target: Target) -> None:
 @click.option("--pxat", type=int, metavar="UNIX-MILLISECONDS", help="Expire at this time.")
 @click.option("--nx", is_flag=True, help="Only if KEY does not exist.")
 @click.option("--xx", is_flag=True, help="Only if KEY exists.")
-@click.option("--keepttl", is_flag=True, help="Keep the present expiry.")
+@click.option("--keepttl", is_flag=True, help="Keep the current expiry.")
 @click.option("--get", "wants_old", is_flag=True, help="Print the previous value.")
 @target_options
 def set_(key: str, value: str | None, wants_old: bool, target: Target, **options: Any) -> None:
@@ -73,15 +73,15 @@ def set_(key: str, value: str | None, wants_old: bool, target: Target, **options
 
 
 def _read_input() -> bytes:
-    """Return what a pipe or a file holds."""
+    """Read the value from standard input."""
     if sys.stdin.isatty():
         raise click.UsageError("VALUE is missing, and standard input is a terminal.")
     with contextlib.suppress(OSError):
         if os.lseek(sys.stdin.fileno(), 0, os.SEEK_CUR):
-            # As in a loop that reads the file line by line, and meets a line without a value.
+            # Typically a shell loop that reads this file line by line and hit an empty value.
             raise click.UsageError(
-                "VALUE is missing, and standard input is a file that something else reads, too. "
-                "Write quotes around a value that may be empty; to take the rest of the file, "
+                "VALUE is missing, and standard input is a partly read file. "
+                "Quote a value that may be empty. To use the rest of the file, run "
                 "`cat | raftkv set KEY`."
             )
     return sys.stdin.buffer.read()
@@ -119,7 +119,7 @@ def mget(keys: tuple[str, ...], target: Target) -> None:
 @click.argument("pairs", nargs=-1, required=True, metavar="KEY VALUE [KEY VALUE]...")
 @target_options
 def mset(pairs: tuple[str, ...], target: Target) -> None:
-    """Set several keys at once."""
+    """Set several keys atomically."""
     if len(pairs) % 2:
         raise click.UsageError(f"The key {pairs[-1]!r} has no value.")
     with target.open() as client:
@@ -172,7 +172,7 @@ def getrange(key: str, first: int, last: int, target: Target) -> None:
 @click.argument("value")
 @target_options
 def setrange(key: str, position: int, value: str, target: Target) -> None:
-    """Overwrite KEY from POSITION on and print the new size in bytes."""
+    """Overwrite KEY starting at POSITION and print the new size in bytes."""
     with target.open() as client:
         target.show(client.setrange(key, position, value))
 
@@ -222,7 +222,7 @@ def decrby(key: str, amount: int, target: Target) -> None:
 def incrbyfloat(key: str, amount: str, target: Target) -> None:
     """Add the decimal number AMOUNT to KEY and print the result."""
     with target.open() as client:
-        # The text of the reply, because a float would round what the cluster keeps.
+        # Print the reply text, because a float could round the stored value.
         target.show(client.execute("INCRBYFLOAT", key, amount))
 
 
@@ -231,7 +231,7 @@ def incrbyfloat(key: str, amount: str, target: Target) -> None:
 @target_options
 def exec_(words: tuple[str, ...], target: Target) -> None:
     """Send any command: `raftkv exec -- SET key value EX 60`."""
-    from raftkv.cli.replies import render  # only here
+    from raftkv.cli.replies import render  # imported lazily: only `exec` needs it
 
     with target.open() as client:
         reply = client.execute(*words)

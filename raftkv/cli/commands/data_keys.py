@@ -1,6 +1,6 @@
-"""`raftkv data-key`: the file of keys that a node's data is encrypted with.
+"""`raftkv data-key`: manage the key file for encryption at rest.
 
-Owns how the ids of keys are shown, and no key: the file is written by storage.data_keys.
+storage.encryption_keys reads and writes the file; this module sees only key ids.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ _FILE = click.argument("file", type=click.Path(dir_okay=False))
 
 @click.group("data-key")
 def data_key() -> None:
-    """Make and change the keys of encrypted data.
+    """Manage the keys for encryption at rest.
 
-    A node uses them if security.data_key_file names their FILE, and reads it when it starts.
+    A node reads the key file named by security.data_key_file when it starts.
     """
 
 
 @data_key.command()
 @_FILE
 def add(file: str) -> None:
-    """Put a new key first in FILE, and make FILE if there is none.
+    """Add a new key at the top of FILE, creating FILE if necessary.
 
-    New data is written with the first key. The others are still needed to read what is there.
+    New data is encrypted with the first key. The others are still needed to read existing data.
     """
     from raftkv.storage.encryption_keys import add_data_key
 
@@ -38,29 +38,29 @@ def add(file: str) -> None:
         name = add_data_key(file)
     except ConfigError as error:
         refuse(error)
-    click.echo(f"{file}: new data is encrypted with key {name} when the node has started again")
+    click.echo(f"{file}: new data is encrypted with key {name} after the node restarts")
     if is_new:
-        click.echo("Keep a copy of the file elsewhere: without it nobody can read the data.")
+        click.echo("Keep a copy of the file elsewhere: without it the data cannot be read.")
 
 
 @data_key.command()
 @_FILE
 def plain(file: str) -> None:
-    """Write new data without encryption; the keys in FILE stay for what is there."""
+    """Stop encrypting new data; the keys in FILE are kept to read existing data."""
     from raftkv.storage.encryption_keys import write_plain
 
     try:
         write_plain(file)
     except ConfigError as error:
         refuse(error)
-    click.echo(f"{file}: new data is plain when the node has started again")
+    click.echo(f"{file}: new data is plain after the node restarts")
 
 
 @data_key.command()
 @click.argument("directory", type=click.Path(exists=True, file_okay=False))
 @click.option("--json", "json_output", is_flag=True, help="Write JSON.")
 def used(directory: str, json_output: bool) -> None:
-    """Show which keys the data in DIRECTORY needs, and whether any of it is plain.
+    """Show which keys the data in DIRECTORY needs, and whether any of it is unencrypted.
 
     DIRECTORY is node.data_dir. The node may be running.
     """
@@ -69,7 +69,7 @@ def used(directory: str, json_output: bool) -> None:
     from raftkv.storage.key_report import keys_in_use
 
     if not os.path.isfile(os.path.join(directory, IDENTITY_NAME)):
-        refuse(ConfigError([f"{directory} is no data directory of a node"]))
+        refuse(ConfigError([f"{directory} is not a node's data directory"]))
     found = keys_in_use(RealDisk(directory))
     if json_output:
         terminal.echo_json(found)

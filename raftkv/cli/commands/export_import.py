@@ -1,12 +1,9 @@
-"""`raftkv export` and `raftkv import`: all keys to a file, and back.
+"""`raftkv export` and `raftkv import`: options, files and summaries.
 
-Owns the options, the files and the progress that is shown. What a file holds is
-the business of cli.bulk_format; reading and writing the cluster, of
-cli.bulk_export and cli.bulk_import.
+The formats and the copying itself are in cli.migrate.
 
-An export writes to `FILE.partial` and notes after each page how far it came, so
-that the same command goes on after an interruption; FILE appears when it is
-whole.
+An export writes to `FILE.partial` and saves its position after each page, so the same command
+resumes after an interruption. The file is renamed to FILE when it is complete.
 """
 
 from __future__ import annotations
@@ -44,11 +41,11 @@ _PAGE_KEYS = 500
 
 
 class _Output:
-    """Where an export goes: standard output, or a file that can be gone on with.
+    """Destination of an export: standard output or a resumable file.
 
     Attributes:
-        cursor: Of the scan, where to go on.
-        keys: Written so far.
+        cursor: Scan cursor to resume from.
+        keys: Number of keys written so far.
     """
 
     def __init__(self, name: str, request: dict[str, Any], *, restart: bool) -> None:
@@ -78,22 +75,22 @@ class _Output:
             self._stream = create_file(self._partial)
 
     def _read_state(self) -> int:
-        """Take over how far an earlier export came; return the bytes it was sure of."""
+        """Load the position of an interrupted export; return the number of valid bytes."""
         try:
             state = json.loads(self._state.read_text(encoding="utf-8"))
             size = int(state["bytes"])
             self.cursor, self.keys = int(state["cursor"]), int(state["keys"])
             request = state["request"]
         except (ValueError, KeyError, TypeError):
-            raise RaftKvError(f"{self._state} cannot be read; --restart begins anew") from None
+            raise RaftKvError(f"cannot read {self._state}; use --restart to start over") from None
         if request != self._request or size > self._partial.stat().st_size:
             raise RaftKvError(
-                f"{self._partial} is of an export with other options; --restart begins anew"
+                f"{self._partial} was written with other options; use --restart to start over"
             )
         return size
 
     def write(self, data: bytes) -> None:
-        """Add bytes; for a terminal, without what could control it."""
+        """Append bytes; on a terminal, escape control characters."""
         if self._path is None and terminal.is_terminal() and self._stream is sys.stdout.buffer:
             if self._request["format"] == "jsonl":
                 data = terminal.printable_json(data.decode()).encode()
@@ -102,7 +99,7 @@ class _Output:
         self._stream.write(data)
 
     def page_done(self, cursor: int) -> None:
-        """Note how far it is: what is noted is on the disk."""
+        """Sync the output, then save the position to resume from."""
         self._stream.flush()
         if self._path is None:
             return
@@ -118,14 +115,13 @@ class _Output:
         fresh.replace(self._state)
 
     def finish(self) -> None:
-        """Give a file its name."""
+        """Rename the partial file to its final name."""
         if self._path is not None:
             self._stream.close()
             self._partial.replace(self._path)
             self._state.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Let go of the file."""
         if self._stream is not sys.stdout.buffer:
             self._stream.close()
 
@@ -133,7 +129,7 @@ class _Output:
 @click.command("export")
 @click.argument("file", default=_STDIO, type=click.Path(dir_okay=False, allow_dash=True))
 @click.option("--format", "format_", type=click.Choice(["jsonl", "resp"]),
-              help="JSON lines or Redis commands; default: by the ending of FILE.")  # fmt: skip
+              help="JSON lines or Redis commands; default: by FILE's extension.")  # fmt: skip
 @click.option("--match", metavar="PATTERN", help="Only keys that match, such as user:*.")
 @click.option("--type", "kind", metavar="KIND", help="Only keys of this type, such as hash.")
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
@@ -141,7 +137,7 @@ class _Output:
 @click.option("--data-dir", type=click.Path(file_okay=False, exists=True), metavar="DIR",
               help="Read the data directory of a stopped node instead of the cluster.")  # fmt: skip
 @click.option("--data-key-file", default="", metavar="KEYS",
-              help="File of keys, where that directory is encrypted.")  # fmt: skip
+              help="Encryption key file, if the data directory is encrypted.")  # fmt: skip
 @target_options
 def export(
     file: str, format_: str | None, match: str | None, kind: str | None, force: bool,
@@ -149,11 +145,11 @@ def export(
 ) -> None:  # fmt: skip
     """Write all keys to FILE, or to standard output.
 
-    Each key is written as it is at some moment during the run. To resume after an
-    interruption, run the same command again.
+    The export is not a point-in-time snapshot: each key is read at some moment during the run. To
+    resume after an interruption, run the same command again.
 
-    With --data-dir, the export holds everything in the log of that node, including
-    writes that it did not know to be committed. The directory is not changed.
+    With --data-dir, the export contains everything in that node's log, including writes that the
+    node did not know to be committed. The directory is not changed.
     """
     if file != _STDIO and os.path.exists(file) and not force:
         raise click.UsageError(f"{file} exists; --force replaces it.")
@@ -161,17 +157,17 @@ def export(
     request = {"format": format_, "match": match, "type": kind}
     if data_dir is not None:
         request["data_dir"] = os.path.abspath(data_dir)
-    advice = "what was written is not all"
+    advice = "the output is incomplete"
     if file != _STDIO:
-        advice = f"the same command{' without --restart' if restart else ''} goes on"
-    with _told_of_interruption(advice):
+        advice = f"run the same command{' without --restart' if restart else ''} to resume"
+    with _on_interrupt(advice):
         keys, leased = _export(file, request, target, restart=restart, key_file=data_key_file)
     count = len(leased.left_out)
     text = f"exported {_counted(keys, 'key')}"
     if count:
-        text += f"; left out {_counted(count, 'key')} of leases, which nothing would end in a copy"
+        text += f"; left out {_counted(count, 'leased key')}, which would never expire in a copy"
     if leased.unknown:
-        warning = f"{leased.unknown}: keys of leases, such as locks, may be in there for ever"
+        warning = f"{leased.unknown}: the export may contain leased keys that will never expire"
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
     _summarise({"keys": keys, "leased": count}, target, text, err=file == _STDIO)
 
@@ -179,7 +175,7 @@ def export(
 def _export(
     file: str, request: dict[str, Any], target: Target, *, restart: bool, key_file: str
 ) -> tuple[int, LeasedKeys]:
-    """Write the keys; return how many, and what is known of those that have a lease."""
+    """Write the keys; return their number and the leased keys that were skipped."""
     from raftkv.cli.migrate.exporter import pages_of
     from raftkv.cli.migrate.jsonl import encode_command, line_of, replay_commands
     from raftkv.cli.migrate.leased_keys import LeasedKeys
@@ -198,10 +194,10 @@ def _export(
         return b"".join(map(encode_command, commands))
 
     match, kind = request["match"], request["type"]
-    with _told_of_files(file), _source(request.get("data_dir"), key_file, target) as clients:
+    with _file_errors(file), _source(request.get("data_dir"), key_file, target) as clients:
         output = _Output(file, request, restart=restart)
         if output.cursor and not target.json:
-            click.echo(f"going on behind {_counted(output.keys, 'key')}", err=True)
+            click.echo(f"resuming after {_counted(output.keys, 'key')}", err=True)
         total = None if match or kind else _key_count(clients(0))
         with contextlib.closing(output), shown_progress("export", total, as_bytes=False) as show:
             leased = LeasedKeys()
@@ -220,7 +216,7 @@ def _export(
 
 
 def _key_count(client: Client[bytes]) -> int | None:
-    """Return how many keys there are for the progress bar; None if the user may not ask."""
+    """Return the key count for the progress bar, or None if DBSIZE is not permitted."""
     try:
         return client.dbsize() or None
     except CommandError:
@@ -229,7 +225,7 @@ def _key_count(client: Client[bytes]) -> int | None:
 
 @contextlib.contextmanager
 def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Clients]:
-    """Give what the keys are read from: the cluster, or the directory of a stopped node."""
+    """Yield the clients to read from: the cluster, or a stopped node's data directory."""
     if data_dir is None:
         from raftkv.cli.migrate.databases import open_clients
 
@@ -254,32 +250,32 @@ def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Cli
 @click.command("import")
 @click.argument("file", default=_STDIO, metavar="[FILE | redis://...]",
                 type=click.Path(dir_okay=False, allow_dash=True))  # fmt: skip
-@click.option("--keep-existing", is_flag=True, help="Skip keys that exist already.")
+@click.option("--keep-existing", is_flag=True, help="Skip keys that already exist.")
 @click.option("--offset", type=click.IntRange(min=0), default=0, metavar="BYTES",
-              help="Start here; a failed import says which value to give.")  # fmt: skip
+              help="Resume at this offset, as printed by a failed import.")  # fmt: skip
 @click.option("--db", "database", type=click.IntRange(min=0), metavar="NUMBER",
-              help="Only this database of a Redis; default: all.")  # fmt: skip
+              help="Import only this Redis database; default: all.")  # fmt: skip
 @click.option("--into", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
-              help="Where that database goes; default: the same number.")  # fmt: skip
+              help="Target database for --db; default: the same number.")  # fmt: skip
 @target_options
 def import_(
     file: str, keep_existing: bool, offset: int, database: int | None, into: int | None,
     target: Target,
 ) -> None:  # fmt: skip
-    """Load the keys of a file, of standard input or of a Redis into the cluster.
+    """Load keys from a file, standard input or a running Redis server.
 
-    A file holds JSON lines as `raftkv export` writes them, Redis commands (RESP), what
-    Redis saves (RDB), or what `etcdctl get --prefix "" -w json` or `consul kv export`
-    prints. A running Redis is redis://[USER:PASSWORD@]HOST[:PORT][/DB]; without a password
-    there, REDISCLI_AUTH has it. All its databases are copied, unless one is named.
+    A file may contain JSON lines from `raftkv export`, Redis commands (RESP), an RDB dump, or the
+    output of `etcdctl get --prefix "" -w json` or `consul kv export`. Give a Redis server as
+    redis://[USER:PASSWORD@]HOST[:PORT][/DB]; the password defaults to REDISCLI_AUTH. All its
+    databases are copied unless one is selected.
 
-    Keys are replaced as a whole, so an import of them may be repeated. Commands are sent
-    unchanged, and each takes effect once.
+    Each key is replaced as a whole, so importing keys again is safe. RESP commands are sent
+    unchanged, and each is executed exactly once.
     """
     began_s = time.monotonic()
     with contextlib.ExitStack() as stack:
-        stack.enter_context(_told_of_files(file))
-        with _told_of_interruption("nothing was imported"):
+        stack.enter_context(_file_errors(file))
+        with _on_interrupt("nothing was imported"):
             from raftkv.cli.migrate.redis_source import is_address
             from raftkv.cli.migrate.sources import Choices, open_file, open_redis
 
@@ -292,11 +288,11 @@ def import_(
                 )
                 importer, advice = open_file(stream, choices, target, stack)
         try:
-            with _told_of_files(file):
+            with _file_errors(file):
                 importer.run()
         except (RaftKvError, KeyboardInterrupt) as error:
             done = _counted(importer.counts.keys, importer.thing)
-            again = f"{done} done; go on {advice.format(importer.offset, importer.offset + 1)}"
+            again = f"{done} done; resume {advice.format(importer.offset, importer.offset + 1)}"
             if selected := getattr(importer, "database_to_select", 0):
                 again += f", with SELECT {selected} as the first command"
             unknown = isinstance(error, IndefiniteError | KeyboardInterrupt)
@@ -306,10 +302,10 @@ def import_(
 
 
 def _report(importer: Importer | RedisImporter, seconds: float, target: Target) -> None:
-    """Say what an import has done, and what not."""
+    """Print the summary of an import, and exit with 1 if it is incomplete."""
     counts = importer.counts
-    words = [f"imported {_counted(counts.keys, importer.thing)}"]
-    words += [
+    phrases = [f"imported {_counted(counts.keys, importer.thing)}"]
+    phrases += [
         f"{number:,} {what}"
         for number, what in (
             (counts.kept, "kept"), (counts.expired, "expired"), (counts.empty, "empty"),
@@ -323,15 +319,14 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
         "done": counts.keys, "kept": counts.kept, "expired": counts.expired,
         "empty": counts.empty, "failed": counts.failed,
     }  # fmt: skip
-    text = ", ".join(words)
+    text = ", ".join(phrases)
     if importer.left_out is not None:
         if counts.keys:
             kinds = ", ".join(f"{kind} {count:,}" for kind, count in importer.kinds.most_common())
-            text += (
-                f" ({kinds}) in {seconds:,.1f} s, {counts.keys / max(seconds, 0.001):,.0f} a second"
-            )
+            rate = counts.keys / max(seconds, 0.001)
+            text += f" ({kinds}) in {seconds:,.1f} s, {rate:,.0f} per second"
         if importer.libraries:
-            text += f", libraries of functions: {importer.libraries}"
+            text += f", function libraries: {importer.libraries}"
         for line in importer.left_out.lines():
             shown_line = terminal.printable_text(line)
             click.echo(f"{click.style('left out:', fg='yellow')} {shown_line}", err=True)
@@ -343,8 +338,8 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
 
 
 @contextlib.contextmanager
-def _told_of_interruption(advice: str) -> Iterator[None]:
-    """Turn Ctrl-C where nothing is written to the cluster into an error that says so."""
+def _on_interrupt(advice: str) -> Iterator[None]:
+    """Convert Ctrl-C to a definite error; only for code that does not write to the cluster."""
     try:
         yield
     except KeyboardInterrupt:
@@ -352,8 +347,8 @@ def _told_of_interruption(advice: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _told_of_files(file: str) -> Iterator[None]:
-    """Turn trouble with a file into an error of the command line."""
+def _file_errors(file: str) -> Iterator[None]:
+    """Convert file errors to CLI errors."""
     try:
         yield
     except BrokenPipeError:

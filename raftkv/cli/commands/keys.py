@@ -1,7 +1,4 @@
-"""Commands on whole keys: how long they live, what there is, other names.
-
-Owns their options and help; see cli.data for how they work.
-"""
+"""Generic key commands: expiry, type, listing, renaming and copying."""
 
 from __future__ import annotations
 
@@ -15,10 +12,10 @@ from raftkv.cli.options import Target, ValueCommand, target_options
 
 
 def _conditions(function: Any) -> Any:
-    """Give a command the conditions of EXPIRE."""
+    """Add the condition flags of EXPIRE to a command."""
     for name, line in (
-        ("lt", "Only if KEY then expires earlier."),
-        ("gt", "Only if KEY then expires later."),
+        ("lt", "Only if the new expiry is earlier than the current one."),
+        ("gt", "Only if the new expiry is later than the current one."),
         ("xx", "Only if KEY has an expiry."),
         ("nx", "Only if KEY has no expiry."),
     ):
@@ -32,7 +29,7 @@ def _conditions(function: Any) -> Any:
 @_conditions
 @target_options
 def expire(key: str, seconds: int, target: Target, **conditions: bool) -> None:
-    """Let KEY expire after SECONDS; prints 1, or 0 if nothing was changed."""
+    """Set the TTL of KEY in SECONDS; prints 1, or 0 if nothing was changed."""
     with target.open() as client:
         target.show(int(client.expire(key, seconds, **conditions)))
 
@@ -43,7 +40,7 @@ def expire(key: str, seconds: int, target: Target, **conditions: bool) -> None:
 @_conditions
 @target_options
 def pexpire(key: str, milliseconds: int, target: Target, **conditions: bool) -> None:
-    """Let KEY expire after MILLISECONDS; prints 1, or 0 if nothing was changed."""
+    """Set the TTL of KEY in MILLISECONDS; prints 1, or 0 if nothing was changed."""
     with target.open() as client:
         target.show(int(client.pexpire(key, milliseconds, **conditions)))
 
@@ -133,7 +130,7 @@ def range_(
     With --json, the result is a list.
     """
     if prefix is not None and (start or end):
-        raise click.UsageError("--prefix goes without START and END.")
+        raise click.UsageError("--prefix cannot be combined with START or END.")
     with target.open() as client:
         if count:
             target.show(client.range_count(start, end, prefix=prefix, revision=rev))
@@ -180,10 +177,10 @@ def dbsize(target: Target) -> None:
 
 
 @click.command(cls=ValueCommand)
-@click.option("--yes", is_flag=True, help="Do not ask. Scripts need this.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation; required in scripts.")
 @target_options
 def flushall(yes: bool, target: Target) -> None:
-    """Delete all keys, after asking."""
+    """Delete all keys, after confirmation."""
     if not yes:
         if not sys.stdin.isatty():
             raise click.UsageError("This deletes all keys of the cluster. In a script, add --yes.")

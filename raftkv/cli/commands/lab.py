@@ -1,7 +1,7 @@
-"""`raftkv lab`: see how consensus works, by breaking a throw-away cluster.
+"""`raftkv lab`: demonstrate consensus by injecting faults into a temporary cluster.
 
-Owns the command: its options, its help, and how it ends. The cluster is made for the
-run, in a temporary directory, and deleted afterwards; a real one cannot be named.
+The cluster is created in a temporary directory and deleted afterwards. The command cannot be
+pointed at a real cluster.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from raftkv.lab.load import LabLoad
 from raftkv.lab.run import LabRun
 from raftkv.lab.scenarios import SCENARIOS, Scenario
 
-# Mean pause of a client; fast enough to see every gap, slow enough for a laptop. On the page
-# one can follow single writes, and may take hours.
+# Mean pause between a client's requests: short enough to reveal every outage, long enough for a
+# laptop. The web lab is slower, so that single writes can be followed and runs can last hours.
 _THINK_S = 0.01
 _WEB_THINK_S = 0.04
 _EPILOG = "\b\nScenarios:\n" + "\n".join(
@@ -39,21 +39,21 @@ _EPILOG = "\b\nScenarios:\n" + "\n".join(
 @click.command(epilog=_EPILOG)
 @click.argument("scenarios", nargs=-1, type=click.Choice(list(SCENARIOS)), metavar="[SCENARIO]...")
 @click.option("--nodes", type=click.Choice(["3", "5"]), default="3", show_default=True,
-              help="How many nodes.")  # fmt: skip
+              help="Number of nodes.")  # fmt: skip
 @click.option("--clients", type=click.IntRange(1, 32), default=4, show_default=True, metavar="N",
-              help="Clients that write and read all the time.")  # fmt: skip
+              help="Number of clients that write and read continuously.")  # fmt: skip
 @click.option("--hold", "hold_s", type=click.FloatRange(0.5, 60.0), default=3.0,
               show_default=True, metavar="SECONDS",
               help="Minimum duration of each fault.")  # fmt: skip
 @click.option("--duration", "duration_s", type=click.FloatRange(min=1.0), metavar="SECONDS",
               help="Repeat scenarios at random for this long.")  # fmt: skip
-@click.option("--seed", type=int, metavar="N", help="Repeat the random choices of a run.")
+@click.option("--seed", type=int, metavar="N", help="Random seed, to repeat a run.")
 @click.option("--base-port", type=click.IntRange(1024, 65000), metavar="PORT",
               help="First of 40 ports to use.  [default: free ones]")  # fmt: skip
 @click.option("--keep", is_flag=True, help="Keep the directory, with data and logs.")
-@click.option("--json", "json_output", is_flag=True, help="Write JSON, one event a line.")
+@click.option("--json", "json_output", is_flag=True, help="Write JSON, one event per line.")
 @click.option("--web", is_flag=True,
-              help="Break it yourself, on a page in the browser, until Ctrl-C.")  # fmt: skip
+              help="Inject faults yourself in the browser, until Ctrl-C.")  # fmt: skip
 @click.option(
     "--save",
     "saved",
@@ -67,23 +67,23 @@ def lab(
     duration_s: float | None, seed: int | None, base_port: int | None, keep: bool,
     json_output: bool, web: bool, saved: Path | None,
 ) -> None:  # fmt: skip
-    """Break a throw-away cluster on this machine, and see how it answers.
+    """Inject faults into a temporary cluster on this machine and watch it recover.
 
-    Starts real nodes, injects one fault after another while clients write and read, and
-    explains what happens. At the end it checks the promises: every acknowledged write is
-    on every node, no refused one is, no read was stale, and every increment counted once.
+    Starts real nodes, injects one fault after another while clients write and read, and explains
+    what happens. At the end it checks the promises: every acknowledged write is on every node, no
+    rejected write was applied, no read was stale, and every increment counted once.
 
-    Needs no privileges. The cluster uses a temporary directory and its own ports, so it
-    cannot affect your clusters.
+    Needs no privileges. The cluster uses a temporary directory and its own ports, so it cannot
+    affect your clusters.
 
     \b
     raftkv lab                            every scenario once, in about two minutes
     raftkv lab kill-leader partition      these two
-    raftkv lab --nodes 5 --duration 600   anything, for ten minutes
-    raftkv lab --web                      cut cables and kill nodes on a page
+    raftkv lab --nodes 5 --duration 600   random scenarios for ten minutes
+    raftkv lab --web                      cut links and kill nodes in the browser
 
-    Exit code 0 when every promise was kept, 1 when one was broken or the cluster did
-    not recover; then its data and logs are kept, and named.
+    The exit code is 0 if every promise was kept. It is 1 if one was broken or the cluster did not
+    recover; the data and logs are then kept, and their directory is printed.
     """
     if saved is not None and not saved.absolute().parent.is_dir():
         raise click.UsageError(f"--save: there is no directory {saved.absolute().parent}")
@@ -92,7 +92,7 @@ def lab(
     if web and ParameterSource.COMMANDLINE in map(
         context.get_parameter_source, ("hold_s", "duration_s")
     ):
-        raise click.UsageError("with --web, you decide how long things hurt: no --hold, --duration")
+        raise click.UsageError("--web cannot be combined with --hold or --duration")
     seed = random.SystemRandom().getrandbits(32) if seed is None else seed
     source = random.Random(seed)
     chosen = [SCENARIOS[name] for name in scenarios or SCENARIOS]
@@ -108,7 +108,7 @@ def lab(
         think_s = _WEB_THINK_S if web else _THINK_S
         load = LabLoad(cluster.clients, clients=clients, source=source, think_s=think_s)
         if web:
-            # Loads an HTTP server, which the terminal does not need.
+            # Imported lazily: only --web needs the HTTP server.
             from raftkv.cli.commands.lab_web import WebLab
 
             offered = list(dict.fromkeys(chosen))
@@ -129,7 +129,7 @@ def lab(
 def _plan(
     chosen: Sequence[Scenario], source: random.Random, duration_s: float | None
 ) -> Iterator[tuple[int, int | None, Scenario]]:
-    """Yield what to do next: its number, how many there will be if that is known, itself."""
+    """Yield (number, total count or None, scenario) for each scenario to run."""
     if duration_s is None:
         for number, scenario in enumerate(chosen, 1):
             yield number, len(chosen), scenario
@@ -146,7 +146,7 @@ def _plan(
 async def _follow(
     run: LabRun, plan: Iterator[tuple[int, int | None, Scenario]], clients: int
 ) -> list[Check]:
-    """Carry out a plan and return the verdict."""
+    """Run the planned scenarios and return the checks."""
     await run.begin(clients)
     for number, count, scenario in plan:
         await run.perform(number, count, scenario)
@@ -156,7 +156,7 @@ async def _follow(
 
 
 async def _run(view: View, run: LabRun, act: Callable[[], Awaitable[list[Check]]]) -> bool:
-    """Let the run act under load, and tell its verdict; returns whether every promise was kept."""
+    """Run `act` under load and print the checks; return whether all passed."""
     cluster, load = run.cluster, run.load
     checks: list[Check] = []
     failure = ""
@@ -184,7 +184,7 @@ async def _run(view: View, run: LabRun, act: Callable[[], Awaitable[list[Check]]
 
 @contextlib.contextmanager
 def _ended_by_signals(view: View, run: LabRun) -> Iterator[None]:
-    """Let one Ctrl-C end the run early, a second one, SIGTERM and SIGHUP at once."""
+    """End the run gracefully on Ctrl-C, and at once on a second Ctrl-C, SIGTERM or SIGHUP."""
     task = asyncio.current_task()
     assert task is not None
     loop = asyncio.get_running_loop()
@@ -194,7 +194,7 @@ def _ended_by_signals(view: View, run: LabRun) -> Iterator[None]:
             task.cancel()
             return
         run.is_ending = True
-        view.tell("stop", "what hurts is healed, and judged; Ctrl-C again ends at once")
+        view.tell("stop", "removing faults and checking; Ctrl-C again exits at once")
 
     loop.add_signal_handler(signal.SIGINT, ask)
     for number in (signal.SIGTERM, signal.SIGHUP):

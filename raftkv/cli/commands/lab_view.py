@@ -1,8 +1,7 @@
-"""How the account of `raftkv lab` looks: in a terminal, in a pipe, as JSON.
+"""Output of `raftkv lab`, for a terminal, for a pipe, or as JSON.
 
-All three tell the same story. In a terminal a table of the nodes and the pulse of the
-acknowledged writes stay below the lines; elsewhere there are lines only, without
-colours; as JSON each line is one object. Owns no facts: they come from lab.run.
+All three views report the same events, which come from lab.run. On a terminal, a node table and a
+sparkline of acknowledged writes stay below the event lines.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ RESULT_COLUMNS = (
 
 
 class LinesView:
-    """One line for each thing that happens."""
+    """Prints one line per event."""
 
     def __init__(self) -> None:
         self._started_s = time.monotonic()
@@ -53,28 +52,27 @@ class LinesView:
         return time.monotonic() - self._started_s
 
     def write(self, text: str) -> None:
-        """Write one or more lines."""
         click.echo(text)
 
     def begin(self, cluster: LabCluster, load: LabLoad) -> None:
-        """Take what is to be shown while it goes on."""
+        """Start the live display, if this view has one."""
 
     async def close(self) -> None:
-        """Show nothing any more."""
+        """Stop the live display, if this view has one."""
 
     def chapter(self, number: int, count: int | None, scenario: Scenario) -> None:
-        """Begin a scenario; `count` is None where the time decides."""
+        """Announce a scenario; `count` is None in a timed run."""
         of = f" of {count}" if count else ""
         name = click.style(scenario.name, bold=True)
         self.write(f"\n== {number}{of}: {name}: {scenario.title}")
         self._wrapped(f"   Expect: {scenario.expect}.", "   ")
 
     def tell(self, kind: str, text: str) -> None:
-        """Tell what happened, in a word and a line."""
+        """Print an event with its kind."""
         self._wrapped(f"{self.elapsed_s:7.1f} s  {kind:<7}  {text}", _INDENT, kind)
 
     def explain(self, text: str) -> None:
-        """Tell why."""
+        """Print an explanation of the last event."""
         self._wrapped(f"{_INDENT}{text}", _INDENT, dim=True)
 
     def _wrapped(self, text: str, indent: str, kind: str = "", *, dim: bool = False) -> None:
@@ -83,13 +81,13 @@ class LinesView:
         if dim:
             lines = [click.style(line, dim=True) for line in lines]
         elif kind and lines:
-            place = lines[0].index(kind)
+            start = lines[0].index(kind)
             word = click.style(kind, fg=_COLOURS.get(kind), bold=True)
-            lines[0] = lines[0][:place] + word + lines[0][place + len(kind) :]
+            lines[0] = lines[0][:start] + word + lines[0][start + len(kind) :]
         self.write("\n".join(lines))
 
     def result(self, result: Result) -> None:
-        """Tell what a scenario cost."""
+        """Print a scenario's longest outage, write counts and terms."""
         before, after = result.terms
         term = f"term {before}" if before == after else f"term {before} to {after}"
         self._wrapped(
@@ -100,7 +98,7 @@ class LinesView:
         )
 
     def verdict(self, results: Sequence[Result], checks: Sequence[Check]) -> None:
-        """Tell what came of it all."""
+        """Print the results table and the checks."""
         self.write("")
         if results:
             self._table(RESULT_COLUMNS, [_result_row(one) for one in results])
@@ -122,16 +120,16 @@ class LinesView:
         self.write(terminal.plain_table(columns, rows))
 
     def end(self, text: str, *, good: bool) -> None:
-        """Tell the end in one line."""
+        """Print the closing line."""
         self.write("\n" + click.style(text, fg="green" if good else "red", bold=True))
 
 
 class LiveView(LinesView):
-    """Lines above, and below them the nodes as they are."""
+    """Prints event lines above a live table of the nodes."""
 
     def __init__(self) -> None:
         super().__init__()
-        from rich.console import Console  # costs more than most commands take
+        from rich.console import Console  # imported lazily: slower than most commands
 
         self._console = Console()
         self._live: Any = None
@@ -139,19 +137,17 @@ class LiveView(LinesView):
         self._page = ""
 
     def tell(self, kind: str, text: str) -> None:
-        """Tell what happened; where the page is stays in sight."""
+        """Print an event, and keep the URL of the web page visible."""
         super().tell(kind, text)
         if kind == "page":
             self._page = text
 
     def write(self, text: str) -> None:
-        """Write one or more lines."""
         from rich.text import Text
 
         self._console.print(Text.from_ansi(text))
 
     def begin(self, cluster: LabCluster, load: LabLoad) -> None:
-        """Show the nodes from now on."""
         from rich.live import Live
 
         self._live = Live(console=self._console, auto_refresh=False, transient=True)
@@ -159,7 +155,7 @@ class LiveView(LinesView):
         self._refreshing = asyncio.create_task(self._refresh(cluster, load))
 
     async def close(self) -> None:
-        """Take the nodes away; the lines stay."""
+        """Remove the live table; the event lines stay."""
         if self._refreshing is not None:
             self._refreshing.cancel()
             self._refreshing = None
@@ -177,7 +173,7 @@ class LiveView(LinesView):
 
 
 class JsonView:
-    """One object a line, for programs."""
+    """Prints one JSON object per event."""
 
     def __init__(self) -> None:
         self._started_s = time.monotonic()
@@ -187,36 +183,30 @@ class JsonView:
         terminal.echo_json({"at_s": at_s, "event": event, **facts})
 
     def begin(self, cluster: LabCluster, load: LabLoad) -> None:
-        """Take what is to be shown while it goes on."""
+        """Do nothing: there is no live display."""
 
     async def close(self) -> None:
-        """Show nothing any more."""
+        """Do nothing: there is no live display."""
 
     def chapter(self, number: int, count: int | None, scenario: Scenario) -> None:
-        """Begin a scenario; `count` is None where the time decides."""
         self._write("scenario", number=number, name=scenario.name, title=scenario.title)
 
     def tell(self, kind: str, text: str) -> None:
-        """Tell what happened, in a word and a line."""
         self._write(kind, text=text)
 
     def explain(self, text: str) -> None:
-        """Tell why."""
         self._write("why", text=text)
 
     def result(self, result: Result) -> None:
-        """Tell what a scenario cost."""
         self._write("result", **result._asdict())
 
     def verdict(self, results: Sequence[Result], checks: Sequence[Check]) -> None:
-        """Tell what came of it all."""
         for check in checks:
             self._write(
                 "promise", kept=check.holds, text=check.promise, problems=list(check.problems)
             )
 
     def end(self, text: str, *, good: bool) -> None:
-        """Tell the end in one line."""
         self._write("end", ok=good, text=text)
 
 
@@ -232,7 +222,6 @@ def _result_row(result: Result) -> list[terminal.Cell]:
 
 
 def node_rows(cluster: LabCluster) -> list[list[terminal.Cell]]:
-    """Return the rows of the table of nodes."""
     statuses = [node.status for node in cluster.nodes if node.status is not None]
     rows: list[list[terminal.Cell]] = []
     for node in cluster.nodes:
@@ -251,7 +240,7 @@ def node_rows(cluster: LabCluster) -> list[list[terminal.Cell]]:
 
 
 def pulse(rates: Sequence[int]) -> str:
-    """Return a bar for each rate, the greatest the tallest; an empty place is a silence."""
+    """Return a sparkline of the rates, with blanks where the rate is 0."""
     most = max(rates, default=0)
     if not most:
         return _BARS[0] * len(rates)
@@ -259,24 +248,24 @@ def pulse(rates: Sequence[int]) -> str:
 
 
 def panel(cluster: LabCluster, load: LabLoad, page: str = "") -> Any:
-    """Return the nodes, the pulse of the acknowledged writes, the counts, and where the page is."""
+    """Return the live panel: node table, write sparkline, counts and page URL."""
     from rich.console import Group
     from rich.text import Text
 
     rates = load.rates(_PULSE_SLICES, _PULSE_SLICE_US, now_us())
-    a_second = 1_000_000 // _PULSE_SLICE_US
+    per_second = 1_000_000 // _PULSE_SLICE_US
     table = terminal.rich_table(
         ("node", "role", "term", "applied", "lag", "links", "address"), node_rows(cluster)
     )
-    told = "   ".join(f"{load.counts[one]} {one.value}" for one in Outcome)
+    counts_text = "   ".join(f"{load.counts[one]} {one.value}" for one in Outcome)
     return Group(
         Text(""),
         table,
         *([Text(f"  To break it, {page}.", style="bold")] if page else []),
         Text.assemble(
             ("  acknowledged writes, last 6 s  ", "dim"), (pulse(rates), "green"),
-            (f"  {sum(rates[-a_second:])}/s", "bold"),
+            (f"  {sum(rates[-per_second:])}/s", "bold"),
         ),
-        Text(f"  writes: {told}   reads: {load.read_count}", style="dim"),
-        Text("  Ctrl-C heals and judges; twice, it ends at once.", style="dim"),
+        Text(f"  writes: {counts_text}   reads: {load.read_count}", style="dim"),
+        Text("  Ctrl-C removes the faults and checks; twice exits at once.", style="dim"),
     )  # fmt: skip

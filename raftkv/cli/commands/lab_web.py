@@ -1,6 +1,6 @@
-"""`raftkv lab --web`: the lab that visitors of a page lead.
+"""`raftkv lab --web`: the lab, controlled from a browser.
 
-Puts its parts together and ends them. What they do is in raftkv/lab.
+Wires together the parts in raftkv/lab and shuts them down.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from raftkv.observe.pages import BEAT_S
 
 
 class WebLab:
-    """One lab with its page.
+    """A lab run with its web page.
 
     Args:
-        cluster: Not started.
-        load: Not started.
-        view: Tells the same story in the terminal.
-        source: Decides what is left to chance.
-        scenarios: Those that the page leads through.
-        saved: Where the run is written in the end; None for nowhere.
+        cluster: The cluster, not yet started.
+        load: The client load, not yet started.
+        view: Prints the same events in the terminal.
+        source: Random generator.
+        scenarios: Scenarios that the page offers.
+        saved: File to save the replay to at the end, or None.
 
     Attributes:
-        run: For whoever starts and ends the cluster.
+        run: The run; the caller starts and stops its cluster.
     """
 
     def __init__(
@@ -53,21 +53,21 @@ class WebLab:
         self._guide = Guide(self.run, self._hands, self._book, scenarios)
         self._witness = Witness()
         self._reports = Reports(cluster.nodes)
-        self._reports.heard = self._hear
+        self._reports.heard = self._on_report
         self._recording = Recording()
         picture = LabPicture(cluster, load, self._reports, self._book, self._guide, self._recording)
         self._site = LabSite(cluster.page_port, picture, self._guide, self._recording)
 
-    def _hear(self, node: str, report: dict[str, Any]) -> None:
+    def _on_report(self, node: str, report: dict[str, Any]) -> None:
         given_up = self._witness.see(node, report)
         if given_up:
             self._book.tell("log", given_up)
 
     async def lead(self, clients: int) -> list[Check]:
-        """Serve the page until the run is to end; return the verdict.
+        """Serve the page until the run ends, and return the checks.
 
         Raises:
-            OSError: The page cannot be served, or the run not be written.
+            OSError: The page cannot be served, or the replay cannot be written.
             RaftKvError: The cluster failed.
         """
         listening = asyncio.create_task(self._reports.listen())
@@ -77,10 +77,10 @@ class WebLab:
                 try:
                     return await self._guide.lead(clients)
                 finally:
-                    # Open pages, and the recording, shall have the end of the story.
+                    # Let the final events reach open pages and the recording.
                     await asyncio.sleep(2 * BEAT_S)
         finally:
-            # Before the cluster ends: what is taken back may start a node.
+            # Do this before the cluster stops, because undoing a fault may start a node.
             self._hands.close()
             listening.cancel()
             await asyncio.gather(listening, return_exceptions=True)

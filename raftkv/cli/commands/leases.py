@@ -1,10 +1,7 @@
-"""`raftkv lease` and `raftkv lock`: leases by hand, and a command run under a lock.
+"""`raftkv lease` and `raftkv lock`: manage leases, and run a command under a lock.
 
-Owns their options and help, and how the command under a lock ends; see cli.data for
-how the others work.
-
-Invariant: a lock is released only when its command has ended. What ends this process ends
-the command first, or has cli.lock_guard do it.
+Invariant: the lock is released only after its command has exited. If this process is terminated, it
+stops the command first, or cli.commands.lock_guard does.
 """
 
 from __future__ import annotations
@@ -25,15 +22,15 @@ from raftkv.cli.commands.lock_guard import GRACE_S, Guard
 from raftkv.cli.options import Target, target_options
 from raftkv.errors import LeaseLostError, LockTimeoutError, OutcomeUnknownError, RaftKvError
 
-# How shells say that a command was not found, or cannot be executed.
+# The shell's exit codes for a command that is missing or not executable.
 _EXIT_NOT_FOUND = 127
 _EXIT_NOT_EXECUTABLE = 126
-# Given to the command that runs under a lock.
+# Passes the fencing token to the command.
 TOKEN_VARIABLE = "RAFTKV_LOCK_TOKEN"
-# How often a running command is looked at.
-_LOOK_S = 0.05
-# What people and supervisors send to end a process. What nobody can handle, such as
-# SIGKILL, is left to cli.lock_guard.
+# Poll interval while the command runs.
+_POLL_S = 0.05
+# Catchable signals that terminate a process. cli.commands.lock_guard covers the others, such as
+# SIGKILL.
 _ENDING_SIGNALS = tuple(
     getattr(signal, name)
     for name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGALRM")
@@ -69,17 +66,17 @@ def keepalive(lease_id: int, target: Target) -> None:
 @click.argument("lease_id", type=int, metavar="ID")
 @target_options
 def revoke(lease_id: int, target: Target) -> None:
-    """End lease ID, delete its keys and print their number."""
+    """Revoke lease ID, delete its keys and print their number."""
     with target.open() as client:
         target.show(client.lease_revoke(lease_id))
 
 
 @lease.command()
 @click.argument("lease_id", type=int, metavar="ID")
-@click.option("--keys", is_flag=True, help="Also print the keys bound to it.")
+@click.option("--keys", is_flag=True, help="Also print the attached keys.")
 @target_options
 def ttl(lease_id: int, keys: bool, target: Target) -> None:
-    """Print how long lease ID was granted for and how long it still lives."""
+    """Print the granted and remaining TTL of lease ID."""
     with target.open() as client:
         target.show(client.lease_ttl(lease_id, keys=keys))
 
@@ -117,7 +114,7 @@ def lock(
     which also ends COMMAND. A signal to this process ends COMMAND, then releases the
     lock. COMMAND also ends if this process is killed or stopped.
     """
-    with target.open() as client, _Stop() as stop:
+    with target.open() as client, _StopSignals() as stop:
         held = client.lock(name, ttl_s=ttl_s)
         try:
             if not held.acquire(wait_s=wait_s):
@@ -144,28 +141,28 @@ def _lost(words: tuple[str, ...]) -> OutcomeUnknownError:
     return OutcomeUnknownError(f"the lock was lost while {words[0]} ran")
 
 
-class _Stop:
-    """What is done about signals that ask this process to end; use as a context manager.
+class _StopSignals:
+    """Context manager that handles terminating signals.
 
     Attributes:
-        at_once: End with `SystemExit` when a signal comes. Else it is only noted: an
-            exception might lose the command that is just started.
-        number: Of a signal that came, or None.
+        at_once: Raise `SystemExit` on a signal. If False the signal is only recorded, because an
+            exception could orphan a command that is just starting.
+        number: The signal received, or None.
     """
 
     def __init__(self) -> None:
         self.at_once = True
         self.number: int | None = None
 
-    def _heed(self, number: int, frame: FrameType | None) -> None:
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
         self.number = number
         if self.at_once:
             raise SystemExit(_exit_code_of_signal(number))
 
     def __enter__(self) -> Self:
-        # What is ignored stays so: `nohup` wants it.
+        # Ignored signals stay ignored, as `nohup` requires.
         self._previous = {
-            number: signal.signal(number, self._heed)
+            number: signal.signal(number, self._on_signal)
             for number in _ENDING_SIGNALS
             if signal.getsignal(number) is not signal.SIG_IGN
         }
@@ -181,12 +178,12 @@ class _Stop:
             signal.signal(number, handler)
 
 
-def _run(words: tuple[str, ...], held: Lock, stop: _Stop) -> int:
-    """Run the command until it ends, the lock is lost, or a signal comes; return its code.
+def _run(words: tuple[str, ...], held: Lock, stop: _StopSignals) -> int:
+    """Run the command until it exits, the lock is lost or a signal arrives; return the exit code.
 
     Raises:
-        OSError: It could not be started.
-        OutcomeUnknownError: The lock was lost, or could not be renewed in time.
+        OSError: The command could not be started.
+        OutcomeUnknownError: The lock was lost or could not be renewed in time.
     """
     environment = {**os.environ, TOKEN_VARIABLE: str(held.check())}
     with Guard() as guard:
@@ -196,7 +193,7 @@ def _run(words: tuple[str, ...], held: Lock, stop: _Stop) -> int:
             while process.returncode is None and held.is_held and stop.number is None:
                 guard.held_for(held.remaining())
                 with contextlib.suppress(subprocess.TimeoutExpired):
-                    process.wait(_LOOK_S)
+                    process.wait(_POLL_S)
             is_lost = not held.is_held
         finally:
             _end(process)
@@ -209,12 +206,12 @@ def _run(words: tuple[str, ...], held: Lock, stop: _Stop) -> int:
 
 
 def _exit_code_of_signal(number: int) -> int:
-    """Return what shells say of a command that a signal ended."""
+    """Return the shell's exit code for a command killed by a signal."""
     return 128 + number
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:
-    """End a command that still runs."""
+    """Terminate the command if it is still running, and kill it after the grace period."""
     if process.poll() is None:
         process.terminate()
         try:

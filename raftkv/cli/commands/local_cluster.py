@@ -1,13 +1,10 @@
-"""A cluster of real processes on this machine, with its files in one directory.
+"""The node processes and the directory behind `raftkv up`.
 
-Owns the directory of `raftkv up`: config files and secret (made once, kept),
-data, one log and one pid file a node. Starts nodes as `python -m raftkv start`,
-watches them and stops them. Owns no output: cli.local_commands shows what
-happens.
+The directory holds the config files and peer secret (created once), the data, and a log and a pid
+file per node. Nodes run as `python -m raftkv start`. cli.commands.up_down prints the output.
 
-Invariants: data is never deleted; a process is only signalled when its identity
-is the recorded one; nodes run in sessions of their own, so that Ctrl-C reaches
-the command and the command decides.
+Invariants: data is never deleted. A process is signalled only if its identity matches the recorded
+one. Each node runs in its own session, so Ctrl-C reaches only the command.
 """
 
 from __future__ import annotations
@@ -41,7 +38,7 @@ from raftkv.deploy.processes import (
 )
 from raftkv.errors import RaftKvError
 
-# As many as survive the loss of one.
+# The smallest cluster that survives the loss of a node.
 NODES = 3
 # A node stops by itself within 5 s of SIGTERM.
 STOP_S_MAX = 8.0
@@ -59,15 +56,15 @@ class InUseError(LocalClusterError):
 
 @dataclass(slots=True)
 class LocalNode:
-    """One node of the local cluster and, while it runs, its process.
+    """One node of the local cluster and its process.
 
     Attributes:
-        node_id: As its config names it.
+        node_id: Node id from its config.
         config: Path of its config file.
-        client: Address of its Redis protocol.
+        client: Its client address.
         addresses: All addresses it listens on.
-        log_start: Position in its log file where this run begins.
-        process: Set if this command has started it.
+        log_start: Offset in its log file where this run begins.
+        process: Set if this command started the node.
     """
 
     node_id: str
@@ -79,12 +76,11 @@ class LocalNode:
 
     @property
     def log(self) -> Path:
-        """File of its standard output and error."""
+        """File that receives the node's standard output and error."""
         return self.config.with_name(f"{self.node_id}.log")
 
     @property
     def pid_file(self) -> Path:
-        """File that names its process."""
         return self.config.with_name(f"{self.node_id}.pid")
 
     def record(self) -> ProcessRecord | None:
@@ -93,20 +89,20 @@ class LocalNode:
         return record if record is not None and record.is_alive() else None
 
     def unrecorded(self) -> ProcessRecord | None:
-        """Return its process if that was started here and not written down yet."""
+        """Return its process if this command started it and it still runs, pid file or not."""
         if self.process is None or self.process.poll() is not None:
             return None
         return ProcessRecord(self.process.pid, identity_of(self.process.pid))
 
     def exit_code(self) -> int | None:
-        """Return how its process ended; None if it runs, or was not started here.
+        """Return its exit code; None if it is running or this command did not start it.
 
-        A process ended by signal N has the code -N.
+        A process killed by signal N has the code -N.
         """
         return self.process.poll() if self.process is not None else None
 
     def last_log_lines(self, count: int = 8) -> list[str]:
-        """Return what it wrote last in this run."""
+        """Return the last log lines of this run."""
         try:
             with self.log.open("rb") as file:
                 end = file.seek(0, os.SEEK_END)
@@ -118,12 +114,7 @@ class LocalNode:
 
 
 class LocalCluster:
-    """All nodes in one directory.
-
-    Args:
-        directory: Where everything is.
-        nodes: As their config files describe them.
-    """
+    """The nodes whose config files are in one directory."""
 
     def __init__(self, directory: Path, nodes: Sequence[LocalNode]) -> None:
         self.directory = directory
@@ -136,7 +127,7 @@ class LocalCluster:
 
     @property
     def page(self) -> str:
-        """Address of the live page, at the first node; any other has it, too."""
+        """URL of the first node's live page; every node serves one."""
         return f"http://{self.nodes[0].addresses[-1]}/"
 
     def running(self) -> list[LocalNode]:
@@ -144,10 +135,10 @@ class LocalCluster:
         return [node for node in self.nodes if node.record() is not None]
 
     def check_free(self) -> None:
-        """Make sure that nothing runs and every port can be had.
+        """Check that no node is running and all ports are free.
 
         Raises:
-            InUseError: Says what is in the way and what to do.
+            InUseError: The message names the conflict and the remedy.
         """
         running = self.running()
         if running:
@@ -173,7 +164,7 @@ class LocalCluster:
             )
 
     def taken_client_addresses(self) -> list[str]:
-        """Return where clients would find somebody, with the node that belongs there."""
+        """Return the client addresses that are in use, each with its node id."""
         return [
             f"{node.client} ({node.node_id})" for node in self.nodes if not is_free(node.client)
         ]
@@ -194,11 +185,11 @@ class LocalCluster:
         stop_s_max: float = STOP_S_MAX,
         killed: Callable[[LocalNode], None] = lambda node: None,
     ) -> list[LocalNode]:
-        """Stop every node that runs, at the same time.
+        """Stop all running nodes concurrently.
 
         Args:
-            stop_s_max: Seconds after which a node that still runs is killed.
-            killed: Told of each node that had to be.
+            stop_s_max: Seconds after which a node that is still running is killed.
+            killed: Called for each node that had to be killed.
 
         Returns:
             The nodes that were running.
@@ -223,7 +214,7 @@ class LocalCluster:
 
 
 def _is_running(node: LocalNode, record: ProcessRecord) -> bool:
-    """Whether a process still runs; a child of ours is reaped on the way."""
+    """Whether a process is still running; reaps it if it is our child and has exited."""
     if node.process is not None and node.process.pid == record.pid:
         return node.process.poll() is None
     return record.is_alive()
@@ -232,7 +223,7 @@ def _is_running(node: LocalNode, record: ProcessRecord) -> bool:
 def _start_node(node: LocalNode, directory: Path) -> None:
     with node.log.open("ab") as log:
         node.log_start = log.tell()
-        # `-P`: the directory of the data is no place to import from.
+        # `-P` keeps the cluster directory off the import path.
         node.process = subprocess.Popen(
             [sys.executable, "-P", "-m", "raftkv", "start", "--config", node.config.name],
             cwd=directory,
@@ -246,10 +237,10 @@ def _start_node(node: LocalNode, directory: Path) -> None:
 
 
 def open_cluster(directory: Path) -> LocalCluster | None:
-    """Return the cluster whose files are in a directory; None where there are none.
+    """Return the cluster in a directory, or None if it has no config files.
 
     Raises:
-        ConfigError: A config file is bad; lists every problem.
+        ConfigError: A config file is invalid.
     """
     found = [
         (int(match.group(1)), path)
@@ -271,7 +262,7 @@ def open_cluster(directory: Path) -> LocalCluster | None:
 
 
 def _check_ports(nodes: int, base_port: int) -> None:
-    """Make sure that a new cluster can listen, before its ports are written down for good."""
+    """Check that a new cluster's ports are free, before they are written to its configs."""
     taken = [
         address
         for number, member in enumerate(local_members(nodes, base_port=base_port))
@@ -290,17 +281,17 @@ def _check_ports(nodes: int, base_port: int) -> None:
 
 
 def make_cluster(directory: Path, *, nodes: int | None, base_port: int | None) -> LocalCluster:
-    """Return the cluster of a directory, made if there is none.
+    """Return the cluster in a directory, creating it if necessary.
 
     Args:
         directory: Kept between runs.
-        nodes: How many; None for what is there, or three.
-        base_port: Client port of the first node; None for what is there, or 7001.
+        nodes: Number of nodes; None for the existing number, or three.
+        base_port: Client port of the first node; None for the existing one, or 7001.
 
     Raises:
-        LocalClusterError: What is there does not fit what was asked for.
-        InUseError: A port of a new cluster is taken; nothing was written.
-        ConfigError: A config file is bad, or cannot be written.
+        LocalClusterError: The existing cluster does not match the arguments.
+        InUseError: A port of a new cluster is in use; nothing was written.
+        ConfigError: A config file is invalid or cannot be written.
     """
     cluster = open_cluster(directory)
     if cluster is None:

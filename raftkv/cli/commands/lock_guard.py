@@ -1,11 +1,10 @@
-"""Ends a command that ran under a lock when `raftkv lock` is gone or has fallen silent.
+"""Watchdog that stops a locked command if `raftkv lock` dies or hangs.
 
-A process of its own, outliving what may end `raftkv lock` without a word: SIGKILL, a
-crash, SIGSTOP. It is told over its standard input, a line each: first the pid of the
-command, then after each renewal until when the lock is certainly held, and at last
-`end`, when the command has ended.
+It is a separate process, so it survives SIGKILL, SIGSTOP or a crash of `raftkv lock`. It reads
+lines from standard input: first the command's pid, then after each renewal the time until which the
+lock is certainly held, and finally `end` when the command has exited.
 
-Run as a file, so that it starts in 10 ms: imports nothing but the standard library.
+It runs as a script and imports only the standard library, so it starts in 10 ms.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ import time
 from types import TracebackType
 from typing import Self
 
-# A command has so long to end by itself.
+# Time between SIGTERM and SIGKILL.
 GRACE_S = 2.0
 _POLL_S = 0.02
-# A smaller difference is no renewal.
-_NEWS_S = 0.01
-# Goes on while a machine sleeps, as leases do.
+# A smaller extension is clock jitter, not a renewal.
+_JITTER_S = 0.01
+# Keeps running while the machine is suspended, as leases do.
 _BOOT_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", None)
 
 
@@ -34,11 +33,11 @@ def _now_s() -> float:
 
 
 class Guard:
-    """The side of `raftkv lock`; use as a context manager."""
+    """Context manager through which `raftkv lock` starts and feeds the watchdog."""
 
     def __enter__(self) -> Self:
-        self._told_until_s = 0.0
-        # A session of its own: what is sent to the terminal's processes is not for it.
+        self._sent_until_s = 0.0
+        # A separate session, so that signals from the terminal do not reach it.
         self._process = subprocess.Popen(
             [sys.executable, "-I", "-S", __file__],
             stdin=subprocess.PIPE, bufsize=0, start_new_session=True,
@@ -51,35 +50,35 @@ class Guard:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._tell("end")
+        self._send("end")
         self._process.communicate()
 
     def watch(self, pid: int) -> None:
-        """End this process once nobody says any more that the lock is held.
+        """Have the watchdog stop `pid` once the lock is no longer confirmed.
 
-        Call it at once: a `raftkv lock` that is killed before leaves the command running.
+        Call this immediately: if `raftkv lock` is killed first, the command keeps running.
         """
-        self._tell(str(pid))
+        self._send(str(pid))
 
     def held_for(self, seconds: float) -> None:
-        """Say for how long the lock is certainly held; call as often as you like."""
+        """Report how much longer the lock is certainly held; cheap to call often."""
         until_s = _now_s() + seconds
-        if until_s > self._told_until_s + _NEWS_S:
-            self._told_until_s = until_s
-            self._tell(str(until_s))
+        if until_s > self._sent_until_s + _JITTER_S:
+            self._sent_until_s = until_s
+            self._send(str(until_s))
 
-    def _tell(self, line: str) -> None:
+    def _send(self, line: str) -> None:
         assert self._process.stdin is not None
-        # If somebody has ended the guard, the command has `raftkv lock` still.
+        # If the watchdog was killed, `raftkv lock` still supervises the command.
         with contextlib.suppress(BrokenPipeError):
             self._process.stdin.write(f"{line}\n".encode())
 
 
 def _end(pid: int) -> None:
-    """End the command, kindly at first."""
+    """Send SIGTERM, then SIGKILL after the grace period."""
     try:
         os.kill(pid, signal.SIGTERM)
-        # It may be stopped, and heeds nothing then.
+        # A stopped process does not handle SIGTERM until it is continued.
         os.kill(pid, signal.SIGCONT)
         end_s = time.monotonic() + GRACE_S
         while time.monotonic() < end_s:
@@ -91,7 +90,7 @@ def _end(pid: int) -> None:
 
 
 def main() -> None:
-    """Wait for lines until there is a reason to end the command, or none to stay."""
+    """Read lines until `end`; stop the command if input closes or the lock runs out first."""
     pid = 0
     until_s: float | None = None
     buffer = b""

@@ -1,8 +1,6 @@
-"""Commands about one node's process and settings: start, init, config.
+"""Node commands: start, init and config.
 
-Owns how problems of a config are shown. What the settings are is in
-raftkv.config.loader, what the files of a cluster look like in raftkv.deploy.cluster_files,
-and what a node does in raftkv.node; none is imported before it is needed.
+They import raftkv.config.loader, raftkv.deploy.cluster_files and raftkv.node only when needed.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ OVERRIDES = click.option(
 
 
 def refuse(error: ConfigError) -> NoReturn:
-    """Show every problem and end as a bad config does."""
+    """Print every config problem and exit with code 2."""
     count = len(error.problems)
     title = "1 problem in the config:" if count == 1 else f"{count} problems in the config:"
     click.secho(title, fg="red", bold=True, err=True)
@@ -36,7 +34,7 @@ def refuse(error: ConfigError) -> NoReturn:
 
 
 def load_file(path: str, overrides: tuple[str, ...]) -> LoadedConfig:
-    """Read the config of a node and show its warnings; end the process where it is bad."""
+    """Load a node's config and print its warnings; exit if it is invalid."""
     from raftkv.config.loader import load_config
 
     try:
@@ -49,10 +47,10 @@ def load_file(path: str, overrides: tuple[str, ...]) -> LoadedConfig:
 
 
 def _check_working_directory(path: str, data_directory: str) -> None:
-    """Refuse to begin a second, empty data directory because of where somebody stands.
+    """Refuse to create a second, empty data directory from the wrong working directory.
 
-    Relative paths start at the working directory. A node that is started again
-    from another one would find nothing there and come up as new.
+    Relative paths are resolved against the working directory, so a node restarted from another one
+    would find no data and start as a new node.
     """
     home = os.path.dirname(path)
     beside_the_file = os.path.join(home, data_directory)
@@ -60,7 +58,7 @@ def _check_working_directory(path: str, data_directory: str) -> None:
         return
     if os.path.exists(os.path.join(beside_the_file, "identity")):
         refuse(ConfigError([
-            f"node.data_dir: {data_directory} starts at the working directory, and is not there; "
+            f"node.data_dir: {data_directory} does not exist in the working directory; "
             f"the data of this node is in {beside_the_file}. "
             f"Start it with: cd {home} && raftkv start --config {os.path.basename(path)}"
         ]))  # fmt: skip
@@ -122,8 +120,8 @@ def init(nodes: int, hosts: str | None, directory: Path, base_port: int, force: 
     if hosts is not None:
         for host, path in zip(names, files.configs, strict=True):
             click.echo(f"{path} is {HOST_CONFIG} on {host}")
-        click.echo(f"{files.peer_secret} is {HOST_SECRET} on all of them: nobody else may read it")
-        click.echo(f"{files.password} is {HOST_PASSWORD} on all of them: likewise")
+        click.echo(f"{files.peer_secret} is {HOST_SECRET} on all of them: keep it private")
+        click.echo(f"{files.password} is {HOST_PASSWORD} on all of them: keep it private")
         click.echo(
             "\nThat is the password of the user `default`, which clients need:\n"
             f"  raftkv status --nodes {files.members[0].client} --password-file {files.password}"
@@ -131,12 +129,12 @@ def init(nodes: int, hosts: str | None, directory: Path, base_port: int, force: 
         return
     for path in files.configs:
         click.echo(f"wrote {path}")
-    click.echo(f"secret of the peers: {files.peer_secret}")
+    click.echo(f"peer secret: {files.peer_secret}")
     for node_directory in files.used_data_directories:
         warning = f"{node_directory} holds data of an earlier node, which would be used"
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
     click.echo(
-        "\nStart each node from this directory, in which the paths of data and secret begin:"
+        "\nStart each node from this directory, because the data and secret paths are relative:"
     )
     click.echo(f"  raftkv start --config {files.configs[0]}")
 
@@ -178,7 +176,7 @@ def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
 
 @config.command()
 @click.argument("file", required=False)
-@click.option("--config", "-c", "path", metavar="FILE", help="The same as the argument.")
+@click.option("--config", "-c", "path", metavar="FILE", help="Alternative to the FILE argument.")
 @OVERRIDES
 @click.option("--json", "json_output", is_flag=True, help="Write JSON.")
 def show(file: str | None, path: str | None, overrides: tuple[str, ...], json_output: bool) -> None:
@@ -223,7 +221,7 @@ def _show_settings(json_output: bool) -> None:
 
 
 def _plain(value: Any) -> Any:
-    """Return a setting's value for JSON; a member becomes an object."""
+    """Convert a setting's value for JSON; a member becomes an object."""
     if isinstance(value, tuple):
         return [_plain(item) for item in value]
     if hasattr(value, "peer"):
@@ -232,7 +230,7 @@ def _plain(value: Any) -> Any:
 
 
 def _shown(value: Any) -> str:
-    """Return a setting's value as a person writes it."""
+    """Format a setting's value for display."""
     if isinstance(value, tuple):
         return ", ".join(_shown(item) for item in value)
     if hasattr(value, "peer"):

@@ -1,9 +1,7 @@
-"""`raftkv cli`: commands typed in a terminal, given by --eval, or read from a pipe.
+"""`raftkv cli`: run commands from a prompt, from --eval or from a pipe.
 
-Owns where the lines come from. What becomes of one is in cli.shell, the prompt in cli.prompt.
-
-One connection is kept, so that READONLY, SELECT or RAFT ROUTING hold for the
-commands that follow, as in redis-cli.
+cli.shell evaluates the lines. As in redis-cli the connection is kept, so READONLY, SELECT and RAFT
+ROUTING apply to later commands.
 """
 
 from __future__ import annotations
@@ -42,7 +40,7 @@ def cli(lines: tuple[str, ...], typed: bool, target: Target) -> None:
             from raftkv.cli.shell.prompt import prompt_loop
 
             prompt_loop(shell, client)
-            return  # Who typed it has seen what failed.
+            return  # Exit with 0: the user has already seen any errors.
         else:
             source = sys.stdin.buffer
             shell.run_lines(decode_text(line) for line in source)

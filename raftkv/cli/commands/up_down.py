@@ -1,8 +1,7 @@
-"""`raftkv up` and `raftkv down`: a cluster on this machine, shown while it runs.
+"""`raftkv up` and `raftkv down`: run a cluster on this machine and display its state.
 
-Owns what people see. In a terminal that is a table that stays in its place;
-elsewhere one line for each thing that happens. The processes belong to
-cli.local_cluster.
+A terminal gets a live table, other outputs one line per event. cli.commands.local_cluster manages
+the processes.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ from raftkv.client.status import NodeStatus
 from raftkv.errors import ConfigError
 
 DIRECTORY_DEFAULT = Path("raftkv-data")
-# The first election waits for all members; a busy machine takes its time.
+# Generous, because the first election waits for all members and the machine may be busy.
 _READY_S_MAX = 30.0
 _REFRESH_S = 0.5
 _EXIT_MEANINGS = {
@@ -59,7 +58,7 @@ _DIRECTORY = click.option(
 
 
 def exit_meaning(code: int) -> str:
-    """Return how a process ended, in words."""
+    """Describe a process's exit code."""
     if code < 0:
         with contextlib.suppress(ValueError):
             return f"killed by {signal.Signals(-code).name}"
@@ -69,7 +68,7 @@ def exit_meaning(code: int) -> str:
 
 
 def _exit_label(code: int) -> str:
-    """Return how a process ended, short enough for a column of 80."""
+    """Return a short form of an exit code, so that the table fits 80 columns."""
     if code >= 0:
         return f"exit {code}"
     with contextlib.suppress(ValueError):
@@ -114,12 +113,12 @@ def up(nodes: int | None, directory: Path, base_port: int | None, detach: bool) 
         except (KeyboardInterrupt, _StopRequestedError):
             _stop(cluster)
         except OSError as error:
-            # The terminal or the reader of the pipe is gone, and with it whoever
-            # could press Ctrl-C; or a process or its files could not be made.
-            is_unheard = error.errno in (errno.EPIPE, errno.EIO)
-            if not is_unheard:
+            # Either the terminal or pipe was closed, so Ctrl-C can no longer arrive, or a process
+            # or its files could not be created.
+            is_output_closed = error.errno in (errno.EPIPE, errno.EIO)
+            if not is_output_closed:
                 terminal.echo_error(error)
-            _stop(cluster, failed=not is_unheard)
+            _stop(cluster, failed=not is_output_closed)
 
 
 @click.command()
@@ -133,16 +132,16 @@ def down(directory: Path) -> None:
     if cluster is None:
         terminal.echo_error(f"there is no cluster in {directory}")
         raise SystemExit(terminal.EXIT_FAILED)
-    stopped = cluster.stop(killed=_tell_killed)
+    stopped = cluster.stop(killed=_report_killed)
     for node in stopped:
         click.echo(f"{node.node_id} stopped")
     if not stopped:
         click.echo(f"Nothing is running in {directory}")
-    _tell_left_alone(cluster)
+    _report_left_alone(cluster)
 
 
 class _StopRequestedError(Exception):
-    """SIGTERM or SIGHUP came."""
+    """SIGTERM or SIGHUP was received."""
 
 
 @contextlib.contextmanager
@@ -163,10 +162,9 @@ def _stop_signals() -> Iterator[None]:
 
 
 def _say(text: str, *, err: bool = False) -> None:
-    """Write a line where that is still possible.
+    """Print a line, ignoring a closed terminal or pipe.
 
-    Nodes are stopped, or left running, as asked, also when the terminal has been
-    closed or nobody reads the pipe any more.
+    A write error must not change whether the nodes are stopped or left running.
     """
     try:
         click.echo(text, err=err)
@@ -178,28 +176,28 @@ def _say(text: str, *, err: bool = False) -> None:
 
 
 def _stop(cluster: LocalCluster, *, failed: bool = False) -> None:
-    """Stop what runs and end; exit code 1 if a node did not stop as asked, or `failed`."""
+    """Stop all nodes and exit; the code is 1 if `failed` or a node did not stop cleanly."""
     _say("\nStopping ...")
     already = {node.node_id for node, _ in cluster.ended()}
-    stopped = cluster.stop(killed=_tell_killed)
+    stopped = cluster.stop(killed=_report_killed)
     for node in stopped:
         code = node.exit_code()
         if node.node_id not in already:
             _say(f"{node.node_id} stopped")
-        # A process that was asked before it could answer ends by the signal itself.
+        # A node that had not yet installed its handler is killed by the signal itself.
         failed = failed or code not in (0, None, -signal.SIGTERM)
-    _tell_left_alone(cluster)
+    _report_left_alone(cluster)
     _say(f"The data is kept in {cluster.directory}")
     raise SystemExit(terminal.EXIT_FAILED if failed else 0)
 
 
-def _tell_killed(node: LocalNode) -> None:
+def _report_killed(node: LocalNode) -> None:
     text = f"{node.node_id} did not stop in time and was killed"
     _say(click.style(text, fg="yellow"), err=True)
 
 
-def _tell_left_alone(cluster: LocalCluster) -> None:
-    """Name what still listens where the nodes did: most likely started by hand."""
+def _report_left_alone(cluster: LocalCluster) -> None:
+    """Report client ports that are still in use, probably by nodes started by hand."""
     addresses = cluster.taken_client_addresses()
     if addresses:
         text = f"not started by `raftkv up`, and left alone: {', '.join(addresses)}"
@@ -207,28 +205,27 @@ def _tell_left_alone(cluster: LocalCluster) -> None:
 
 
 class _View:
-    """What is known of the processes and of the nodes in them."""
+    """Polls the state of the node processes and reports changes."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
         self.statuses: list[NodeStatus] = []
         self._client = Client(cluster.clients, deadline_s=1.0)
         self._threads = ThreadPoolExecutor(max_workers=len(cluster.nodes))
-        self._told: set[str] = set()
+        self._reported: set[str] = set()
         self._leader = ""
 
     def close(self) -> None:
-        """Close the connections."""
         self._threads.shutdown(cancel_futures=True)
         self._client.close()
 
     def refresh(self, say: Say) -> None:
-        """Ask every node, and tell what has happened since the last time."""
+        """Query every node and report what changed since the last call."""
         self.statuses = list(self._threads.map(self._ask, self.cluster.nodes))
         for node, code in self.cluster.ended():
-            if node.node_id not in self._told:
-                self._told.add(node.node_id)
-                self._tell_end(node, code, say)
+            if node.node_id not in self._reported:
+                self._reported.add(node.node_id)
+                self._report_exit(node, code, say)
         leaders = [status for status in self.statuses if status.is_leader]
         if leaders:
             leader = max(leaders, key=lambda status: status.term)
@@ -239,28 +236,27 @@ class _View:
     def _ask(self, node: LocalNode) -> NodeStatus:
         return self._client.node_status(node.client)
 
-    def _tell_end(self, node: LocalNode, code: int, say: Say) -> None:
+    def _report_exit(self, node: LocalNode, code: int, say: Say) -> None:
         colour = "green" if code == 0 else "red"
         say(click.style(f"{node.node_id} ended ({exit_meaning(code)})", fg=colour))
         if code != 0:
             for line in node.last_log_lines():
                 say(f"  {line}")
-            say(f"  Its whole log: {node.log}")
+            say(f"  Full log: {node.log}")
             directory = self.cluster.directory
             say(f"  To start it again: cd {directory} && raftkv start --config {node.config.name}")
 
     @property
     def has_leader(self) -> bool:
-        """Whether somebody leads."""
         return any(status.is_leader for status in self.statuses)
 
     @property
     def is_ready(self) -> bool:
-        """Whether somebody leads and every node answers and knows it."""
+        """Whether there is a leader and every node knows of one."""
         return self.has_leader and all(status.leader_id for status in self.statuses)
 
     def rows(self) -> list[list[terminal.Cell]]:
-        """Return the rows of the table, one a node, with its process."""
+        """Return one table row per node, including its process."""
         rows = admin.status_rows(self.statuses)
         for row, node, status in zip(rows, self.cluster.nodes, self.statuses, strict=True):
             code = node.exit_code()
@@ -277,7 +273,7 @@ class _View:
 
 
 def _hints(cluster: LocalCluster) -> list[str]:
-    """Return what to type next."""
+    """Return suggested commands to try next."""
     first_port = cluster.nodes[0].client.rpartition(":")[2]
     hints = [
         "raftkv set greeting hello",
@@ -299,7 +295,7 @@ def _wait_until_ready(view: _View) -> None:
             if ended or time.monotonic() > end_s:
                 reason = "a node ended" if ended else f"no leader within {_READY_S_MAX:.0f} s"
                 terminal.echo_error(f"{reason}; stopping the others")
-                view.cluster.stop(killed=_tell_killed)
+                view.cluster.stop(killed=_report_killed)
                 raise SystemExit(terminal.EXIT_FAILED)
             time.sleep(0.1)
     _say(f"Ready: {view.cluster.clients}")
@@ -309,7 +305,7 @@ def _wait_until_ready(view: _View) -> None:
 
 
 def _show_while_running(view: _View) -> None:
-    """Show the cluster until every node has ended or somebody stops it."""
+    """Display the cluster until all nodes have exited or the user stops it."""
     with contextlib.closing(view):
         if terminal.is_terminal():
             _show_live(view)
@@ -346,7 +342,7 @@ def _show_live(view: _View) -> None:
 
 
 def _panel(view: _View) -> Any:
-    """Return the table, a line about the whole and what to type next."""
+    """Return the live panel: table, summary and suggested commands."""
     from rich.console import Group
     from rich.text import Text
 

@@ -13,7 +13,7 @@ from raftkv.errors import ConfigError, RaftKvError
 if TYPE_CHECKING:
     from raftkv.kv.catalog.opcodes import Command
 
-# Limit: lines that name commands, and bytes shown of an argument.
+# Limits on the number of commands listed, and on the bytes shown per argument.
 _LINES_MAX: Final = 20
 _ARGUMENT_BYTES_MAX: Final = 60
 
@@ -31,15 +31,15 @@ def wal() -> None:
 
 @wal.command()
 @click.argument("data_dir", type=click.Path(exists=True, file_okay=False))
-@click.option("--index", type=click.IntRange(1, 2**63), required=True, help="Of the entry.")
-@click.option("--term", type=click.IntRange(1, 2**63), required=True, help="Of the entry.")
-@click.option("--data-key-file", default="", metavar="FILE", help="Keys of encrypted data.")
+@click.option("--index", type=click.IntRange(1, 2**63), required=True, help="Index of the entry.")
+@click.option("--term", type=click.IntRange(1, 2**63), required=True, help="Term of the entry.")
+@click.option("--data-key-file", default="", metavar="FILE", help="Encryption key file.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def skip(data_dir: str, index: int, term: int, data_key_file: str, *, yes: bool) -> None:
-    """Skip an entry that stops every node. Its commands are lost.
+    """Skip a log entry that stops every node. Its commands are lost.
 
-    The last log line of a node that stops there has the arguments. This command lists what will
-    be lost, and changes nothing until you confirm.
+    A node that stops at such an entry prints the arguments for this command in its last log line.
+    The command lists what will be lost, and changes nothing until you confirm.
     """
     from raftkv.replica.offline.skip_entry import lost_commands, record_skip
     from raftkv.storage.encryption_keys import load_data_keys
@@ -77,7 +77,7 @@ def describe(index: int, commands: Sequence[Command]) -> list[str]:
         lines.append(f"  and {len(counts) - _LINES_MAX} other pairs of command and key")
     users = sorted({_summary(one) for one in commands if one[0] in USER_OPCODES})
     if users:
-        lines.append(f"These changes of users are lost; repeat them: {', '.join(users)}")
+        lines.append(f"These ACL changes are lost; repeat them: {', '.join(users)}")
     return lines
 
 
@@ -91,8 +91,8 @@ def _summary(command: Command) -> str:
     except ValueError:
         return "an unknown command"
     if opcode == Opcode.WHOLE:
-        return "a large command, whose arguments are in the entries before"
-    names = [word for word in command[1:] if type(word) is bytes]
+        return "a large command, whose arguments are in earlier entries"
+    names = [arg for arg in command[1:] if type(arg) is bytes]
     if not names or opcode.name.startswith(("SCRIPT", "FUNCTION", "ANSWER")):
         return opcode.name
     shown = names if opcode == Opcode.ACL_DELUSER else names[:1]

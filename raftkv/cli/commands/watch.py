@@ -1,7 +1,6 @@
 """`raftkv watch`: print changes as they happen, until Ctrl-C.
 
-Owns its options and how a change looks. What happens when nodes are lost is the
-business of the client's watch.
+The client's watch handles node failures.
 """
 
 from __future__ import annotations
@@ -61,7 +60,7 @@ def watch(
                             return
             except CompactedError as error:
                 flushed = error.oldest - 1
-                # What was gone before the watch began is what the caller has asked for.
+                # Raise if the requested start was already compacted, or no flush caused the gap.
                 if error.reached < (from_revision or 0) or not _was_flushed(client, flushed):
                     raise
                 _print_flush(flushed, target)
@@ -69,11 +68,11 @@ def watch(
 
 
 def _was_flushed(client: Client[bytes], revision: int) -> bool:
-    """Whether no key was there at a revision, behind which the history begins."""
+    """Whether the database was empty at `revision`, where the history now begins."""
     try:
         return client.range_count(revision=revision) == 0
     except CommandError:
-        return False  # It goes on to be cut: there was too much to be told.
+        return False  # Compacted further meanwhile: the watch fell too far behind.
 
 
 def _print_flush(revision: int, target: Target) -> None:
@@ -99,16 +98,16 @@ def _as_object(change: Change[bytes], event: WatchEvent[bytes]) -> dict[str, Any
 
 
 def _echo(change: Change[bytes], event: WatchEvent[bytes]) -> None:
-    words = [event.key]
+    fields = [event.key]
     if event.kind == "put":
-        words.append(f"({event.type})".encode() if event.value is None else event.value)
+        fields.append(f"({event.type})".encode() if event.value is None else event.value)
     if event.previous is not None:
-        words += (b"<-", event.previous)
-    rest = b" ".join(words)
+        fields += (b"<-", event.previous)
+    rest = b" ".join(fields)
     if terminal.is_terminal():
         kind = click.style(event.kind, fg=_COLOURS[event.kind])
         click.echo(f"{change.revision} {kind} {terminal.printable(rest)}")
     else:
-        # One line each, whatever is in the value; --json tells the difference.
+        # Keep one line per event whatever the value contains; use --json for exact values.
         head = f"{change.revision} {event.kind} ".encode()
         click.echo(head + rest.replace(b"\r", b"\\x0d").replace(b"\n", b"\\x0a"))

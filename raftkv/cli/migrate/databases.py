@@ -1,6 +1,6 @@
-"""Databases in an export or import: a client for each, and the names in files of release 0.2.0.
+"""Database handling for export and import: one client per database, and 0.2.0 key names.
 
-That release wrote keys of databases 1 to 15 under their stored names, with the prefix.
+Release 0.2.0 exported keys of databases 1 to 15 under their stored, prefixed names.
 """
 
 from __future__ import annotations
@@ -35,17 +35,19 @@ def open_clients(target: Target, stack: contextlib.ExitStack, *, exactly_once: b
 
 
 def located_key(key: bytes, database: int) -> tuple[bytes, int]:
-    """Return the name and database of a key that a file has in `database`."""
+    """Return the real name and database of a key that a file lists under `database`."""
     return (key, database) if database else (client_name(key), database_of(prefix_in(key)))
 
 
 def located_command(command: Command, database: int) -> tuple[Command, int]:
-    """Do the same for a command. One with keys of several databases is left for the server."""
+    """Like `located_key`, for a command; one that spans databases is left for the server."""
     if database or not any(map(prefix_in, command)):
         return command, database
-    places = set(key_places(command))
-    databases = {located_key(command[place], 0)[1] for place in places}
+    positions = set(key_places(command))
+    databases = {located_key(command[position], 0)[1] for position in positions}
     if len(databases) != 1:
         return command, 0
-    words = (client_name(word) if place in places else word for place, word in enumerate(command))
-    return tuple(words), databases.pop()
+    args = (
+        client_name(arg) if position in positions else arg for position, arg in enumerate(command)
+    )
+    return tuple(args), databases.pop()

@@ -1,10 +1,8 @@
-"""Reads what etcd and Consul write of all their keys.
+"""Reads etcd and Consul key dumps.
 
-`etcdctl get --prefix "" -w json` is an object with the keys in `kvs`, and `consul kv export` a
-list of them. Both have one large text; one key at a time is in memory. Other tools write the same
-with other spaces, in another order, or with numbers as texts.
-
-Used by cli.bulk_sources; cli.import_redis puts the keys in place.
+`etcdctl get --prefix "" -w json` prints an object with the keys in `kvs`, and `consul kv export` a
+list. Each is one large JSON document, which is parsed one key at a time. Differences in whitespace
+and field order, and numbers written as strings, are accepted.
 """
 
 from __future__ import annotations
@@ -31,29 +29,29 @@ from raftkv.kv.rdb.writer import write_string
 
 Maker = Literal["etcd", "Consul"]
 
-_OF_ETCD: Final = re.compile(r'\{\s*"(header|kvs|count)"')
-# Limit: keys whose flags are named.
+_ETCD_START: Final = re.compile(r'\{\s*"(header|kvs|count)"')
+# Maximum number of keys whose flags are listed.
 _FLAGS_SHOWN: Final = 10
 _STRING: Final = bytes((STRING,))
 
 
 def maker_of(head: str) -> Maker | None:
-    """Return who wrote a text that begins like this; None if it is no such dump."""
+    """Identify the tool that wrote a dump from its first characters; None if unknown."""
     text = head.lstrip()
     if text.startswith("["):
         return "Consul"
-    return "etcd" if _OF_ETCD.match(text) else None
+    return "etcd" if _ETCD_START.match(text) else None
 
 
 @dataclass
 class LostByDump(LeftOut):
-    """What a dump has besides keys and values, and this store has not.
+    """Metadata in a dump that raftkv cannot import.
 
     Attributes:
-        leases: Keys that were bound to one.
-        leased: The first of them.
-        flags: How many keys, by their flags.
-        flagged: The first of them, as they are shown.
+        leases: Number of keys that had a lease.
+        leased: The first such key.
+        flags: Number of keys per Consul flags value.
+        flagged: The first such keys, formatted for display.
     """
 
     leases: int = 0
@@ -62,18 +60,16 @@ class LostByDump(LeftOut):
     flagged: list[str] = field(default_factory=list)
 
     def lines(self) -> Iterator[str]:
-        """See `LeftOut`."""
         yield from super().lines()
         if self.leases:
             example = f"{count_of(self.leases, 'key')}, such as {_shown(self.leased)}"
-            yield f"the leases of {example}: what had one stays until it is deleted"
+            yield f"the leases of {example}: these keys will not expire"
         if self.flags:
             count = self.flags.total()
             named = ", ".join(self.flagged) + (", ..." if count > len(self.flagged) else "")
             yield f"the flags of {count_of(count, 'key')}: {named}"
 
     def as_json(self) -> dict[str, Any]:
-        """See `LeftOut`."""
         flags = {str(number): count for number, count in sorted(self.flags.items())}
         return super().as_json() | {"leases": self.leases, "flags": flags}
 
@@ -83,58 +79,57 @@ def _shown(key: bytes) -> str:
 
 
 class DumpFile:
-    """The keys of a dump; see `redis_records.Source`."""
+    """A `redis_records.Source` that reads an etcd or Consul dump."""
 
     def __init__(
         self, stream: BinaryIO, *, maker: Maker, encoding: str, offset: int, is_inside: bool
     ) -> None:
-        """Take over a file.
+        """Prepare to read a dump.
 
         Args:
-            stream: Stands at `offset`.
-            maker: What `maker_of` says.
-            encoding: Of the text.
-            offset: Where the text begins; or a place that an earlier reading has yielded.
-            is_inside: It is such a place.
+            stream: Positioned at `offset`.
+            maker: Result of `maker_of`.
+            encoding: Text encoding.
+            offset: Start of the text, or a resume offset from an earlier run.
+            is_inside: `offset` is a resume offset, and so lies inside the key list.
         """
         self._lost = LostByDump()
         self.left_out: LeftOut = self._lost
         self.libraries: list[bytes] = []
         self._maker: Maker = maker
         self._json = JsonStream(stream, encoding=encoding, offset=offset)
-        self._place = offset
+        self._resume_offset = offset
         self._is_inside = is_inside
         self._has_values = False
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
-        """See `Source`."""
         group: list[Record] = []
         size = count = 0
-        place = self._place
+        resume_offset = self._resume_offset
         try:
-            for item in self._of_etcd() if self._maker == "etcd" else self._of_consul():
+            for item in self._etcd_items() if self._maker == "etcd" else self._consul_items():
                 group.append(self._record(item))
                 size += len(group[-1].key) + len(group[-1].value)
                 count += 1
-                place = self._json.offset
+                resume_offset = self._json.offset
                 if len(group) >= TOGETHER_KEYS or size >= TOGETHER_BYTES:
-                    yield place, group
+                    yield resume_offset, group
                     group, size = [], 0
         except RaftKvError:
-            # What is whole counts.
-            yield place, group
+            # Import the complete records read before the error.
+            yield resume_offset, group
             raise
-        yield place, group
+        yield resume_offset, group
         if count and not self._has_values:
             self.left_out.refused.append("the values: the dump has none, as with --keys-only")
 
-    def _of_consul(self) -> Iterator[Any]:
+    def _consul_items(self) -> Iterator[Any]:
         if not self._is_inside:
             self._json.take("[")
         yield from self._rest_of_list()
 
-    def _of_etcd(self) -> Iterator[Any]:
-        """Yield the keys of one answer after the other."""
+    def _etcd_items(self) -> Iterator[Any]:
+        """Yield the keys of each etcd response in the file."""
         json, is_inside = self._json, self._is_inside
         while is_inside or json.next():
             if is_inside:
@@ -164,7 +159,7 @@ class DumpFile:
 
     def _record(self, item: Any) -> Record:
         try:
-            # The HTTP interface of Consul begins names with capitals.
+            # Consul's HTTP API capitalizes field names.
             fields = {name.lower(): value for name, value in item.items()}
             if self._maker == "etcd":
                 key = b64decode(fields["key"], validate=True)
@@ -173,14 +168,14 @@ class DumpFile:
                     self._lost.leased = self._lost.leased or key
             else:
                 if "type" in fields:
-                    raise ValueError("`raftkv export` has no list, but one key a line: jq -c .[]")
+                    raise ValueError("raftkv's format is one key per line; convert with jq -c .[]")
                 key = fields["key"].encode()
                 self._note_flags(key, int(fields["flags"] or 0))
             value = b64decode(fields.get("value") or "", validate=True)
         except (AttributeError, KeyError, TypeError, ValueError, OverflowError) as error:
             reason = f"no {error}" if isinstance(error, KeyError) else str(error)
             raise RaftKvError(
-                f"byte {self._json.offset}: what ends here is no key of {self._maker}: {reason}"
+                f"byte {self._json.offset}: invalid {self._maker} entry: {reason}"
             ) from None
         self._has_values = self._has_values or "value" in fields
         return Record(key, _STRING + write_string(value), 0)

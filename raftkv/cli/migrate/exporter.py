@@ -1,13 +1,10 @@
-"""Reading every key of a cluster, page by page, as `Part`s.
+"""Reads every key of a cluster, page by page, as `Part`s.
 
-Owns how keys are read: many small ones together, each with its time to live in
-one moment, and large collections in stretches, so that neither this process nor
-the cluster holds more than a few megabytes for it. What is written where is the
-business of cli.bulk.
+Small keys are read in batches, each atomically with its TTL. Large collections are read in chunks,
+so neither this process nor the cluster buffers more than a few megabytes.
 
-An export is not one moment of the cluster: each small key is as it was at some
-moment during the run, and a large collection that is written to meanwhile may
-hold elements of several moments.
+An export is not a point-in-time snapshot: each small key is read at some moment during the run, and
+a large collection that is being modified may mix elements from several moments.
 """
 
 from __future__ import annotations
@@ -30,15 +27,15 @@ from raftkv.cli.migrate.streams import commands_of
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
 
-# Limit: what one request may bring of small keys together, estimated.
-_TOGETHER_BYTES = 4 * 1024 * 1024
-# A guess at what an element of a collection takes, before it was read.
+# Estimated size limit for one batch of small keys.
+_BATCH_BYTES = 4 * 1024 * 1024
+# Assumed size of a collection element before it is read.
 _ELEMENT_BYTES = 64
-# What PEXPIRETIME says of a missing key, and the deadline of a key of which parts were
-# written when it was deleted.
+# PEXPIRETIME's reply for a missing key, and the deadline exported for a key that was deleted after
+# some of its parts were written.
 _GONE = -2
 _LONG_AGO_MS = 1
-# A key that changes its type again and again is read so often.
+# Attempts to read a key whose type keeps changing.
 _TRIES = 5
 
 _SIZES = {
@@ -56,7 +53,7 @@ _WHOLE: dict[str, tuple[tuple[str, ...], tuple[str, ...]]] = {
     "set": (("SMEMBERS",), ()),
     "zset": (("ZRANGE",), ("0", "-1", "WITHSCORES")),
 }
-# A cursor names the database besides the position in it, which has fewer bits than this.
+# An export cursor is database * _DATABASE + SCAN cursor.
 _DATABASE = 1 << 48
 _SCANS = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}
 
@@ -70,19 +67,19 @@ def pages_of(
     count: int,
     leased: LeasedKeys,
 ) -> Iterator[tuple[int, Iterator[Part]]]:
-    """Yield the pages of a scan of all keys, one database after the other.
+    """Scan all keys, database by database, and yield the pages.
 
     Args:
-        clients: Of the cluster.
-        cursor: Where to begin; what an earlier page was yielded with.
-        match: Only keys like this pattern.
-        kind: Only keys with this kind of value.
-        count: Keys to look at a page.
-        leased: Told what is read; knows what has to be left out.
+        clients: Returns the client of a database.
+        cursor: 0, or a cursor from an earlier page to resume from.
+        match: Only keys that match this pattern.
+        kind: Only keys of this type.
+        count: Keys to examine per page.
+        leased: Filters out leased keys and records them.
 
     Yields:
-        The cursor behind the page, 0 behind the last, and the parts of its keys,
-        to be taken before the next page. A key may be on two pages.
+        The next cursor (0 after the last page) and the parts of the page's keys, which must be
+        consumed before the next page. A key may appear on two pages.
     """
     ours = staging_key(b"")
     database, position = divmod(cursor, _DATABASE)
@@ -90,7 +87,7 @@ def pages_of(
     while True:
         client = clients(database)
         position, keys = client.scan(position, match=match, count=count, kind=kind)
-        # A page may name a key twice; what an import left unfinished is no key of the user.
+        # Drop duplicates, and staging keys left by an unfinished import.
         unique = [key for key in dict.fromkeys(keys) if not key.startswith(ours)]
         parts = _in_database(database, _parts_of_page(client, unique, leased))
         if position == 0:
@@ -120,7 +117,7 @@ def _parts_of_page(
     for _ in range(_TRIES):
         if not keys:
             return
-        together: list[tuple[bytes, Kind]] = []
+        batch: list[tuple[bytes, Kind]] = []
         weight = 0
         again: list[bytes] = []
         for key, kind, size in _sizes(client, keys):
@@ -128,18 +125,18 @@ def _parts_of_page(
                 yield from _large(client, key, kind, leased)
                 continue
             key_weight = size if kind == "string" else size * _ELEMENT_BYTES
-            if together and weight + key_weight > _TOGETHER_BYTES:
-                yield from _read_together(client, together, again, leased)
-                together, weight = [], 0
-            together.append((key, kind))
+            if batch and weight + key_weight > _BATCH_BYTES:
+                yield from _read_batch(client, batch, again, leased)
+                batch, weight = [], 0
+            batch.append((key, kind))
             weight += key_weight
-        yield from _read_together(client, together, again, leased)
+        yield from _read_batch(client, batch, again, leased)
         keys = again
-    raise RaftKvError(f"the key {keys[0]!r:.200} changes its type all the time; it was not read")
+    raise RaftKvError(f"the key {keys[0]!r:.200} keeps changing its type and was not exported")
 
 
 def _sizes(client: Client[bytes], keys: Sequence[bytes]) -> Iterator[tuple[bytes, Kind, int]]:
-    """Yield kind and size of the keys that are there; a wrong one shows when it is read."""
+    """Yield the type and size of each existing key; a later type change is caught on reading."""
     pipeline = client.pipeline()
     for key in keys:
         pipeline.type(key)
@@ -164,25 +161,25 @@ def _is_wrong_type(result: object) -> bool:
     return isinstance(result, CommandError) and str(result).startswith("WRONGTYPE")
 
 
-def _read_together(
+def _read_batch(
     client: Client[bytes],
     keys: Sequence[tuple[bytes, Kind]],
     again: list[bytes],
     leased: LeasedKeys,
 ) -> Iterator[Part]:
-    """Read small keys, each value and its deadline at one moment.
+    """Read small keys, each value atomically with its deadline.
 
     Args:
-        client: Of the cluster.
-        keys: With the kind that each had a moment ago.
-        again: Receives those that have another kind now.
-        leased: Says which are no keys to be copied.
+        client: Client of the keys' database.
+        keys: Keys with the types that they just had.
+        again: Collects the keys whose type has changed.
+        leased: Filters out leased keys.
     """
     pipeline = client.pipeline()
     for key, kind in keys:
-        before, behind = _WHOLE[kind]
-        # Reads side by side in one pipeline are carried out at one moment.
-        pipeline.command(*before, key, *behind).pexpiretime(key)
+        before, after = _WHOLE[kind]
+        # Adjacent reads in one pipeline are executed atomically.
+        pipeline.command(*before, key, *after).pexpiretime(key)
     results = pipeline.execute(raise_first=False) if keys else []
     left_out = leased.sort_out(client, (key for key, _ in keys))
     parts: list[Part] = []
@@ -197,18 +194,18 @@ def _read_together(
             continue
         items = _items(kind, value)
         if items:
-            parts += _cut(Part(key, kind, items, max(deadline, 0)))
-    yield from _with_mortal_fields(client, parts)
+            parts += _split(Part(key, kind, items, max(deadline, 0)))
+    yield from _with_field_deadlines(client, parts)
 
 
-def _with_mortal_fields(client: Client[bytes], parts: list[Part]) -> list[Part]:
-    """Return the parts with the times of those fields of hashes that have some."""
+def _with_field_deadlines(client: Client[bytes], parts: list[Part]) -> list[Part]:
+    """Add the per-field deadlines to the parts of hashes."""
     hashes = [part for part in parts if part.kind == "hash"]
     pipeline = client.pipeline()
     for part in hashes:
         fields = part.items[::2]
         pipeline.command("HPEXPIRETIME", part.key, "FIELDS", len(fields), *fields)
-    # An older server knows no such times, and what has changed since has none to be told.
+    # Ignore errors: an older server has no field TTLs, and the key may have changed type.
     replies = iter(pipeline.execute(raise_first=False) if hashes else [])
     found = []
     for part in parts:
@@ -221,7 +218,7 @@ def _with_mortal_fields(client: Client[bytes], parts: list[Part]) -> list[Part]:
 
 
 def _items(kind: str, value: Any) -> list[bytes]:
-    """Bring a reply into the form of `Part.items`; empty for a key that is gone."""
+    """Convert a reply to `Part.items`; empty if the key no longer exists."""
     if kind == "string":
         return [] if value is None else [value]
     if kind == "hash":
@@ -235,8 +232,8 @@ def _score(score: float) -> bytes:
     return repr(float(score)).encode()
 
 
-def _cut(part: Part) -> Iterator[Part]:
-    """Yield a part, or several where its elements are large."""
+def _split(part: Part) -> Iterator[Part]:
+    """Split a part into parts of at most `PART_BYTES`, keeping elements whole."""
     if part.kind == "stream":
         yield part
         return
@@ -252,18 +249,18 @@ def _cut(part: Part) -> Iterator[Part]:
 
 
 def _large(client: Client[bytes], key: bytes, kind: Kind, leased: LeasedKeys) -> Iterator[Part]:
-    """Yield the parts of a large collection; begins anew when it changes its type."""
+    """Yield the parts of a large collection, starting over if its type changes."""
     if leased.sort_out(client, [key]):
         return
     waiting: Part | None = None
     number = 0
     try:
-        for items in _stretches(client, key, kind):
-            for part in _cut(Part(key, kind, items)):
+        for items in _chunks(client, key, kind):
+            for part in _split(Part(key, kind, items)):
                 if waiting is not None:
                     yield waiting._replace(number=number, more=True)
                     number += 1
-                (waiting,) = _with_mortal_fields(client, [part])
+                (waiting,) = _with_field_deadlines(client, [part])
     except CommandError as error:
         if not _is_wrong_type(error):
             raise
@@ -277,8 +274,8 @@ def _large(client: Client[bytes], key: bytes, kind: Kind, leased: LeasedKeys) ->
         yield waiting._replace(number=number, more=False, expires_at_ms=expires_at_ms)
 
 
-def _stretches(client: Client[bytes], key: bytes, kind: str) -> Iterator[list[bytes]]:
-    """Yield the elements of a large collection, some hundreds at a time."""
+def _chunks(client: Client[bytes], key: bytes, kind: str) -> Iterator[list[bytes]]:
+    """Yield the elements of a large collection in chunks."""
     if kind == "list":
         first = 0
         while items := client.lrange(key, first, first + PART_ELEMENTS - 1):

@@ -1,13 +1,11 @@
-"""Writing keys into a cluster from a file, so that it can be repeated and gone on with.
+"""Resumable import of a JSON Lines or RESP file.
 
-Owns the order of reading, sending and counting. A file of keys (JSON) may be
-imported any number of times: each key is replaced as a whole. So a part of it
-whose outcome is unknown is simply sent again. Commands (RESP) are sent as they
-are; only the client sends one again, which has numbered it (exactly once), and one
-that stays unknown ends the import.
+A JSON file can be imported any number of times, because each key is replaced as a whole; a batch
+with an unknown outcome is simply sent again. RESP commands are sent unchanged and retried only by
+the client's exactly-once mechanism; an outcome that stays unknown ends the import.
 
-Invariant: everything in front of `Importer.offset` is acknowledged, and a key or
-command begins there, so that a later import may begin there too.
+Invariant: everything before `Importer.offset` is acknowledged, and a key or command starts there,
+so a later import can resume at that offset.
 """
 
 from __future__ import annotations
@@ -38,16 +36,16 @@ from raftkv.errors import (
 )
 from raftkv.kv.catalog.databases import DATABASES, parse_database
 
-# What is sent together. A batch of the cluster holds a megabyte.
+# Limits of one pipeline. A batch in the cluster holds one megabyte.
 _BATCH_COMMANDS = 512
 _BATCH_BYTES = 512 * 1024
-# So much of a file says what it holds.
+# Bytes examined to detect the format.
 _HEAD_BYTES = 64
-# So often in a row may a batch of keys have an unknown outcome.
+# Consecutive attempts for a batch of keys whose outcome is unknown.
 TRIES = 5
-# Limit: failed commands that are shown, not only counted.
+# Maximum number of failed commands that are shown, not only counted.
 FAILURES_SHOWN = 5
-_OF_CONNECTIONS = frozenset(
+_CONNECTION_COMMANDS = frozenset(
     {b"MULTI", b"EXEC", b"DISCARD", b"WATCH", b"UNWATCH", b"QUIT", b"MONITOR"}
     | {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"}
 )
@@ -55,15 +53,15 @@ _OF_CONNECTIONS = frozenset(
 
 @dataclass
 class Counts:
-    """What an import has done.
+    """Counters of an import.
 
     Attributes:
-        keys: Put in place, or, of RESP, commands carried out.
-        kept: Left alone because they exist.
-        expired: Not set because their time was over.
-        empty: Not set because they had no elements.
-        failed: Commands that the cluster refused.
-        failures: The first of their errors.
+        keys: Keys imported, or RESP commands executed.
+        kept: Keys skipped because they already exist.
+        expired: Keys skipped because they had expired.
+        empty: Keys skipped because they had no elements.
+        failed: Commands that the cluster rejected.
+        failures: The first few of their errors.
     """
 
     keys: int = 0
@@ -75,13 +73,13 @@ class Counts:
 
 
 class Importer:
-    """One run over one file.
+    """Imports one file.
 
     Attributes:
-        counts: So far.
-        offset: Bytes of the file that are done.
-        thing: What the file holds: `key` or `command`.
-        left_out: Nothing is; see `import_redis`.
+        counts: Progress so far.
+        offset: Number of bytes that are fully imported.
+        thing: Unit of the file: `key` or `command`.
+        left_out: Always None; present to match `RedisImporter`.
     """
 
     left_out = None
@@ -96,15 +94,15 @@ class Importer:
         offset: int = 0,
         database: int = 0,
     ) -> None:
-        """Take over a file.
+        """Prepare an import.
 
         Args:
-            clients: Of the cluster; they make sure that writes take effect once.
-            stream: Stands at `offset`.
-            keep_existing: Leave a key alone that exists.
-            progress: Called with the bytes done.
-            offset: Where a key or command begins.
-            database: The one that the commands before `offset` have selected.
+            clients: Returns the exactly-once client of a database.
+            stream: Positioned at `offset`.
+            keep_existing: Skip keys that already exist.
+            progress: Called with the number of bytes done.
+            offset: Start of a key or command.
+            database: Database selected by the commands before `offset`.
         """
         self._clients = clients
         self._stream = stream
@@ -114,20 +112,20 @@ class Importer:
         self.offset = offset
         self._database = database
         self.thing = "key"
-        # Of the line at `offset`, in a file of lines.
+        # Line number at `offset`; 0 if unknown.
         self._number = 0 if offset else 1
 
     @property
     def database_to_select(self) -> int:
-        """The database at `offset`, if the file cannot be read again to find it; else 0."""
+        """The database selected at `offset` if the file cannot be reread to find it; else 0."""
         return 0 if self._stream.seekable() else self._database
 
     def run(self) -> None:
-        """Import to the end of the file, which says itself what it holds.
+        """Detect the format and import to the end of the file.
 
         Raises:
-            RaftKvError: The file is wrong, or the cluster refused; or, an
-                `IndefiniteError`, what begins at `offset` was perhaps executed.
+            RaftKvError: The file is invalid, or the cluster rejected a write.
+            IndefiniteError: The writes starting at `offset` may have been executed.
         """
         head = self._stream.peek(_HEAD_BYTES) if hasattr(self._stream, "peek") else b""
         encoding, mark = encoding_of(head)
@@ -137,7 +135,7 @@ class Importer:
         self.thing = "command"
         if encoding != "utf-8":
             raise RaftKvError(
-                "Redis commands count their bytes, but this file was changed to UTF-16"
+                "the file was converted to UTF-16, which breaks the byte lengths of Redis commands"
             )
         self.offset += len(self._stream.read(len(mark)))
         self._run_commands()
@@ -150,7 +148,7 @@ class Importer:
         while True:
             before = self.offset
             try:
-                self._pass_over_keys(lines)
+                self._import_keys(lines)
                 return
             except RequestError as error:
                 if not is_unsettled(error):
@@ -158,13 +156,13 @@ class Importer:
                 tries = 1 if self.offset > before else tries + 1
                 if tries >= TRIES or not self._stream.seekable():
                     raise
-                # Each key is replaced as a whole, so it does not matter what came of it.
+                # Each key is replaced as a whole, so resending is safe.
                 self._stream.seek(self.offset)
 
-    def _pass_over_keys(self, lines: TextLines) -> None:
+    def _import_keys(self, lines: TextLines) -> None:
         batch: list[tuple[Part, list[Command]]] = []
         count = size = 0
-        # Behind the last key that is whole, and behind all that was read.
+        # Positions after the last complete key, and after the last line read.
         end = last = Place(self.offset, self._number)
         for part, line in self._parts(lines.read_from(end)):
             commands = import_commands(part, keep_existing=self._keep_existing)
@@ -182,30 +180,30 @@ class Importer:
         self._send_keys(batch, last)
 
     def _parts(self, lines: Iterable[Line]) -> Iterator[tuple[Part, Line]]:
-        """Yield the parts of the file and the line of each, in a possible order."""
+        """Yield each part with its line, checking that the parts of a key are in sequence."""
         expected: tuple[tuple[bytes, int], str, int] | None = None
         for line in lines:
             try:
                 part = part_of(line.text)
             except RaftKvError as error:
                 raise RaftKvError(f"{line.begin}: {error}") from None
-            place = located_key(part.key, part.database)
-            part = part._replace(key=place[0], database=place[1])
+            location = located_key(part.key, part.database)
+            part = part._replace(key=location[0], database=location[1])
             if part.number or expected is not None:
-                # A key that was replaced while it was read begins anew.
-                anew = expected is not None and part.number == 0 and place == expected[0]
-                if not anew and (place, part.kind, part.number) != expected:
+                # A key that was replaced during the export starts over at part 0.
+                restarts = expected is not None and part.number == 0 and location == expected[0]
+                if not restarts and (location, part.kind, part.number) != expected:
                     raise RaftKvError(f"{line.begin}: not the next part of a key")
             if part.more and part.kind == "string":
-                raise RaftKvError(f"{line.begin}: a string has one part")
-            expected = (place, part.kind, part.number + 1) if part.more else None
+                raise RaftKvError(f"{line.begin}: a string must have exactly one part")
+            expected = (location, part.kind, part.number + 1) if part.more else None
             yield part, line
 
     def _send_keys(self, batch: list[tuple[Part, list[Command]]], end: Place) -> None:
         counts = replace(self.counts)
         for database in sorted({part.database for part, _ in batch}):
             self._send_to(database, [one for one in batch if one[0].database == database], counts)
-        # Only now: what was counted of a batch that is sent again counts once.
+        # Update the counts only now, so that a resent batch is counted once.
         self.counts = counts
         self.offset, self._number = end
         self._progress(self.offset)
@@ -219,10 +217,10 @@ class Importer:
             for command in commands:
                 pipeline.command(*command)
         results = iter(pipeline.execute(raise_first=False))
-        # A later line of the same key counts, whichever way.
+        # The last line for a key wins, whether it sets or removes the key.
         gone: dict[bytes, None] = {}
         for part, commands in batch:
-            if _place(part, commands, [next(results) for _ in commands], counts):
+            if _count_part(part, commands, [next(results) for _ in commands], counts):
                 gone[part.key] = None
             elif not part.more:
                 gone.pop(part.key, None)
@@ -270,8 +268,8 @@ class Importer:
             if isinstance(reply, RaftKvError) and not _is_refusal(reply):
                 stopped_by = stopped_by or reply
             elif stopped_by is not None:
-                # Beginning at the one that failed would carry this one out again.
-                raise IndefiniteError(f"{stopped_by}; some commands behind it were carried out")
+                # Resuming at the failed command would execute this one twice.
+                raise IndefiniteError(f"{stopped_by}; some later commands were executed")
             else:
                 self.offset += length
                 self._count(reply)
@@ -288,11 +286,11 @@ class Importer:
             self.counts.failures.append(str(reply))
 
 
-def _place(part: Part, commands: list[Command], replies: list[object], counts: Counts) -> bool:
-    """Count what became of one part; True for a key of which there is nothing to set.
+def _count_part(part: Part, commands: list[Command], replies: list[object], counts: Counts) -> bool:
+    """Count the result of one part; return True if the key was expired or empty.
 
     Raises:
-        RequestError: A command is unsettled.
+        RequestError: The outcome of a command is unsettled.
         RaftKvError: A command failed.
     """
     kept = False
@@ -309,7 +307,7 @@ def _place(part: Part, commands: list[Command], replies: list[object], counts: C
             raise RaftKvError(f"the key {part.key!r:.200}: {reply}")
         kept = kept or (command[0] == b"RENAMENX" and reply == 0)
     if not part.more:
-        # SET with NX answers nil where it left the key alone.
+        # SET NX replies nil if the key already exists.
         if kept or replies[-1] is None:
             counts.kept += 1
         else:
@@ -318,7 +316,7 @@ def _place(part: Part, commands: list[Command], replies: list[object], counts: C
 
 
 def _was_there(part: Part, commands: list[Command], replies: list[object]) -> bool:
-    """Whether a key that is gone had a value before its time was over."""
+    """Whether a missing staged key had a value and expired, as opposed to being empty."""
     if part.kind == "string":
         return True
     return any(
@@ -328,39 +326,35 @@ def _was_there(part: Part, commands: list[Command], replies: list[object]) -> bo
 
 
 def selected_by(command: Command) -> int | None:
-    """Return the database that a SELECT chooses; None for any other command.
+    """Return the database of a SELECT command; None for any other command.
 
     Raises:
-        RaftKvError: There is no such database.
+        RaftKvError: The database number is invalid.
     """
     if len(command) != 2 or command[0].upper() != b"SELECT":
         return None
     try:
         return parse_database(command[1])
     except CommandError:
-        raise RaftKvError(f"SELECT takes a database from 0 to {DATABASES - 1}") from None
+        raise RaftKvError(f"SELECT must name a database from 0 to {DATABASES - 1}") from None
 
 
 def _check(command: Command) -> None:
-    """Refuse what would change the connection: batches go over several.
-
-    Raises:
-        RaftKvError: It is such a command.
-    """
+    """Reject commands that change connection state, since batches use several connections."""
     name = command[0].upper()
-    if name in _OF_CONNECTIONS or request_of(command).stateful:
+    if name in _CONNECTION_COMMANDS or request_of(command).stateful:
         text = name.decode(errors="backslashreplace")
-        raise RaftKvError(f"{text} changes its connection; an import uses several")
+        raise RaftKvError(f"{text} changes connection state and cannot be imported")
 
 
 def is_unsettled(error: RequestError) -> bool:
-    """Whether a command has an unknown outcome, or had one until the deadline was over."""
+    """Whether a command's outcome is unknown, or was unknown until it was fenced."""
     is_fenced = isinstance(error, NotAppliedError) and str(error) == FENCED
     return is_fenced or isinstance(error, IndefiniteError)
 
 
 def _is_refusal(reply: RaftKvError) -> bool:
-    """Whether a command failed by itself, so that the others of its file go on."""
+    """Whether only this command failed, so that the import can continue."""
     is_too_large = isinstance(reply, NotAppliedError) and str(reply).startswith(RESULT_TOO_LARGE)
     return is_too_large or isinstance(reply, CommandError)
 

@@ -1,18 +1,17 @@
-"""Keys as lines of JSON, or as Redis commands: what `export` writes and `import` reads.
+"""The file formats of `export` and `import`: JSON Lines and RESP commands.
 
-Owns both formats and the commands that put a key in its place. A key is one
-`Part`, or several when it is a large collection. A line of JSON holds a part:
+A key is one `Part`, or several if it is a large collection. Each JSON line holds one part:
 
     {"key": "user:7", "type": "hash", "value": [["name", "ada"]], "expires_at_ms": 1790000000000}
 
-`db`, the database, is left out for database 0.
-`value` is a text for a string, a list for a list or a set, and a list of pairs
-for a hash (field, value) and a sorted set (member, score). Bytes that are not
-UTF-8 are `{"base64": "..."}`. Where fields of a hash have times to live of their own,
-`fields_expire_at_ms` is a list of pairs of field and time. Of several parts, all but the
-first have `part`, their number from 1 on, and all but the last have `"more": true`.
+* `db` is the database, omitted for database 0.
+* `value` is a string for a string, a list for a list or set, and a list of pairs for a hash (field,
+  value) or sorted set (member, score). Bytes that are not UTF-8 are `{"base64": "..."}`.
+* `fields_expire_at_ms` lists (field, time) pairs for hash fields with their own TTL.
+* In a multi-part key, all parts but the first have `part`, numbered from 1, and all but the last
+  have `"more": true`.
 
-Pure. Used by cli.bulk_export and cli.bulk_import.
+This module also builds the commands that recreate a key.
 """
 
 from __future__ import annotations
@@ -36,37 +35,37 @@ Kind = Literal["string", "hash", "list", "set", "zset", "stream"]
 _KINDS: tuple[str, ...] = get_args(Kind)
 Command = tuple[bytes, ...]
 
-# Limit: elements and bytes of one part.
+# Maximum elements and bytes per part.
 PART_ELEMENTS = 1000
 PART_BYTES = 256 * 1024
-# Limit: one line of a file, or one command of it; more than any value may have.
+# Maximum size of one line or command; larger than any value.
 LINE_BYTES_MAX = 1024 * 1024 * 1024
 
-# How elements are added, and how many items make one.
+# The command that adds elements to each collection type.
 _ADD: dict[str, bytes] = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD"}
-# What may make a stream; a file must not carry out anything else.
-_OF_STREAMS = frozenset((b"XADD", b"XSETID", b"XGROUP", b"XCLAIM"))
+# Commands allowed in a stream's value; a file must not be able to run any others.
+_STREAM_COMMANDS = frozenset((b"XADD", b"XSETID", b"XGROUP", b"XCLAIM"))
 _PAIRED = frozenset({"hash", "zset"})
-# Where a key is put together before it takes its place. Deterministic, so that
-# what an interrupted import leaves behind is replaced by the next.
+# Prefix of the key in which a value is assembled before it is renamed. Deterministic, so the next
+# import replaces the leftovers of an interrupted one.
 _STAGE_PREFIX = b"raftkv:import:"
-# Of SHA-256 in hexadecimal.
+# Length of a SHA-256 digest in hexadecimal.
 _DIGEST_SIZE = 64
 
 
 class Part(NamedTuple):
-    """A key, or a stretch of the elements of a large one.
+    """A key, or one chunk of a large key.
 
     Attributes:
-        key: Any bytes.
-        kind: As TYPE answers.
-        items: The value of a string; the elements of a list or set; fields and
-            values, or members and scores, in turn; of a stream what `flat_commands` returns.
-        expires_at_ms: Unix time at which the key dies, or 0.
-        number: 0 for the first part of a key.
+        key: Name of the key.
+        kind: Type, as reported by TYPE.
+        items: The value of a string; the elements of a list or set; alternating fields and values,
+            or members and scores; or the result of `flat_commands` for a stream.
+        expires_at_ms: Expiry as a Unix time, or 0.
+        number: Index of the part within its key, from 0.
         more: Another part of this key follows.
-        mortal: Fields of a hash that die by themselves, with the Unix times.
-        database: Of the key.
+        mortal: Hash fields that have their own expiry, with the Unix times.
+        database: Database of the key.
     """
 
     key: bytes
@@ -93,7 +92,7 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True):
     key: _Text
     type: str
     value: str | _Base64 | list[str | _Base64 | list[str | _Base64 | float]]
-    # Other tools write null for what is not there.
+    # Other tools write null for absent fields.
     expires_at_ms: int | None = 0
     part: int | None = 0
     more: bool | None = False
@@ -101,7 +100,7 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True):
     db: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)] | None = 0
 
 
-# Not strict: they also write numbers as texts, or with a point.
+# Not strict, because other tools also write integers as strings or floats.
 _DECODER = msgspec.json.Decoder(_Line, strict=False)
 
 
@@ -145,17 +144,17 @@ def _score_json(score: bytes) -> float | str:
 
 
 def part_of(line: bytes) -> Part:
-    """Read a line of JSON.
+    """Parse one JSON line.
 
     Raises:
-        RaftKvError: It is none, or not of this format.
+        RaftKvError: The line is not valid JSON or does not match the format.
     """
     try:
         read = _DECODER.decode(line)
-        # TYPE answers in small letters, people and other tools write them as they like.
+        # Accept type names in any case.
         read.type = read.type.lower()
         if read.type not in _KINDS:
-            raise ValueError(f"the type {read.type!r} is none of {', '.join(_KINDS)}")
+            raise ValueError(f"type must be one of {', '.join(_KINDS)}, got {read.type!r}")
         return Part(
             _bytes_of(read.key),
             cast(Kind, read.type),
@@ -178,7 +177,7 @@ def _bytes_of(text: object) -> bytes:
             return base64.b64decode(text.base64, validate=True)
         except binascii.Error as error:
             raise ValueError(f"base64: {error}") from None
-    raise ValueError("a text was expected")
+    raise ValueError("a string was expected")
 
 
 def _items_of(line: _Line) -> list[bytes]:
@@ -186,19 +185,19 @@ def _items_of(line: _Line) -> list[bytes]:
     if line.type == "string":
         return [_bytes_of(value)]
     if not isinstance(value, list):
-        raise ValueError(f"the value of a {line.type} is a list")
+        raise ValueError(f"the value of a {line.type} must be a list")
     if line.type == "stream":
         commands = [tuple(map(_bytes_of, one)) for one in value if isinstance(one, list) and one]
-        if len(commands) < len(value) or not {one[0] for one in commands} <= _OF_STREAMS:
-            names = b", ".join(sorted(_OF_STREAMS)).decode()
-            raise ValueError(f"the value of a stream is a list of the commands {names}")
+        if len(commands) < len(value) or not {one[0] for one in commands} <= _STREAM_COMMANDS:
+            names = b", ".join(sorted(_STREAM_COMMANDS)).decode()
+            raise ValueError(f"the value of a stream must be a list of the commands {names}")
         return flat_commands(commands)
     if line.type not in _PAIRED:
         return [_bytes_of(item) for item in value]
     items: list[bytes] = []
     for pair in value:
         if not isinstance(pair, list) or len(pair) != 2:
-            raise ValueError(f"the value of a {line.type} is a list of pairs")
+            raise ValueError(f"the value of a {line.type} must be a list of pairs")
         items.append(_bytes_of(pair[0]))
         last = pair[1]
         if line.type == "hash":
@@ -211,7 +210,7 @@ def _items_of(line: _Line) -> list[bytes]:
 def _score(score: str | _Base64 | float) -> bytes:
     number = parse_double(score.encode()) if isinstance(score, str) else score
     if not isinstance(number, float) or isnan(number):
-        raise ValueError("a score is a number, or the text inf or -inf")
+        raise ValueError("a score must be a number, or the string inf or -inf")
     return repr(number).encode()
 
 
@@ -219,8 +218,8 @@ def _score(score: str | _Base64 | float) -> bytes:
 
 
 def flat_commands(commands: Sequence[Command]) -> list[bytes]:
-    """Return commands that make a stream, each behind the number of its words, without the key."""
-    return [word for command in commands for word in (b"%d" % len(command), *command)]
+    """Flatten a stream's commands (without the key), prefixing each with its length."""
+    return [arg for command in commands for arg in (b"%d" % len(command), *command)]
 
 
 def commands_in(items: list[bytes]) -> list[Command]:
@@ -235,27 +234,24 @@ def commands_in(items: list[bytes]) -> list[Command]:
 
 
 def _with_key(command: Command, key: bytes) -> Command:
-    """Put the key at its place, behind the subcommand where there is one."""
-    place = 2 if command[0].upper() == b"XGROUP" else 1
-    return (*command[:place], key, *command[place:])
+    """Insert the key into a command, after the subcommand if there is one."""
+    index = 2 if command[0].upper() == b"XGROUP" else 1
+    return (*command[:index], key, *command[index:])
 
 
 def staging_key(key: bytes) -> bytes:
-    """Return the key under which another one is put together.
+    """Return the temporary key in which `key` is assembled.
 
-    A long one is named by its digest: with the prefix it could be longer than a key may be.
+    A long key is replaced by its digest, because the prefix could make it exceed the key limit.
     """
     if len(key) >= _DIGEST_SIZE:
-        # Keys that are named as they are are shorter, so that no two have the same name.
+        # Unhashed keys are shorter than a digest, so the two cannot collide.
         key = hashlib.sha256(key).hexdigest().encode()
     return _STAGE_PREFIX + key
 
 
 def replay_commands(part: Part) -> list[Command]:
-    """Return commands that any server of the Redis protocol understands.
-
-    Carried out in order, part by part, they replace the key.
-    """
+    """Return plain Redis commands that replace the key when executed in order, part by part."""
     if part.kind == "string":
         return [_set_command(part)]
     commands: list[Command] = [] if part.number else [(b"DEL", part.key)]
@@ -263,16 +259,15 @@ def replay_commands(part: Part) -> list[Command]:
 
 
 def import_commands(part: Part, *, keep_existing: bool) -> list[Command]:
-    """Return commands that put the key in its place at one moment, when it is whole.
+    """Return commands that replace the key atomically once its last part is written.
 
-    A collection is gathered under `staging_key`, so that a reader sees the old
-    value or the new one; a string with a deadline is set there, too, since SET does
-    not tell whether it was over. Where there is nothing to put in place, because the
-    time was over or there are no elements, the renaming fails with `ERR no such key`.
+    A collection is assembled under `staging_key`, so readers see either the old value or the new
+    one. A string with a deadline is staged too, because SET does not report whether the deadline
+    has passed. If the key is expired or empty, the rename fails with `ERR no such key`.
 
     Args:
-        part: Of a key whose earlier parts were carried out.
-        keep_existing: Leave a key alone that exists.
+        part: The next part; the commands of earlier parts must run first.
+        keep_existing: Do not replace a key that already exists.
     """
     if part.kind == "string" and not part.expires_at_ms:
         command = _set_command(part)
@@ -314,23 +309,23 @@ def _fill(key: bytes, part: Part) -> list[Command]:
 
 
 def encode_command(command: Command) -> bytes:
-    """Return a command as RESP."""
-    words = [b"*%d\r\n" % len(command)]
-    words += [b"$%d\r\n%b\r\n" % (len(word), word) for word in command]
-    return b"".join(words)
+    """Encode a command as RESP."""
+    args = [b"*%d\r\n" % len(command)]
+    args += [b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in command]
+    return b"".join(args)
 
 
 def read_command(stream: BinaryIO) -> tuple[Command, int] | None:
-    """Read the next RESP command of a file.
+    """Read the next RESP command from a file.
 
-    Lines may end as on Unix, as some editors save them. Where a change of line ends has changed a
-    value, its length does not fit any more.
+    Bare LF line endings are accepted, since some editors convert them. If that conversion altered a
+    value, its length no longer matches and the command is rejected.
 
     Returns:
-        The command and the bytes that it took, with empty lines before it, or None at the end.
+        The command and the bytes consumed, including leading blank lines; None at the end.
 
     Raises:
-        RaftKvError: It is not an array of bulk strings, or the file ends within it.
+        RaftKvError: The data is not an array of bulk strings, or is truncated.
     """
     size = 0
     header = b" "
@@ -339,21 +334,21 @@ def read_command(stream: BinaryIO) -> tuple[Command, int] | None:
         size += len(header)
     if not header:
         return None
-    words: list[bytes] = []
+    args: list[bytes] = []
     for _ in range(_length(header, b"*")):
         header = stream.readline(64)
         length = _length(header, b"$")
         end = b"\r\n" if header.endswith(b"\r\n") else b"\n"
-        word = stream.read(length + len(end))
-        # Some editors leave out the end of the last line.
-        is_last = len(word) == length and end == b"\r\n"
-        if len(word) < length or (word[length:] != end and not is_last):
+        arg = stream.read(length + len(end))
+        # Some editors omit the final line ending.
+        is_last = len(arg) == length and end == b"\r\n"
+        if len(arg) < length or (arg[length:] != end and not is_last):
             raise RaftKvError("not a command: the file ends, or a length is wrong")
-        words.append(word[:length])
-        size += len(header) + len(word)
-    if not words:
-        raise RaftKvError("not a command: it has no words")
-    return tuple(words), size
+        args.append(arg[:length])
+        size += len(header) + len(arg)
+    if not args:
+        raise RaftKvError("not a command: the array is empty")
+    return tuple(args), size
 
 
 def _length(header: bytes, mark: bytes) -> int:
@@ -362,5 +357,5 @@ def _length(header: bytes, mark: bytes) -> int:
         raise RaftKvError(f"not a command: {mark.decode()} and a length were expected")
     length = int(digits)
     if length > LINE_BYTES_MAX:
-        raise RaftKvError(f"not a command: a length of {length}")
+        raise RaftKvError(f"not a command: length {length} is too large")
     return length

@@ -1,7 +1,6 @@
-"""Which keys live only as long as a lease: locks, elections, members of a barrier.
+"""Finds the keys that are attached to leases, such as locks, so that an export can skip them.
 
-An export leaves them out. In a copy nothing would end them: a lock would be held for
-ever. Used by cli.bulk_export.
+Nothing would expire them in a copy: a lock would be held forever.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ _LEASES_TOGETHER = 500
 
 
 class LeasedKeys:
-    """The keys that an export meets and must not copy.
+    """The leased keys that an export encounters and skips.
 
     Attributes:
-        left_out: Those that were met, each with the client of its database.
-        unknown: Why the cluster does not say which keys have a lease; empty if it does.
+        left_out: The skipped keys, each with the client of its database.
+        unknown: Why the leases cannot be listed; empty if they can.
     """
 
     def __init__(self) -> None:
@@ -27,10 +26,10 @@ class LeasedKeys:
         self.unknown = ""
 
     def sort_out(self, client: Client[bytes], keys: Iterable[bytes]) -> set[bytes]:
-        """Return those of `keys`, which were just read, that may have been bound to a lease.
+        """Return those of the just-read `keys` that may have been attached to a lease.
 
-        Asked after the reading: a key that was bound then is bound now, or gone with its
-        lease. One that is gone may be left out for that reason alone.
+        Call this after reading: a key that was leased then is either still leased or has been
+        deleted with its lease. Keys that no longer exist are therefore returned too.
         """
         asked = list(keys)
         if not asked:
@@ -40,8 +39,8 @@ class LeasedKeys:
             try:
                 bound = _bound(client) & set(asked)
             except NotAppliedError as error:
-                # Such questions go through the log, which a full disk stops. That is when
-                # an export may be needed most.
+                # Lease queries go through the log, so they fail on a full disk, which is when an
+                # export may be needed most.
                 self.unknown = str(error)
             except CommandError as error:
                 if error.code != "NOPERM":
@@ -56,7 +55,7 @@ class LeasedKeys:
 
 
 def _bound(client: Client[bytes]) -> set[bytes]:
-    """Return the keys of the client's database that are bound to a lease now."""
+    """Return the currently leased keys of the client's database."""
     bound: set[bytes] = set()
     ids: list[int] = []
     while page := client.lease_list(after=ids[-1] if ids else None):
@@ -66,6 +65,6 @@ def _bound(client: Client[bytes]) -> set[bytes]:
         for lease_id in ids[first : first + _LEASES_TOGETHER]:
             pipeline.lease_ttl(lease_id, keys=True)
         for lease in pipeline.execute():
-            # None: over meanwhile, and its keys are gone.
+            # None means that the lease has ended meanwhile and its keys are gone.
             bound.update(lease["keys"] if lease else ())
     return bound

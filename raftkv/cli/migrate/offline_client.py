@@ -1,7 +1,7 @@
-"""A client of a data directory: the same commands, without a cluster.
+"""A client that runs commands directly on a store loaded from a data directory.
 
-`raftkv export --data-dir` reads a stopped node with it. Only reads are meant for it; what
-it changes is forgotten. Owns the way from a call to the store and back.
+`raftkv export --data-dir` uses it to read a stopped node. It is meant for reads; changes are not
+saved.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 
 class StoreClient(Methods[bytes]):
-    """Asks one database of a store."""
+    """Runs commands on one database of a store."""
 
     decode = False
 
@@ -39,30 +39,27 @@ class StoreClient(Methods[bytes]):
         self._limits = Limits()
 
     def run(self, call: Call[T]) -> T:
-        """Carry out a call and return its result."""
-        return call.result(self._ask(call.request))
+        return call.result(self._apply(call.request))
 
-    def execute(self, *words: Any) -> Any:
-        """Carry out any command."""
-        return self.run(build_execute(*words))
+    def execute(self, *args: Any) -> Any:
+        return self.run(build_execute(*args))
 
     def pipeline(self) -> Any:
-        """Return commands that are carried out one after the other."""
         return Pipeline(cast("Client[bytes]", self))
 
     def converse(self, requests: Iterable[Request]) -> list[Any]:
-        """Carry out several requests; errors stand in the places of their replies."""
-        return [self._ask(request) for request in requests]
+        """Execute requests in order, and return a reply or an error for each."""
+        return [self._apply(request) for request in requests]
 
-    def _ask(self, request: Request) -> Any:
+    def _apply(self, request: Request) -> Any:
         try:
-            words = qualify(list(request.arguments), self._database)
-            command = self._commands.resolve(words).parse(words, self._limits)
+            args = qualify(list(request.arguments), self._database)
+            command = self._commands.resolve(args).parse(args, self._limits)
         except CommandError as error:
             return error
         payload = encode_batch(0, 0, 0, [command])
         (result,) = self._store.apply(self._store.applied_index + 1, payload)
-        # Over the bytes of the protocol, so that nothing is told otherwise than by a node.
+        # Round-trip through RESP, so that replies are identical to a node's.
         reader = ReplyReader()
-        reader.feed(encode(client_result(words, result, self._database), 3))
+        reader.feed(encode(client_result(args, result, self._database), 3))
         return reader.next_reply()

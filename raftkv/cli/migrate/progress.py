@@ -1,4 +1,4 @@
-"""How far an export or import is, as a bar. Used by cli.bulk and cli.bulk_sources."""
+"""Progress bar for export and import."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 def shown_progress(
     label: str, total: int | None, *, as_bytes: bool
 ) -> Iterator[Callable[[int], None]]:
-    """Show a bar on standard error, if a person watches it."""
+    """Show a progress bar on standard error if that is a terminal."""
     if not sys.stderr.isatty():
         yield lambda _done: None
         return

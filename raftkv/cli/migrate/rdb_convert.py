@@ -1,8 +1,7 @@
-"""Values in encodings that the store does not read, in others that say the same.
+"""Converts RDB encodings that the store cannot read to equivalent ones that it can.
 
-For hashes whose fields have times to live, Redis 7.4 has two encodings, its release candidates had
-two others, and Valkey 9 has one with a code of those. Streams of Redis 8.6 have more behind them.
-Used by what reads keys of a Redis.
+For hashes with field TTLs, Redis 7.4 has two encodings, its release candidates had two others, and
+Valkey 9 reuses one of those type codes for its own. Redis 8.6 appends extra data to streams.
 """
 
 from __future__ import annotations
@@ -13,42 +12,42 @@ from raftkv.cli.migrate.rdb_values import MORTAL_FIELDS, STREAM_4, pass_string, 
 from raftkv.kv.rdb.hash_expire import MORTAL_HASH, MORTAL_HASHES, PACKED_MORTAL_HASH, TIME_BYTES
 from raftkv.kv.rdb.reader import STREAM_3, VERY_LONG, Reader, read_length
 
-# Valkey counts its versions of files and dumps from here on.
+# Valkey's RDB version numbers start here.
 VERSION_OF_VALKEY_MIN: Final = 80
 
-_OF_CANDIDATE, _PACKED_OF_CANDIDATE = sorted(set(MORTAL_FIELDS) - MORTAL_HASHES)
+_RC_HASH, _RC_PACKED_HASH = sorted(set(MORTAL_FIELDS) - MORTAL_HASHES)
 _HEAD: Final = bytes((MORTAL_HASH,))
-# Deadlines are told by how much later than this they are, and one more.
-_FIRST_MS: Final = (1).to_bytes(TIME_BYTES, "little")
+# Base time of a converted hash. Deadlines are stored as deadline - base + 1.
+_BASE_MS: Final = (1).to_bytes(TIME_BYTES, "little")
 
 
 def in_known_form(value: bytes, *, of_valkey: bool) -> bytes:
-    """Return a value in an encoding that the store reads, or as it is where there is none.
+    """Convert a value to an encoding that the store reads; return other values unchanged.
 
     Args:
-        value: Whole, behind the code of its encoding.
-        of_valkey: Valkey 9 or later has written it.
+        value: The type code followed by the complete value.
+        of_valkey: The value was written by Valkey 9 or later.
 
     Raises:
-        ProtocolError: It is not readable.
+        ProtocolError: The value is malformed.
     """
     code = value[0]
     if code == STREAM_4:
-        # What producers have sent, so that they may send it again, has no place here.
+        # Drop the idempotent-producer state, which raftkv does not support.
         reader = Reader(value, bytes_max=0, items_max=0)
         reader.take(1)
         pass_value(STREAM_3, reader)
         return bytes((STREAM_3,)) + value[1 : reader.position]
-    if code == _PACKED_OF_CANDIDATE:
+    if code == _RC_PACKED_HASH:
         return bytes((PACKED_MORTAL_HASH,)) + bytes(TIME_BYTES) + value[1:]
-    if code != _OF_CANDIDATE:
+    if code != _RC_HASH:
         return value
-    # Candidates had whole times, which are as much later than the first, and one more.
-    return _HEAD + _FIRST_MS + (_fields_of_valkey(value) if of_valkey else value[1:])
+    # Release candidates stored absolute times, which equal relative ones for a base of 1.
+    return _HEAD + _BASE_MS + (_fields_of_valkey(value) if of_valkey else value[1:])
 
 
 def _fields_of_valkey(value: bytes) -> bytes:
-    """Put the deadlines of fields in front of them."""
+    """Move each field's deadline in front of the field."""
     reader = Reader(value, bytes_max=0, items_max=0)
     reader.take(1)
     count = read_length(reader)

@@ -1,8 +1,7 @@
-"""Reads the files that Redis saves (RDB), of all versions up to 8.6.
+"""Reads RDB files of all Redis versions up to 8.6.
 
-Owns what is around the values: databases, deadlines, notes of the server, the checksum at the end.
-A file may come through a pipe: it is read once, from front to back, and one value at a time is in
-memory.
+Handles everything around the values: databases, deadlines, auxiliary fields and the final checksum.
+The file may be a pipe: it is read once, sequentially, with one value in memory at a time.
 """
 
 from __future__ import annotations
@@ -24,43 +23,43 @@ from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.rdb.reader import Reader, read_length, read_string
 
-# How a file begins, with its version behind it; that of Valkey from version 9 on.
+# Magic strings, followed by the RDB version. Valkey uses its own from version 9 on.
 _MAGIC: Final = b"REDIS"
 _MAGIC_OF_VALKEY: Final = b"VALKEY"
 _HEAD_BYTES: Final = 9
 # The first version with a checksum at the end.
 _VERSION_WITH_CHECKSUM: Final = 5
 _CHECKSUM_BYTES: Final = 8
-# What modules note of a key begins with its name, in so many bytes.
+# Length of the name that starts each module metadata record of a key.
 _KEY_NOTE_NAME_BYTES: Final = 4
-# Limit: what is asked of the file at once, whatever length it claims.
+# Maximum size of one read, whatever length the file claims.
 _PIECE_BYTES: Final = 1024 * 1024
 
-# Source: src/rdb.h of Redis. What stands between the values.
+# RDB opcodes. Source: src/rdb.h of Redis.
 _KEY_NOTES, _SLOT_INFO, _FUNCTION, _MODULE_DATA = 243, 244, 245, 247
 _IDLE_TIME, _FREQUENCY, _NOTE, _SIZES = 248, 249, 250, 251
 _DEADLINE_MS, _DEADLINE_S, _DATABASE, _END = 252, 253, 254, 255
-_FIRST_MARK: Final = 243
+_FIRST_OPCODE: Final = 243
 
 
 def is_rdb(stream: BinaryIO) -> bool:
-    """Whether a file that stands at its beginning was saved by Redis or Valkey."""
+    """Whether a stream positioned at its start is a Redis or Valkey RDB file."""
     return begins_with(_MAGIC, stream) or begins_with(_MAGIC_OF_VALKEY, stream)
 
 
 def begins_with(mark: bytes, stream: BinaryIO) -> bool:
-    """Whether some bytes are next in a file; False where nobody can look ahead."""
+    """Whether the next bytes are `mark`; False if the stream cannot peek."""
     return peek(stream, len(mark)).startswith(mark)
 
 
 def peek(stream: BinaryIO, size: int) -> bytes:
-    """Return what is next in a file, which is still there; nothing where nobody can look ahead."""
+    """Return upcoming bytes without consuming them; empty if the stream cannot peek."""
     look: Callable[[int], bytes] = getattr(stream, "peek", lambda _size: b"")
     return look(size)
 
 
 class _FileReader(Reader):
-    """Reads a file as if it were in memory, and computes its checksum."""
+    """A `Reader` over a file that also computes its checksum."""
 
     __slots__ = ("_stream", "_taken", "_unchecked", "checksum")
 
@@ -72,7 +71,6 @@ class _FileReader(Reader):
         self._unchecked = bytearray()
 
     def take(self, size: int) -> bytes:
-        """See `Reader`."""
         data = self._stream.read(min(size, _PIECE_BYTES))
         if len(data) < size:
             pieces = [data]
@@ -88,10 +86,10 @@ class _FileReader(Reader):
         return data
 
     def claim(self, items: int, size: int) -> None:
-        """See `Reader`; only keys are unpacked, which are as long as they are."""
+        """Impose no limit: only keys and function libraries are decompressed here."""
 
     def has_more(self) -> bool:
-        """Whether the file goes on; reads a byte of it."""
+        """Whether more data follows; consumes one byte."""
         return bool(self._stream.read(1))
 
     def taken(self) -> bytes:
@@ -104,54 +102,52 @@ class _FileReader(Reader):
         return data
 
     def check(self) -> None:
-        """Let the checksum cover all that was returned by `taken`."""
+        """Update the checksum with all bytes returned by `taken`."""
         self.checksum = crc64(bytes(self._unchecked), self.checksum)
         self._unchecked.clear()
 
 
 class RdbFile:
-    """The keys of a file, of one database or of all.
+    """A `Source` that reads one or all databases of an RDB file.
 
     Attributes:
-        left_out: What the file has besides.
-        libraries: The code of each library of functions that was read.
+        left_out: What the file contains but is not imported.
+        libraries: Source code of the function libraries read so far.
     """
 
     def __init__(self, stream: BinaryIO, *, offset: int = 0, database: int | None = None) -> None:
-        """Take over a file.
+        """Prepare to read a file.
 
         Args:
-            stream: Stands at its beginning.
-            offset: Yield only what is behind this: 0, or a place that an earlier reading has
-                yielded. The file is read from the beginning all the same, because only there it
-                says which database follows.
-            database: Its number, or None for all.
+            stream: Positioned at its start.
+            offset: 0, or a resume offset from an earlier run; only later keys are yielded. The file
+                is still read from the start, to learn which database is selected.
+            database: Database to read, or None for all.
         """
         self.left_out = LeftOut(one_database=database is not None)
         self.libraries: list[bytes] = []
         self._reader = _FileReader(stream)
         self._offset = offset
-        self._wanted, self._present = database, 0
+        self._wanted, self._selected = database, 0
         self._version = _VERSION_WITH_CHECKSUM
         self._of_valkey = False
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
-        """See `Source`."""
         group: list[Record] = []
         size = 0
-        place = self._offset
+        resume_offset = self._offset
         try:
             self._read_head()
             for record in self._records():
-                place = self._reader.position
+                resume_offset = self._reader.position
                 group.append(record)
                 size += len(record.key) + len(record.value)
                 if len(group) >= TOGETHER_KEYS or size >= TOGETHER_BYTES:
-                    yield place, group
+                    yield resume_offset, group
                     group, size = [], 0
         except ProtocolError as error:
-            # What is whole counts.
-            yield place, group
+            # Import the complete records read before the error.
+            yield resume_offset, group
             raise RaftKvError(f"byte {self._reader.position}: {error}") from None
         yield self._reader.position, group
 
@@ -160,7 +156,7 @@ class RdbFile:
         self._of_valkey = head.startswith(_MAGIC_OF_VALKEY)
         version = head.removeprefix(_MAGIC_OF_VALKEY if self._of_valkey else _MAGIC)
         if not version.isdigit():
-            raise ProtocolError("not a file of Redis")
+            raise ProtocolError("not an RDB file")
         self._version = int(version)
 
     def _records(self) -> Iterator[Record]:
@@ -176,8 +172,8 @@ class RdbFile:
                 expires_at_ms = int.from_bytes(reader.take(8), "little")
             elif code == _DEADLINE_S:
                 expires_at_ms = int.from_bytes(reader.take(4), "little") * 1000
-            elif code >= _FIRST_MARK:
-                self._pass_mark(code)
+            elif code >= _FIRST_OPCODE:
+                self._handle_opcode(code)
             else:
                 key = read_string(reader)
                 reader.taken()
@@ -186,24 +182,24 @@ class RdbFile:
                 if reader.position > self._offset:
                     value = in_known_form(bytes((code,)) + value, of_valkey=self._of_valkey)
                     if self._is_wanted(key, value[0]):
-                        yield Record(key, value, expires_at_ms, self._present)
+                        yield Record(key, value, expires_at_ms, self._selected)
                 expires_at_ms = 0
 
     def _is_wanted(self, key: bytes, code: int) -> bool:
         wanted = range(DATABASES) if self._wanted is None else (self._wanted,)
-        if self._present not in wanted:
-            self.left_out.databases[self._present] += 1
+        if self._selected not in wanted:
+            self.left_out.databases[self._selected] += 1
             return False
         reason = reason_against(code)
         if reason is not None:
             self.left_out.add(key, reason)
         return reason is None
 
-    def _pass_mark(self, code: int) -> None:
-        """Pass over what is neither a value nor its deadline."""
+    def _handle_opcode(self, code: int) -> None:
+        """Handle an opcode that is neither a value nor a deadline."""
         reader = self._reader
         if code == _DATABASE:
-            self._present = read_length(reader)
+            self._selected = read_length(reader)
         elif code == _FREQUENCY:
             reader.take(1)
         elif code in (_IDLE_TIME, _SIZES, _SLOT_INFO):
@@ -222,7 +218,7 @@ class RdbFile:
             read_length(reader)
             pass_module_data(reader)
         else:
-            raise ProtocolError(f"a mark {code}, which this version does not know")
+            raise ProtocolError(f"unknown RDB opcode {code}")
 
     def _read_end(self) -> None:
         reader = self._reader
@@ -231,7 +227,7 @@ class RdbFile:
         expected = reader.checksum
         if self._version >= _VERSION_WITH_CHECKSUM:
             found = int.from_bytes(reader.take(_CHECKSUM_BYTES), "little")
-            # 0 stands for none.
+            # 0 means that checksums were disabled.
             if found not in (0, expected):
                 raise ProtocolError("the checksum is wrong: the file is damaged")
         if reader.has_more():

@@ -1,7 +1,7 @@
-"""Where a value of Redis ends, without reading what it is.
+"""Skips over RDB values without decoding them.
 
-So a file can be cut into values that are read elsewhere, or not at all: those of modules, and
-hashes whose fields have times to live. Used by cli.rdb_file.
+This lets cli.migrate.rdb_file split a file into values, including those that it cannot decode, such
+as module values.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ from raftkv.kv.rdb.reader import (
     read_length,
 )
 
-# Source: src/rdb.h of Redis 7.4. Hashes whose fields have times to live, and their first forms.
+# Type codes of hashes with field TTLs, including release candidates. Source: src/rdb.h of Redis
+# 7.4.
 MORTAL_FIELDS: Final = (22, 23, 24, 25)
-# Of Redis 8.6: a stream with what its producers have sent behind it.
+# Redis 8.6: a stream followed by its idempotent-producer state.
 STREAM_4: Final = 26
 _ID_BYTES: Final = 16
 _TIME_BYTES: Final = 8
 _DOUBLE_BYTES: Final = 8
-# Lengths that stand for a score themselves begin here.
+# Lengths from here on encode the score itself (NaN or an infinity).
 _SCORE_CODES: Final = 253
 
 
 def pass_string(reader: Reader) -> None:
-    """Pass over a string."""
     length, is_special = read_head(reader)
     if not is_special:
         reader.take(length)
@@ -54,48 +54,48 @@ def pass_string(reader: Reader) -> None:
         read_length(reader)
         reader.take(packed_size)
     else:
-        raise ProtocolError("a string is of no known kind")
+        raise ProtocolError("unknown string encoding")
 
 
-def _pass_double(reader: Reader) -> None:
+def _skip_double(reader: Reader) -> None:
     reader.take(_DOUBLE_BYTES)
 
 
-def _pass_score(reader: Reader) -> None:
+def _skip_score(reader: Reader) -> None:
     size = reader.take(1)[0]
     reader.take(size if size < _SCORE_CODES else 0)
 
 
-def _pass_length(reader: Reader) -> None:
+def _skip_length(reader: Reader) -> None:
     read_length(reader)
 
 
-# What one element has, of the encodings that begin with a number of elements.
+# Layout of one element, for the encodings that start with an element count.
 _ELEMENTS: Final[dict[int, tuple[Callable[[Reader], None], ...]]] = {
     LIST: (pass_string,),
     SET: (pass_string,),
     HASH: (pass_string, pass_string),
-    ZSET: (pass_string, _pass_double),
-    ZSET_OF_TEXT: (pass_string, _pass_score),
+    ZSET: (pass_string, _skip_double),
+    ZSET_OF_TEXT: (pass_string, _skip_score),
     QUICKLIST: (pass_string,),
-    QUICKLIST_2: (_pass_length, pass_string),
-    22: (_pass_length, pass_string, pass_string),
-    24: (_pass_length, pass_string, pass_string),
+    QUICKLIST_2: (_skip_length, pass_string),
+    22: (_skip_length, pass_string, pass_string),
+    24: (_skip_length, pass_string, pass_string),
 }
-# In files of Valkey 9, which counts on from Redis 7.2 in its own way.
-_ELEMENTS_OF_VALKEY: Final = {**_ELEMENTS, 22: (pass_string, pass_string, _pass_double)}
+# Valkey 9 assigns its own meaning to the type codes that were added after Redis 7.2.
+_ELEMENTS_OF_VALKEY: Final = {**_ELEMENTS, 22: (pass_string, pass_string, _skip_double)}
 
 
 def pass_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
-    """Pass over a value.
+    """Skip a value.
 
     Args:
-        code: Of its encoding.
-        reader: Stands behind the code.
-        of_valkey: Valkey 9 or later has written it.
+        code: Its RDB type code.
+        reader: Positioned after the code.
+        of_valkey: The value was written by Valkey 9 or later.
 
     Raises:
-        ProtocolError: The encoding is not known, or the data ends.
+        ProtocolError: The type is unknown, or the data is truncated.
     """
     if code in (24, 25):
         reader.take(_TIME_BYTES)
@@ -104,21 +104,21 @@ def pass_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
     elif code in _ELEMENTS:
         parts = (_ELEMENTS_OF_VALKEY if of_valkey else _ELEMENTS)[code]
         for _ in range(read_length(reader)):
-            for pass_part in parts:
-                pass_part(reader)
+            for skip_part in parts:
+                skip_part(reader)
     elif code in (STREAM_1, STREAM_2, STREAM_3):
-        _pass_stream(code, reader)
+        _skip_stream(code, reader)
     elif code == STREAM_4:
-        _pass_stream(STREAM_3, reader)
-        _pass_producers(reader)
+        _skip_stream(STREAM_3, reader)
+        _skip_producers(reader)
     elif code == MODULE:
         read_length(reader)
         pass_module_data(reader)
     else:
-        raise ProtocolError(f"a value of the type {code}, which this version does not know")
+        raise ProtocolError(f"unknown RDB value type {code}")
 
 
-def _pass_stream(code: int, reader: Reader) -> None:
+def _skip_stream(code: int, reader: Reader) -> None:
     for _ in range(read_length(reader)):
         pass_string(reader)
         pass_string(reader)
@@ -139,7 +139,7 @@ def _pass_stream(code: int, reader: Reader) -> None:
                 reader.take(_ID_BYTES)
 
 
-def _pass_producers(reader: Reader) -> None:
+def _skip_producers(reader: Reader) -> None:
     read_length(reader)
     read_length(reader)
     for _ in range(read_length(reader)):
@@ -153,12 +153,12 @@ def _pass_producers(reader: Reader) -> None:
 
 
 def pass_module_data(reader: Reader) -> None:
-    """Pass over what a module has written, up to its end mark."""
-    passes = {1: _pass_length, 2: _pass_length, 4: _pass_double, 5: pass_string}
+    """Skip module data up to its end marker."""
+    skippers = {1: _skip_length, 2: _skip_length, 4: _skip_double, 5: pass_string}
     while kind := read_length(reader):
         if kind == 3:
             reader.take(4)
-        elif kind in passes:
-            passes[kind](reader)
+        elif kind in skippers:
+            skippers[kind](reader)
         else:
-            raise ProtocolError("the data of a module is not readable")
+            raise ProtocolError("malformed module data")

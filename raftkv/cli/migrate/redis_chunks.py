@@ -1,7 +1,7 @@
-"""Large values of Redis as parts, which an import puts together under another name.
+"""Splits large Redis values into `Part`s.
 
-RESTORE takes what fits one request. Anything larger goes the way of large keys in a file of
-`raftkv export`. Used by cli.import_redis.
+RESTORE is limited to one request. A larger value is assembled under a staging key, like a large key
+in a `raftkv export` file.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from raftkv.kv.rdb.reader import Reader, groups_of
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
 
-# No limit: whoever imports has asked for all of it.
+# No limit: the user asked to import the whole value.
 _ANY: Final = 1 << 62
 _WIDTHS: Final = {"hash": 2, "zset": 2}
 
 
 def parts_of(record: Record) -> Iterator[Part]:
-    """Yield the parts of a key that is no string.
+    """Yield the parts of a key that is not a string.
 
     Raises:
-        ProtocolError: The value is not readable.
+        ProtocolError: The value is malformed.
     """
     code = record.value[0]
     kind = cast(Kind, kind_of(code))
@@ -48,8 +48,8 @@ def parts_of(record: Record) -> Iterator[Part]:
             yield before
             number += 1
         mortal = tuple((one[0], one[2]) for one in piece if code in MORTAL_HASHES and one[2])
-        words = flat_commands(piece) if kind == "stream" else _joined(piece)
-        before = Part(record.key, kind, words, 0, number, more=True, mortal=mortal)
+        args = flat_commands(piece) if kind == "stream" else _joined(piece)
+        before = Part(record.key, kind, args, 0, number, more=True, mortal=mortal)
     if before is not None:
         yield before._replace(more=False, expires_at_ms=record.expires_at_ms)
 
@@ -59,17 +59,17 @@ def _tuples(items: Iterable[Any], width: int) -> Iterator[tuple[Any, ...]]:
 
 
 def _joined(elements: Iterable[tuple[Any, ...]]) -> list[bytes]:
-    """Return the words of elements without deadlines; a score is written as text."""
-    words = (word for element in elements for word in element[:2])
-    return [word if isinstance(word, bytes) else repr(word).encode() for word in words]
+    """Flatten elements, dropping deadlines and formatting scores as text."""
+    args = (arg for element in elements for arg in element[:2])
+    return [arg if isinstance(arg, bytes) else repr(arg).encode() for arg in args]
 
 
 def _pieces(elements: Iterable[tuple[Any, ...]]) -> Iterator[list[tuple[Any, ...]]]:
-    """Yield elements together, as many as fit a part."""
+    """Group elements into lists that each fit one part."""
     some: list[tuple[Any, ...]] = []
     size = 0
     for element in elements:
-        element_size = sum(len(word) for word in element if isinstance(word, bytes))
+        element_size = sum(len(arg) for arg in element if isinstance(arg, bytes))
         if some and (len(some) == PART_ELEMENTS or size + element_size > PART_BYTES):
             yield some
             some, size = [], 0
@@ -84,14 +84,15 @@ def _id(id_: tuple[int, int]) -> bytes:
 
 
 def _commands_of(stream: StoredStream) -> Iterator[Command]:
-    """Yield what makes a stream, without its key.
+    """Yield the commands that recreate a stream, without its key.
 
-    The groups come first: they are small, and only a payload tells all of them.
+    The consumer groups come first, as a RESTORE: they are small, and only a dump captures all their
+    state.
     """
     empty = StoredStream(LOWEST, 0, LOWEST, [], stream.groups)
     payload = seal(write_value(build_stream(empty)), VERSION_MAX)
     yield b"RESTORE", b"0", payload, b"REPLACE"
-    for ms, number, words in stream.entries:
-        yield b"XADD", _id((ms, number)), *words
+    for ms, number, args in stream.entries:
+        yield b"XADD", _id((ms, number)), *args
     added, removed = b"%d" % stream.added, _id(stream.removed)
     yield b"XSETID", _id(stream.last), b"ENTRIESADDED", added, b"MAXDELETEDID", removed

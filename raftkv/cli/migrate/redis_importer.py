@@ -1,10 +1,10 @@
-"""Copies the keys of a Redis, running or saved, into a cluster, so that it can be gone on with.
+"""Resumable import of keys from a running Redis or a dump file.
 
-Each key is replaced as a whole at one moment, so it may be sent again when the outcome is unknown.
-What the cluster refuses for the value itself is left out and told of at the end; anything else
+Each key is replaced atomically, so it can be resent if the outcome is unknown. A key that the
+cluster rejects because of its name or value is skipped and reported at the end; any other error
 ends the import.
 
-Invariant: everything in front of `RedisImporter.offset` is acknowledged.
+Invariant: everything before `RedisImporter.offset` is acknowledged.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_MAX, seal
 from raftkv.kv.rdb.hash_expire import MORTAL_HASHES, read_mortal_hash
 from raftkv.kv.rdb.reader import STRING, TOO_LARGE, TOO_MANY, Reader, read_string
 
-# Larger values go in parts: nodes read a payload in one piece, which holds up their clients.
-# Streams have few and large elements.
+# Larger values are sent in parts, because a node decodes a RESTORE payload in one go and stalls its
+# clients meanwhile. Streams get a higher limit, since they have few, large elements.
 _WHOLE_BYTES_MAX: Final = {"stream": 2 * 1024 * 1024}
 _WHOLE_BYTES_MAX_DEFAULT: Final = 256 * 1024
 _IN_PARTS: Final = (TOO_LARGE, TOO_MANY)
 _TOO_LONG: Final = "strings longer than limits.value_bytes_max of the cluster"
-# How refusals begin that concern one key, and what they are told as.
+# Prefixes of errors that concern only one key, and the reason to report for each.
 _REASONS: Final = {
     BAD_DATA: UNREADABLE,
     "ERR key exceeds": "keys longer than limits.key_bytes_max of the cluster",
@@ -51,14 +51,14 @@ _LIBRARY_EXISTS: Final = regex("ERR Library .* already exists")
 
 
 class RedisImporter:
-    """One run over one source.
+    """Imports one source.
 
     Attributes:
-        counts: So far.
-        kinds: Keys that were put in place, by their type.
-        libraries: Of functions that were added.
-        left_out: What was not copied, and why.
-        offset: Where to go on.
+        counts: Progress so far.
+        kinds: Number of imported keys per type.
+        libraries: Number of function libraries loaded.
+        left_out: What was not imported, and why.
+        offset: Offset to resume from.
     """
 
     thing = "key"
@@ -70,21 +70,21 @@ class RedisImporter:
         *,
         keep_existing: bool = False,
         into: int | None = None,
-        progress: Callable[[int, int], None] = lambda _place, _keys: None,
+        progress: Callable[[int, int], None] = lambda _offset, _keys: None,
         offset: int = 0,
     ) -> None:
-        """Take over a source.
+        """Prepare an import.
 
         Args:
-            clients: Of the cluster; they make sure that writes take effect once.
-            source: Stands at `offset`.
-            keep_existing: Leave a key alone that exists.
-            into: The database for all keys; None for those that they come from.
-            progress: Called with the place behind what is done, and the keys before it.
-            offset: What the source was told.
+            clients: Returns the exactly-once client of a database.
+            source: Positioned at `offset`.
+            keep_existing: Skip keys that already exist.
+            into: Target database for all keys; None to keep each key's database.
+            progress: Called with the resume offset and the number of keys processed.
+            offset: The offset at which `source` starts.
         """
         self._clients = clients
-        # Of the database that is being filled.
+        # Client of the current target database.
         self._client = clients(0)
         self._source = source
         self._keep_existing = keep_existing
@@ -98,28 +98,29 @@ class RedisImporter:
         self.offset = offset
 
     def run(self) -> None:
-        """Copy everything.
+        """Import everything.
 
         Raises:
-            RaftKvError: The source ends, or the cluster refuses more than a value.
+            RaftKvError: The source failed, or the cluster returned an error that is not specific to
+                one key.
         """
-        for place, records in self._source.groups():
+        for resume_offset, records in self._source.groups():
             for database, some in groupby(records, attrgetter("database")):
                 self._client = self._clients(database if self._into is None else self._into)
                 self._send(list(some))
-            self.offset = place
+            self.offset = resume_offset
             self._seen += len(records)
-            self._progress(place, self._seen)
+            self._progress(resume_offset, self._seen)
         if self.left_out.one_database:
             self.left_out.functions = len(self._source.libraries)
         else:
             self._send_libraries()
 
     def _send_libraries(self) -> None:
-        """Add the libraries of functions, of which one has its own name only."""
+        """Load the function libraries; each replaces only the one with the same name."""
         replace = () if self._keep_existing else (b"REPLACE",)
         commands = [(b"FUNCTION", b"LOAD", *replace, code) for code in self._source.libraries]
-        replies = _repeated(partial(self._ask, commands))
+        replies = _repeated(partial(self._execute, commands))
         for code, reply in zip(self._source.libraries, replies, strict=True):
             if not isinstance(reply, RaftKvError):
                 self.libraries += 1
@@ -128,12 +129,12 @@ class RedisImporter:
                 self.left_out.refused.append(f"the library of functions {first_line}: {reply}")
 
     def _send(self, records: Sequence[Record]) -> None:
-        """Put keys in place; again where the outcome is unknown."""
+        """Write keys, retrying if the outcome is unknown."""
         if not records:
             return
         small = [record for record in records if self._is_small(record)]
         commands = [self._command(record) for record in small]
-        replies = _repeated(lambda: self._ask([(b"TIME",), *commands]))
+        replies = _repeated(lambda: self._execute([(b"TIME",), *commands]))
         now_ms = int(replies[0][0]) * 1000 + int(replies[0][1]) // 1000
         large = [record for record in records if not self._is_small(record)]
         for record, reply in zip(small, replies[1:], strict=True):
@@ -151,10 +152,10 @@ class RedisImporter:
         return kind == "string" or len(record.value) <= most
 
     def _command(self, record: Record) -> Command:
-        """Return what puts a key in place at once."""
+        """Return the single command that writes a key."""
         deadline = b"%d" % record.expires_at_ms
         if record.value[0] == STRING:
-            # What is set most often is cheaper without a checksum.
+            # Strings are the most common type, and SET avoids computing a checksum.
             reader = Reader(record.value, bytes_max=1 << 62, items_max=1)
             reader.take(1)
             times = (b"PXAT", deadline) if record.expires_at_ms else ()
@@ -164,11 +165,11 @@ class RedisImporter:
         payload = seal(record.value, VERSION_MAX)
         return b"RESTORE", record.key, deadline, payload, b"ABSTTL", *replace
 
-    def _ask(self, commands: Sequence[Command]) -> list[Any]:
-        """Carry out commands; those that were refused have their errors.
+    def _execute(self, commands: Sequence[Command]) -> list[Any]:
+        """Execute commands, and return a reply or an error for each.
 
         Raises:
-            RequestError: The outcome of one is unknown.
+            RequestError: The outcome of a command is unknown.
         """
         pipeline = self._client.pipeline()
         for command in commands:
@@ -180,35 +181,35 @@ class RedisImporter:
         return replies
 
     def _in_parts(self, record: Record) -> object:
-        """Put a large key together, then in place; return the reply that tells what came of it."""
+        """Assemble a large key under its staging key and rename it; return the deciding reply."""
         stage = staging_key(record.key)
         rename: list[Command] = []
         try:
             for part in parts_of(record):
                 commands = import_commands(part, keep_existing=self._keep_existing)
-                # Nothing takes its place before all of it is there.
+                # Hold back the rename until all parts have been written successfully.
                 rename = [one for one in commands if one[0].startswith(b"RENAME")]
                 fill = commands[: commands.index(rename[0])] if rename else commands
-                refusals = [one for one in self._ask(fill) if isinstance(one, RaftKvError)]
+                refusals = [one for one in self._execute(fill) if isinstance(one, RaftKvError)]
                 if refusals:
-                    self._ask([(b"DEL", stage)])
+                    self._execute([(b"DEL", stage)])
                     return refusals[0]
         except ProtocolError:
-            self._ask([(b"DEL", stage)])
+            self._execute([(b"DEL", stage)])
             return CommandError(BAD_DATA)
         if not rename:
             return CommandError(BAD_DATA)  # It has no elements.
-        reply = self._ask([*rename, (b"DEL", stage)])[0]
+        reply = self._execute([*rename, (b"DEL", stage)])[0]
         if str(reply) == NO_SUCH_KEY:
-            # Its time was over; so is that of what it replaces.
-            self._ask([] if self._keep_existing else [(b"DEL", record.key)])
+            # The key has expired, so delete the key that it would have replaced.
+            self._execute([] if self._keep_existing else [(b"DEL", record.key)])
         return reply
 
     def _count(self, record: Record, reply: object, now_ms: int) -> None:
-        """Note what became of a key.
+        """Count the result for one key.
 
         Raises:
-            RaftKvError: The cluster refuses more than this one.
+            RaftKvError: The error is not specific to this key.
         """
         text = str(reply)
         if reply is None or reply == 0 or text == BUSY_KEY:
@@ -216,7 +217,7 @@ class RedisImporter:
         elif 0 < record.expires_at_ms <= now_ms or text == NO_SUCH_KEY:
             self.counts.expired += 1
         elif not isinstance(reply, RaftKvError):
-            if _is_over(record, now_ms):
+            if _all_fields_expired(record, now_ms):
                 self.counts.expired += 1
                 return
             self.counts.keys += 1
@@ -229,8 +230,8 @@ class RedisImporter:
             self.left_out.add(record.key, reason)
 
 
-def _is_over(record: Record, now_ms: int) -> bool:
-    """Whether a hash has only fields whose time was over."""
+def _all_fields_expired(record: Record, now_ms: int) -> bool:
+    """Whether a value is a hash whose fields have all expired."""
     code = record.value[0]
     if code not in MORTAL_HASHES:
         return False
@@ -240,7 +241,7 @@ def _is_over(record: Record, now_ms: int) -> bool:
 
 
 def _repeated(ask: Callable[[], Any]) -> Any:
-    """Return what `ask` returns, which may be done any number of times."""
+    """Call the idempotent `ask`, retrying while its outcome is unsettled."""
     for _ in range(TRIES - 1):
         try:
             return ask()

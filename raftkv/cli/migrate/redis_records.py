@@ -1,7 +1,4 @@
-"""What the sources of keys of a Redis have in common: records, and what they leave out.
-
-Used by cli.rdb_file, cli.redis_source and cli.import_redis.
-"""
+"""Types shared by the import sources: key records, and the report of what was skipped."""
 
 from __future__ import annotations
 
@@ -15,22 +12,22 @@ from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.rdb.hash_expire import MORTAL_HASHES
 from raftkv.kv.rdb.reader import KINDS, MODULE
 
-# Limit: what is held and sent together of small keys.
+# Limits of one batch of small keys.
 TOGETHER_KEYS = 500
 TOGETHER_BYTES = 512 * 1024
 UNREADABLE = "values that are not readable"
-# Of a key that is shown.
+# Bytes of a key name that are shown as an example.
 EXAMPLE_BYTES_MAX = 100
 
 
 class Record(NamedTuple):
-    """A key of a Redis.
+    """One key from an import source.
 
     Attributes:
-        key: Any bytes.
-        value: The code of its encoding, and the value in that; see `kind_of`.
-        expires_at_ms: Unix time at which the key dies, or 0.
-        database: Where it is.
+        key: Name of the key.
+        value: The RDB type code followed by the encoded value; see `kind_of`.
+        expires_at_ms: Expiry as a Unix time, or 0.
+        database: Database of the key.
     """
 
     key: bytes
@@ -41,16 +38,16 @@ class Record(NamedTuple):
 
 @dataclass
 class LeftOut:
-    """What is not copied.
+    """What an import skipped.
 
     Attributes:
-        keys: How many keys, by the reason.
-        examples: The first key of each reason.
-        databases: How many keys, by the number of a database that was not taken.
-        one_database: Only one was asked for.
-        functions: Libraries of functions that were not wanted: they belong to no database.
-        refused: What was wrong with libraries that were.
-        commands_at: Where commands begin that Redis has appended to a file; 0 if it has none.
+        keys: Number of skipped keys per reason.
+        examples: The first key for each reason.
+        databases: Number of keys in each skipped database.
+        one_database: Only one database was requested.
+        functions: Number of function libraries skipped because they belong to no database.
+        refused: Other problems, such as rejected function libraries.
+        commands_at: Offset of the AOF commands that follow the RDB data; 0 if there are none.
     """
 
     keys: Counter[str] = field(default_factory=Counter)
@@ -62,32 +59,32 @@ class LeftOut:
     commands_at: int = 0
 
     def add(self, key: bytes, reason: str) -> None:
-        """Note a key."""
+        """Record a skipped key."""
         self.keys[reason] += 1
         self.examples.setdefault(reason, key)
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether something is missing that was wanted."""
+        """Whether anything that was requested is missing."""
         of_all = self.databases and not self.one_database
         return bool(self.keys or self.commands_at or self.refused or of_all)
 
     def lines(self) -> Iterator[str]:
-        """Yield what people are told of it."""
+        """Yield the report as lines of text."""
         for reason, count in self.keys.most_common():
             example = printable(self.examples[reason][:EXAMPLE_BYTES_MAX])
             yield f"{count_of(count, 'key')}, such as {example}: {reason}"
         for number, count in sorted(self.databases.items()):
             into = " --into NUMBER" if number >= DATABASES else ""
-            yield f"database {number} with {count_of(count, 'key')}; --db {number}{into} takes it"
+            yield f"database {number} with {count_of(count, 'key')}; --db {number}{into} imports it"
         if self.functions:
-            yield f"libraries of functions: {self.functions:,}; an import without --db takes them"
+            yield f"function libraries: {self.functions:,}; import without --db to include them"
         yield from self.refused
         if self.commands_at:
-            yield f"commands behind what was saved; --offset {self.commands_at} takes them"
+            yield f"commands after the RDB data; --offset {self.commands_at} imports them"
 
     def as_json(self) -> dict[str, Any]:
-        """Return the same for programs."""
+        """Return the report for --json."""
         databases = {str(number): count for number, count in sorted(self.databases.items())}
         return {
             "left_out": dict(self.keys), "databases": databases, "functions": self.functions,
@@ -96,28 +93,28 @@ class LeftOut:
 
 
 class Source(Protocol):
-    """Where the keys come from.
+    """A source of keys to import.
 
     Attributes:
-        left_out: What it has and does not yield.
-        libraries: The code of each library of functions; complete when all groups are read.
+        left_out: What the source contains but does not yield.
+        libraries: Source code of the function libraries; complete once all groups are read.
     """
 
     left_out: LeftOut
     libraries: list[bytes]
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
-        """Yield some records at a time, and where to go on behind them."""
+        """Yield batches of records, each with the offset to resume from after it."""
         ...
 
 
 def kind_of(code: int) -> str | None:
-    """Return what TYPE answers for an encoding; None where it cannot be copied."""
+    """Return the TYPE name for an RDB type code; None if it cannot be imported."""
     return "hash" if code in MORTAL_HASHES else KINDS.get(code)
 
 
 def reason_against(code: int) -> str | None:
-    """Return why values of an encoding cannot be copied; None if they can."""
+    """Return why values with this type code cannot be imported; None if they can."""
     if kind_of(code) is not None:
         return None
     if code == MODULE:

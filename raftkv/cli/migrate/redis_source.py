@@ -1,9 +1,8 @@
-"""Reads the keys of a running Redis, in pieces that do not hold up its other clients.
+"""Reads the keys of a running Redis in small steps that do not stall its other clients.
 
-One connection goes through one database after the other, and asks for one thing at a time: a page
-of SCAN, how large its keys are, and then
-their dumps, of which one reply brings at most about a megabyte, or one value. A key that comes or
-goes meanwhile may be copied or not; one that is there all the time is copied.
+One connection scans each database in turn: a SCAN page, then the sizes of its keys, then their
+dumps, in batches of at most about a megabyte or a single value. Keys that exist throughout are
+copied; keys created or deleted meanwhile may or may not be.
 """
 
 from __future__ import annotations
@@ -34,30 +33,30 @@ if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
 _PORT_DEFAULT: Final = 6379
-# How redis-py calls in addresses what `Tls` takes.
+# Maps redis-py's URL parameters to the parameters of `Tls`.
 _FILES: Final = {"ssl_ca_certs": "cacert", "ssl_certfile": "cert", "ssl_keyfile": "key"}
 _CONNECT_S_MAX: Final = 10.0
-# A server may be busy for long with what others asked for.
+# The server may be busy with slow commands of other clients.
 _REPLY_S_MAX: Final = 120.0
-# What a key is taken for where the server does not say how large it is.
+# Assumed size of a key if MEMORY USAGE fails.
 _UNKNOWN_BYTES: Final = 64 * 1024
-# Version and checksum behind the value.
+# A DUMP payload ends with the RDB version and a checksum.
 _FOOTER_BYTES: Final = 10
-# What TTL says of a key without deadline.
+# PTTL's reply for a key without expiry.
 _NO_DEADLINE: Final = -1
-# In the number at which an import goes on, what names server and database is below the cursor.
+# A resume offset is the SCAN cursor, followed by this many bits that identify server and database.
 _NAME_BITS: Final = 32
 
 
 class Address(NamedTuple):
-    """Where a Redis is, and how to enter.
+    """Address and credentials of a Redis server.
 
     Attributes:
         place: `host:port`.
-        user: Its name, or empty.
-        password: Or empty.
-        database: None if the address names none.
-        files: Of CAs, a certificate and its key; None without TLS.
+        user: User name, or empty.
+        password: Password, or empty.
+        database: None if the URL selects none.
+        files: CA, certificate and key files; None without TLS.
     """
 
     place: str
@@ -67,10 +66,10 @@ class Address(NamedTuple):
     files: Mapping[str, str] | None = None
 
     def tls(self) -> Tls | None:
-        """Return whom to trust.
+        """Return the TLS settings, or None.
 
         Raises:
-            ValueError: A file is missing or broken.
+            ValueError: A file is missing or invalid.
         """
         if self.files is None:
             return None
@@ -80,18 +79,18 @@ class Address(NamedTuple):
 
 
 def is_address(text: str) -> bool:
-    """Whether a text is an address, not a file."""
+    """Whether `text` is a Redis URL rather than a file name."""
     return text.lower().startswith(("redis://", "rediss://"))
 
 
 def parse_address(text: str) -> Address:
-    """Read `redis://[user:password@]host[:port][/database]`, or rediss:// for TLS.
+    """Parse `redis://[user:password@]host[:port][/database]`, or rediss:// for TLS.
 
-    Files are named behind it as for redis-py: `?ssl_ca_certs=FILE`. A password that is not
-    there is taken from REDISCLI_AUTH, as redis-cli does: others can see the words of a command.
+    TLS files are query parameters, as in redis-py: `?ssl_ca_certs=FILE`. As in redis-cli, the
+    password defaults to REDISCLI_AUTH, because other users can see command-line arguments.
 
     Raises:
-        ValueError: It is anything else.
+        ValueError: The URL is invalid.
     """
     parts = urlsplit(text)
     has_tls = parts.scheme.lower() == "rediss"
@@ -104,7 +103,7 @@ def parse_address(text: str) -> Address:
         or (database and not database.isdecimal())
     ):
         raise ValueError(
-            "the address of a Redis is redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// "
+            "a Redis URL must be redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// "
             f"with any of ?{'=FILE&'.join(_FILES)}=FILE"
         )
     host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
@@ -118,26 +117,26 @@ def parse_address(text: str) -> Address:
 
 
 class RedisSource:
-    """The keys of a running Redis, of one database or of all.
+    """A `Source` that reads one or all databases of a running Redis.
 
     Attributes:
-        left_out: What it has besides.
-        libraries: The code of each library of functions that it has.
-        key_count: How many keys there were at the beginning.
-        is_part: It is a node of a Redis Cluster, and has only a part of the keys.
+        left_out: What the server contains but is not imported.
+        libraries: Source code of its function libraries.
+        key_count: Number of keys at the start.
+        is_part: The server is a Redis Cluster node, and so holds only some of the keys.
     """
 
     def __init__(self, address: Address, *, offset: int = 0, database: int | None = None) -> None:
-        """Connect.
+        """Connect to the server.
 
         Args:
-            address: Where to.
-            offset: 0, or what an earlier reading has yielded.
-            database: Its number, or None for all.
+            address: Address and credentials.
+            offset: 0, or a resume offset from an earlier run.
+            database: Database to read, or None for all.
 
         Raises:
-            RaftKvError: It cannot be reached, or does not let us in; or the offset is of
-                another one.
+            RaftKvError: The server is unreachable or rejects the login, or `offset` belongs to
+                another server.
         """
         self.left_out = LeftOut(one_database=database is not None)
         self._place = address.place
@@ -153,10 +152,10 @@ class RedisSource:
         try:
             if address.password:
                 user = (address.user,) if address.user else ()
-                self._ask("AUTH", *user, address.password)
+                self._execute("AUTH", *user, address.password)
             self._selected = 0
             self._select(database or 0)
-            self._read_about(database)
+            self._read_info(database)
             self.libraries = self._read_libraries()
             self._begin_at(offset, database)
         except BaseException:
@@ -164,10 +163,10 @@ class RedisSource:
             raise
 
     def _begin_at(self, offset: int, database: int | None) -> None:
-        """Find out which database an earlier reading was in.
+        """Restore the database and cursor from a resume offset.
 
         Raises:
-            RaftKvError: It read another server.
+            RaftKvError: The offset belongs to another server process.
         """
         self._offset = offset
         self._cursor = offset >> _NAME_BITS
@@ -178,27 +177,26 @@ class RedisSource:
         reached = next((one for one in possible if self._name_of(one) == name), None)
         if reached is None:
             raise RaftKvError(
-                f"{self._place} was restarted, or is another one than that of --offset {offset}; "
-                "begin anew without it"
+                f"{self._place} was restarted, or --offset {offset} belongs to another server; "
+                "start over without --offset"
             )
         self._databases = [reached, *(one for one in self._databases if one > reached)]
 
     def close(self) -> None:
-        """Close the connection."""
         self._connection.close()
 
-    def _read_about(self, database: int | None) -> None:
-        """Learn what the server says of itself."""
-        about: dict[str, str] = {}
+    def _read_info(self, database: int | None) -> None:
+        """Read the run id, cluster mode and key counts from INFO."""
+        info: dict[str, str] = {}
         for section in ("server", "cluster", "keyspace"):
-            lines = self._ask("INFO", section).decode(errors="replace").splitlines()
-            about.update(line.split(":", 1) for line in lines if ":" in line)
-        self._run_id = about.get("run_id")
-        # A node of ours has all keys, and says that it is of a cluster, too.
-        self.is_part = about.get("cluster_enabled") == "1" and "raftkv_version" not in about
+            lines = self._execute("INFO", section).decode(errors="replace").splitlines()
+            info.update(line.split(":", 1) for line in lines if ":" in line)
+        self._run_id = info.get("run_id")
+        # A raftkv node also reports cluster mode, but holds all keys.
+        self.is_part = info.get("cluster_enabled") == "1" and "raftkv_version" not in info
         counts = {
             int(name[2:]): int(text[5:].partition(",")[0])
-            for name, text in about.items()
+            for name, text in info.items()
             if name.startswith("db") and name[2:].isdecimal() and text.startswith("keys=")
         }
         wanted = range(DATABASES) if database is None else (database,)
@@ -209,11 +207,11 @@ class RedisSource:
         self._databases = [one for one in wanted if one in counts or one == database]
 
     def _name_of(self, database: int) -> int:
-        """Return what names a database of this server: cursors mean something to one process."""
+        """Hash the run id and database, because a cursor is valid for only one server process."""
         return crc32(f"{self._run_id} {database}".encode())
 
     def _read_libraries(self) -> list[bytes]:
-        (payload,) = self._ask_all([("FUNCTION", "DUMP")])
+        (payload,) = self._execute_all([("FUNCTION", "DUMP")])
         if isinstance(payload, RequestError):
             if "unknown command" not in str(payload).lower():
                 self.left_out.refused.append(f"libraries of functions, if there are any: {payload}")
@@ -226,7 +224,6 @@ class RedisSource:
         return libraries
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
-        """See `Source`."""
         place = self._offset
         for number, database in enumerate(self._databases):
             self._select(database)
@@ -235,8 +232,8 @@ class RedisSource:
                 place = name
                 yield place, []
             while True:
-                cursor, found = self._ask("SCAN", self._cursor, "COUNT", TOGETHER_KEYS)
-                for keys in self._together(list(dict.fromkeys(found))):
+                cursor, found = self._execute("SCAN", self._cursor, "COUNT", TOGETHER_KEYS)
+                for keys in self._batches(list(dict.fromkeys(found))):
                     yield place, self._dumps(keys, database)
                 self._cursor = int(cursor)
                 if not self._cursor:
@@ -245,19 +242,19 @@ class RedisSource:
                 yield place, []
 
     def _select(self, database: int) -> None:
-        # Not every server and proxy that has only database 0 lets it be selected.
+        # Some servers and proxies that have only database 0 reject SELECT.
         if database != self._selected:
-            self._ask("SELECT", database)
+            self._execute("SELECT", database)
             self._selected = database
 
-    def _together(self, keys: Sequence[bytes]) -> Iterator[list[bytes]]:
-        """Yield keys whose dumps may come in one reply."""
-        sizes = self._ask_all([("MEMORY", "USAGE", key) for key in keys])
+    def _batches(self, keys: Sequence[bytes]) -> Iterator[list[bytes]]:
+        """Group keys into batches whose dumps fit `TOGETHER_BYTES`."""
+        sizes = self._execute_all([("MEMORY", "USAGE", key) for key in keys])
         group: list[bytes] = []
         total = 0
         for key, size in zip(keys, sizes, strict=True):
             if size is None:
-                continue  # It is gone.
+                continue  # The key no longer exists.
             taken = size if isinstance(size, int) else _UNKNOWN_BYTES
             if group and total + taken > TOGETHER_BYTES:
                 yield group
@@ -271,7 +268,7 @@ class RedisSource:
         requests: list[tuple[Any, ...]] = [("TIME",)]
         for key in keys:
             requests += (("PTTL", key), ("DUMP", key))
-        time, *replies = self._ask_all(requests)
+        time, *replies = self._execute_all(requests)
         records: list[Record] = []
         for key, ttl_ms, payload in zip(keys, replies[::2], replies[1::2], strict=True):
             for reply in (time, ttl_ms, payload):
@@ -294,18 +291,18 @@ class RedisSource:
             records.append(Record(key, value, expires_at_ms, database))
         return records
 
-    def _ask(self, *words: Any) -> Any:
-        (reply,) = self._ask_all([words])
+    def _execute(self, *args: Any) -> Any:
+        (reply,) = self._execute_all([args])
         if isinstance(reply, RequestError):
-            raise RaftKvError(f"{self._place}: {words[0]}: {reply}")
+            raise RaftKvError(f"{self._place}: {args[0]}: {reply}")
         return reply
 
-    def _ask_all(self, requests: Sequence[Sequence[Any]]) -> list[Any]:
-        """Send requests in one piece; errors stand in the places of their replies."""
+    def _execute_all(self, requests: Sequence[Sequence[Any]]) -> list[Any]:
+        """Send requests as a pipeline, and return a reply or an error for each."""
         if not requests:
             return []
-        payload = b"".join(encode_request(encode_arguments(words)) for words in requests)
+        payload = b"".join(encode_request(encode_arguments(args)) for args in requests)
         exchanged = self._connection.exchange(payload, len(requests), reply_s_max=_REPLY_S_MAX)
         if exchanged.fate != Fate.COMPLETE:
-            raise RaftKvError(f"the Redis to copy from: {exchanged.detail}")
+            raise RaftKvError(f"source Redis: {exchanged.detail}")
         return list(exchanged.replies)

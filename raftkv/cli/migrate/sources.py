@@ -1,6 +1,6 @@
-"""Opens what `raftkv import` reads, and says how to go on with it after a failure.
+"""Opens the source of `raftkv import` and chooses its importer.
 
-A file says itself what it holds, whatever its name is. Used by cli.bulk.
+The format is detected from the content, not from the file name.
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ from raftkv.cli.options import Target
 from raftkv.errors import RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
 
-# How a file begins that was packed with gzip, as backups often are.
+# Magic bytes of a gzip file.
 _GZIP: Final = b"\x1f\x8b"
-# So much of a file says what it holds.
+# Bytes examined to detect the format.
 _HEAD_BYTES: Final = 256
 
 
 class Choices(NamedTuple):
-    """What an import was told.
+    """Options of an import.
 
     Attributes:
-        offset: Where to begin.
-        database: The only one of a Redis, or None for all.
-        into: Where that goes; None for the one of the same number.
-        keep_existing: Leave keys alone that exist.
+        offset: Offset to start at.
+        database: Source database, or None for all.
+        into: Target database; None for the same number.
+        keep_existing: Skip keys that already exist.
     """
 
     offset: int
@@ -51,11 +51,11 @@ class Choices(NamedTuple):
 
 
 class Opened(NamedTuple):
-    """An import that may begin.
+    """An import that is ready to run.
 
     Attributes:
-        importer: To be run.
-        advice: How to go on if it fails: has places for the offset, and for the byte behind it.
+        importer: The importer to run.
+        advice: Format string that says how to resume; takes the offset and the offset plus one.
     """
 
     importer: Importer | RedisImporter
@@ -72,7 +72,7 @@ def open_redis(
         raise click.UsageError(str(error)) from None
     database = parsed.database if choices.database is None else choices.database
     if parsed.database not in (None, database):
-        raise click.UsageError(f"--db {database}, or /{parsed.database} as in the address?")
+        raise click.UsageError(f"--db {database} conflicts with /{parsed.database} in the URL.")
     _check_databases(database, choices.into)
     source = RedisSource(parsed, offset=choices.offset, database=database)
     stack.callback(source.close)
@@ -91,15 +91,15 @@ def open_redis(
 def open_file(
     stream: BinaryIO, choices: Choices, target: Target, stack: contextlib.ExitStack
 ) -> Opened:
-    """Look what a file holds, and connect to the cluster."""
+    """Detect a file's format and connect to the cluster."""
     offset, keep_existing = choices.offset, choices.keep_existing
     can_seek = stream is not sys.stdin.buffer and stream.seekable()
     total = os.fstat(stream.fileno()).st_size if can_seek else None
     if offset and not can_seek:
-        raise click.UsageError("--offset goes with a file.")
+        raise click.UsageError("--offset requires a regular file.")
     stream = _with_head(stream)
     if begins_with(_GZIP, stream):
-        # Places are those of the bytes that were packed, of which nobody knows the number.
+        # Offsets refer to the uncompressed data, whose size is unknown.
         stream, total = _with_head(cast(BinaryIO, GzipFile(fileobj=stream))), None
     source = _source_in(stream, choices, total)
     clients = open_clients(target, stack, exactly_once=True)
@@ -109,7 +109,7 @@ def open_file(
             clients, stream, keep_existing=keep_existing, progress=show, offset=offset,
             database=_selected_at(offset, stream),
         )  # fmt: skip
-        advice = "with --offset {}" if can_seek else "behind the first {} bytes (tail -c +{})"
+        advice = "with --offset {}" if can_seek else "after the first {} bytes (tail -c +{})"
         return Opened(plain, advice)
     importer = RedisImporter(
         clients, source, keep_existing=keep_existing, into=choices.into, offset=offset,
@@ -119,7 +119,7 @@ def open_file(
 
 
 def _selected_at(offset: int, stream: BinaryIO) -> int:
-    """Return the database that the commands before an offset have selected; stay there."""
+    """Return the database selected by the commands before `offset`, keeping the position."""
     if not offset or not peek(stream, _HEAD_BYTES).lstrip().startswith(b"*"):
         return 0
     stream.seek(0)
@@ -133,11 +133,11 @@ def _selected_at(offset: int, stream: BinaryIO) -> int:
         try:
             read = read_command(stream)
         except RaftKvError:
-            # The offset skips a damaged command; what comes before it counts.
+            # The offset skips a damaged command; use the commands before it.
             break
         if read is None:
             break
-        # So does one that skips a SELECT of a database that there is not.
+        # Likewise, the offset may skip a SELECT of an invalid database.
         with contextlib.suppress(RaftKvError):
             selected = selected_by(read[0])
             database = database if selected is None else selected
@@ -147,30 +147,28 @@ def _selected_at(offset: int, stream: BinaryIO) -> int:
 
 
 def _source_in(stream: BinaryIO, choices: Choices, size: int | None) -> Source | None:
-    """Return what reads a file of another store, or None for a file that `Importer` reads.
+    """Return the source for an RDB, etcd or Consul dump; None for a file that `Importer` reads.
 
     Args:
-        stream: Stands at its beginning, and afterwards where the import begins.
-        choices: What the import was told.
-        size: Of the file; None where that is not known.
+        stream: Positioned at its start; on return, where the import begins.
+        choices: Options of the import.
+        size: File size, or None if unknown.
     """
     offset = choices.offset
-    is_saved = is_rdb(stream)
+    is_rdb_file = is_rdb(stream)
     head = peek(stream, _HEAD_BYTES)
     encoding, mark = encoding_of(head)
     maker = maker_of(head.removeprefix(mark).decode(encoding, "ignore"))
-    _go_to(offset, stream, size)
-    # Redis appends commands to what it has saved.
-    if is_saved and not (offset and begins_with(b"*", stream)):
+    _seek(offset, stream, size)
+    # An append-only file has commands after its RDB part.
+    if is_rdb_file and not (offset and begins_with(b"*", stream)):
         _check_databases(choices.database, choices.into)
         if offset:
             stream.seek(0)
         return RdbFile(stream, offset=offset, database=choices.database)
     if (choices.database, choices.into) != (None, None):
-        raise click.UsageError(
-            "--db and --into go with a Redis, or with a file that it has saved (RDB)."
-        )
-    if is_saved or maker is None:
+        raise click.UsageError("--db and --into require a Redis server or an RDB file.")
+    if is_rdb_file or maker is None:
         return None
     is_inside = offset > len(mark)
     if not is_inside:
@@ -181,18 +179,17 @@ def _source_in(stream: BinaryIO, choices: Choices, size: int | None) -> Source |
 
 
 class _Rejoined(io.RawIOBase):
-    """What was read of a pipe, and then the rest of it."""
+    """Replays the bytes already read from a pipe, then continues with the rest."""
 
     def __init__(self, head: bytes, rest: io.BufferedReader) -> None:
         self._head = head
         self._rest = rest
 
     def readable(self) -> bool:
-        """It is."""
         return True
 
     def readinto(self, buffer: Any) -> int:
-        """Take what there is, and wait only if there is nothing."""
+        """Read the available bytes, blocking only if there are none."""
         view = memoryview(buffer)
         data = self._head[: len(view)] or self._rest.read1(len(view))
         self._head = self._head[len(data) :]
@@ -201,7 +198,7 @@ class _Rejoined(io.RawIOBase):
 
 
 def _with_head(stream: BinaryIO) -> BinaryIO:
-    """Return a file of which one can see the beginning, though it may come in small pieces."""
+    """Return a stream whose first bytes can be peeked, even if they arrive in small pieces."""
     rest = cast(io.BufferedReader, stream)
     if rest.seekable():
         return rest if hasattr(rest, "peek") else io.BufferedReader(cast(io.RawIOBase, rest))
@@ -209,19 +206,19 @@ def _with_head(stream: BinaryIO) -> BinaryIO:
 
 
 def _check_databases(wanted: int | None, into: int | None) -> None:
-    """Refuse what would mix databases, or has no place here."""
+    """Reject options that would merge databases or select one that raftkv lacks."""
     if into is not None and wanted is None:
-        raise click.UsageError("--into goes with one database: say which with --db.")
+        raise click.UsageError("--into requires a source database: select one with --db.")
     if wanted is not None and wanted >= DATABASES and into is None:
         raise click.UsageError(
-            f"raftkv has the databases 0 to {DATABASES - 1}: --into NUMBER says where "
-            f"database {wanted} goes."
+            f"raftkv has databases 0 to {DATABASES - 1}: use --into NUMBER to choose a target "
+            f"for database {wanted}."
         )
 
 
-def _go_to(offset: int, stream: BinaryIO, size: int | None) -> None:
-    """Begin in the middle of a file of `size` bytes; None where that is not known."""
+def _seek(offset: int, stream: BinaryIO, size: int | None) -> None:
+    """Seek to `offset`, checking it against `size` if that is known."""
     if size is not None and offset > size:
-        raise click.UsageError(f"--offset {offset} is behind the end: FILE has {size} bytes.")
+        raise click.UsageError(f"--offset {offset} is past the end: FILE has {size} bytes.")
     if offset:
         stream.seek(offset)

@@ -1,7 +1,4 @@
-"""Reads a stream as the commands that make it again, with its groups and what is pending there.
-
-Called by `bulk_export`, a key at a time; knows neither files nor parts.
-"""
+"""Exports a stream as the commands that recreate it, with its groups and pending entries."""
 
 from __future__ import annotations
 
@@ -10,35 +7,34 @@ from typing import Any
 
 from raftkv import Client
 
-Words = tuple[bytes, ...]
+Args = tuple[bytes, ...]
 
-# Entries, or pending ones, that are read at once.
+# Entries or pending entries per request.
 _PAGE = 500
 
 
-def commands_of(client: Client[bytes], key: bytes) -> Iterator[list[Words]]:
-    """Yield commands without the key, some hundreds at a time.
+def commands_of(client: Client[bytes], key: bytes) -> Iterator[list[Args]]:
+    """Yield batches of commands, without the key.
 
-    A stream that goes on changing is copied as it is read: entries that are added meanwhile may be
-    there or not.
+    Entries that are added during the export may or may not be included.
     """
-    about = _fields(client.execute("XINFO", "STREAM", key))
-    # A stream may be empty, which only a group can begin.
+    info = _fields(client.execute("XINFO", "STREAM", key))
+    # The stream may be empty, and only XGROUP CREATE with MKSTREAM creates an empty one.
     yield [(b"XGROUP", b"CREATE", b"raftkv:import", b"0", b"MKSTREAM"),
            (b"XGROUP", b"DESTROY", b"raftkv:import")]  # fmt: skip
     start = b"-"
     while entries := client.execute("XRANGE", key, start, "+", "COUNT", _PAGE):
         yield [(b"XADD", id_, *fields) for id_, fields in entries]
         start = b"(" + entries[-1][0]
-    last = max(about[b"last-generated-id"], start[1:] or b"0-0", key=_as_id)
-    added = max(about[b"entries-added"], client.execute("XLEN", key))
-    removed = about[b"max-deleted-entry-id"]
+    last = max(info[b"last-generated-id"], start[1:] or b"0-0", key=_as_id)
+    added = max(info[b"entries-added"], client.execute("XLEN", key))
+    removed = info[b"max-deleted-entry-id"]
     yield [(b"XSETID", last, b"ENTRIESADDED", b"%d" % added, b"MAXDELETEDID", removed)]
     for group in map(_fields, client.execute("XINFO", "GROUPS", key)):
         yield from _group(client, key, group)
 
 
-def _group(client: Client[bytes], key: bytes, group: dict[bytes, Any]) -> Iterator[list[Words]]:
+def _group(client: Client[bytes], key: bytes, group: dict[bytes, Any]) -> Iterator[list[Args]]:
     name = group[b"name"]
     read = group[b"entries-read"]
     made = (b"XGROUP", b"CREATE", name, group[b"last-delivered-id"])
@@ -58,7 +54,7 @@ def _group(client: Client[bytes], key: bytes, group: dict[bytes, Any]) -> Iterat
 
 
 def _fields(reply: Any) -> dict[bytes, Any]:
-    """Return a map, of which RESP2 makes a flat list."""
+    """Convert a RESP3 map or a flat RESP2 array."""
     pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
     return dict(pairs)
 

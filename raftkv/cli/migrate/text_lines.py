@@ -1,8 +1,4 @@
-"""Lines of a text file as people save them: UTF-8 or UTF-16, a mark in front, empty lines.
-
-Owns what is done about encodings, and where in its file a line stands. Used by
-cli.bulk_import and by cli.bulk_sources.
-"""
+"""Reads lines of UTF-8 or UTF-16 text with their positions, skipping a BOM and blank lines."""
 
 from __future__ import annotations
 
@@ -20,17 +16,17 @@ _MARKS = {
 
 
 def encoding_of(head: bytes) -> tuple[str, bytes]:
-    """Return the encoding of a text, and the mark of it that the text begins with, if any."""
+    """Return a text's encoding and its byte order mark, if any."""
     marks = ((encoding, mark) for mark, encoding in _MARKS.items() if head.startswith(mark))
     return next(marks, ("utf-8", b""))
 
 
 class Place(NamedTuple):
-    """Where a line begins.
+    """The position of a line in a file.
 
     Attributes:
-        offset: Bytes before it.
-        number: From 1, or 0 where nobody has counted.
+        offset: Byte offset.
+        number: Line number from 1, or 0 if unknown.
     """
 
     offset: int
@@ -41,7 +37,7 @@ class Place(NamedTuple):
 
 
 class Line(NamedTuple):
-    """A line that is not empty; its text is UTF-8, whatever the file is in."""
+    """A non-blank line; `text` is UTF-8 regardless of the file's encoding."""
 
     text: bytes
     begin: Place
@@ -49,15 +45,15 @@ class Line(NamedTuple):
 
 
 class TextLines:
-    """The lines of a file, to be read on from any place that was reached."""
+    """Reads the lines of a file, starting from any line."""
 
     def __init__(self, stream: BinaryIO, *, offset: int, limit: int) -> None:
-        """Look for a mark of the encoding.
+        """Detect the encoding from the byte order mark.
 
         Args:
-            stream: Stands at `offset`.
-            offset: Where a line begins.
-            limit: Greatest size of a line.
+            stream: Positioned at `offset`.
+            offset: Start of a line.
+            limit: Maximum line size.
         """
         self._stream = stream
         self._limit = limit
@@ -74,10 +70,10 @@ class TextLines:
         self._encoding, self._mark = encoding_of(head)
 
     def read_from(self, place: Place) -> Iterator[Line]:
-        """Read from where the stream stands to the end.
+        """Yield the lines from the current stream position, which must be `place`.
 
         Raises:
-            RaftKvError: A line is not in the encoding of the file.
+            RaftKvError: A line is not valid in the file's encoding.
         """
         begin = place
         while data := self._read():
@@ -88,7 +84,7 @@ class TextLines:
             begin = end
 
     def _read(self) -> bytes:
-        """Return the bytes of the next line with its end."""
+        """Return the bytes of the next line, including its line ending."""
         if self._encoding == "utf-8":
             return self._stream.readline(self._limit)
         feed = "\n".encode(self._encoding)
@@ -96,7 +92,7 @@ class TextLines:
         while piece := self._stream.readline(self._limit):
             data += piece
             if len(data) % 2:
-                # Half a letter: what looked like a line feed is one byte of it.
+                # The 0x0A byte was the first half of a UTF-16 code unit; read the second.
                 data += self._stream.read(1)
             if data.endswith(feed):
                 break

@@ -1,7 +1,7 @@
-"""What the shell knows about commands: names, arguments, one line of explanation.
+"""Command names, syntax and summaries for the shell's completion and hints.
 
-The syntax is that of the catalogue. Names and explanations come from the server when it
-answers COMMAND DOCS, so that a newer server's commands are completed too.
+Syntax comes from the command catalog. Names and summaries also come from the server's COMMAND DOCS,
+so a newer server's commands are completed too.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from raftkv.kv.catalog.table import ROWS
 
 
 class CommandBook:
-    """Names, arguments and explanations of all known commands, in upper case."""
+    """Names (upper case), syntax and summaries of all known commands."""
 
     def __init__(self, summaries: Mapping[str, str] | None = None) -> None:
-        """Know the commands of this version, and what a server says of its own."""
+        """Combine this version's catalog with the server's `summaries`."""
         self._rows = {row.name: row for row in ROWS}
         self._summaries = {row.name: row.summary for row in ROWS} | dict(summaries or {})
 
@@ -29,7 +29,6 @@ class CommandBook:
         return sorted(name for name in self._summaries if "|" not in name)
 
     def subcommands(self, name: str) -> list[str]:
-        """Return the subcommands of a command; empty where there are none."""
         container = f"{name.upper()}|"
         return [row[len(container) :] for row in self._rows if row.startswith(container)]
 
@@ -46,21 +45,21 @@ class CommandBook:
         return self._summaries.get(name, "")
 
     def hint(self, line: str) -> str:
-        """Return in one line what the command at the beginning of `line` takes and does."""
+        """Return the syntax and summary of the command that starts `line`, on one line."""
         return "   ".join(self._about(line))
 
     def explanation(self, line: str) -> str:
-        """Return the same, a line each; empty for an unknown command."""
+        """Like `hint`, but on separate lines; empty for an unknown command."""
         return "\n".join(self._about(line))
 
     def _about(self, line: str) -> list[str]:
-        words = line.upper().split()[:2]
-        name = "|".join(words) if "|".join(words) in self._rows else "".join(words[:1])
+        args = line.upper().split()[:2]
+        name = "|".join(args) if "|".join(args) in self._rows else "".join(args[:1])
         return [text for text in (self.usage(name), self.summary(name)) if text]
 
 
 def load_book(client: Client[Any]) -> CommandBook:
-    """Return the book with what the server says of its commands, if it says something."""
+    """Return the command help, including the server's COMMAND DOCS if available."""
     try:
         documents = to_mapping(client.within(2.0).execute("COMMAND", "DOCS"))
         return CommandBook({

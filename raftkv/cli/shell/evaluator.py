@@ -1,8 +1,6 @@
-"""What becomes of one typed line: the reply, or the error and a hint.
+"""Evaluates one line of shell input and prints the reply or error.
 
-Owns what the shell does not support, how replies are written (typed and coloured in a
-terminal, raw in a pipe, a line of JSON each with --json), and the exit code. Used by cli.repl
-and cli.prompt.
+Replies are typed and coloured on a terminal, raw in a pipe, and one JSON line each with --json.
 """
 
 from __future__ import annotations
@@ -24,13 +22,13 @@ from raftkv.resp.inline import UnbalancedQuotesError, split_inline
 
 # Replies that took longer are shown with their time.
 _SLOW_S = 0.5
-# Commands that are answered later and again, for which a prompt has no place; what has one.
-_MESSAGES = "messages come later; `redis-cli {0} ...` shows them"
+# Streaming commands that a prompt cannot support, with the alternative to suggest.
+_MESSAGES = "use `redis-cli {0} ...` to receive messages"
 _UNSUPPORTED = {
     "SUBSCRIBE": _MESSAGES,
     "PSUBSCRIBE": _MESSAGES,
     "SSUBSCRIBE": _MESSAGES,
-    "KV WATCH": "changes come later; `raftkv watch KEY` shows them",
+    "KV WATCH": "use `raftkv watch KEY` to receive changes",
     "KV UNWATCH": "`raftkv watch KEY` ends with Ctrl-C",
     "MONITOR": "`raftkv watch --prefix ''` shows every change",
     "SYNC": "`raftkv export` writes all keys",
@@ -39,11 +37,11 @@ _UNSUPPORTED = {
 
 
 class Shell:
-    """Runs lines and remembers the worst that happened.
+    """Runs lines and tracks the worst exit code.
 
     Attributes:
         exit_code: 0, or 1 after an error, or 5 after an unknown outcome.
-        transaction: What was typed since MULTI.
+        transaction: The commands queued since MULTI.
     """
 
     def __init__(self, client: Client[bytes], target: Target, *, typed: bool) -> None:
@@ -54,44 +52,44 @@ class Shell:
         self._paint = coloured if terminal.is_terminal() else uncoloured
 
     def run_line(self, line: str) -> None:
-        """Run one line; an empty one and a comment do nothing."""
+        """Run one line; blank lines and comments are ignored."""
         if not line.strip() or line.lstrip().startswith("#"):
             return
         try:
-            words = split_inline(encode_text(line))
+            args = split_inline(encode_text(line))
         except UnbalancedQuotesError:
             self._show_error(RaftKvError("Invalid argument(s): a quote is not closed"), "")
             return
-        for name in (decode_text(b" ".join(words[:count])).upper() for count in (1, 2)):
+        for name in (decode_text(b" ".join(args[:count])).upper() for count in (1, 2)):
             if name in _UNSUPPORTED:
                 advice = _UNSUPPORTED[name].format(name)
                 self._show_error(RaftKvError(f"{name} is not supported here: {advice}"), "")
                 return
         started_s = time.monotonic()
         try:
-            reply = self.transaction.execute(words)
+            reply = self.transaction.execute(args)
         except RaftKvError as error:
-            self._show_error(error, decode_text(words[0]))
+            self._show_error(error, decode_text(args[0]))
             if self._typed and str(error).startswith("ERR unknown command"):
-                self._suggest(decode_text(words[0]))
+                self._suggest(decode_text(args[0]))
             return
-        self._show(reply, decode_text(words[0]))
+        self._show(reply, decode_text(args[0]))
         elapsed_s = time.monotonic() - started_s
         if self._typed and elapsed_s > _SLOW_S:
             click.echo(self._paint(f"({elapsed_s:.2f}s)", "nil"))
 
     def _suggest(self, name: str) -> None:
-        """Name the command that was probably meant."""
-        import difflib  # only for a mistake
+        """Suggest the command that was probably meant."""
+        import difflib  # imported only on this error path
 
         near = difflib.get_close_matches(name.upper(), CommandBook().names)
-        # Two letters in the wrong order are likelier than others.
+        # Prefer names with the same letters: transposition is the likeliest typo.
         near.sort(key=lambda one: sorted(one) != sorted(name.upper()))
         if near:
             click.echo(self._paint(f"Did you mean {near[0]}?", "nil"))
 
     def run_lines(self, lines: Iterable[str]) -> None:
-        """Run one line after the other, whatever comes of them."""
+        """Run the lines in order, continuing after errors."""
         for line in lines:
             if line.strip().lower() in ("quit", "exit"):
                 return

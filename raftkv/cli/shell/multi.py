@@ -1,10 +1,9 @@
-"""MULTI and WATCH in the shell, kept here and sent as one request.
+"""MULTI and WATCH in the shell, queued locally and sent as one request.
 
-The shell's client follows the leader and connects anew when it has to, and a
-transaction on a connection would not survive that: a command meant to be queued
-would be executed at once. So the commands wait here, and EXEC sends `KV EXEC`
-with the revisions that WATCH has read. A command that the server refuses to
-queue is refused at EXEC, and nothing is executed then either.
+The shell's client follows the leader and reconnects when needed. A server-side MULTI would not
+survive that: a command meant to be queued would be executed at once. So commands are queued here,
+and EXEC sends `KV EXEC` with the revisions that WATCH read. An invalid command is rejected at EXEC,
+and then nothing is executed.
 """
 
 from __future__ import annotations
@@ -14,10 +13,10 @@ from raftkv.errors import CommandError
 
 
 class ShellTransaction:
-    """What was typed since MULTI, and what is watched.
+    """The queued commands and watched keys of the shell.
 
     Attributes:
-        is_open: Commands are queued.
+        is_open: MULTI is in effect.
     """
 
     def __init__(self, client: Client[bytes]) -> None:
@@ -26,23 +25,19 @@ class ShellTransaction:
         self._queue: list[list[bytes]] = []
         self._watched: dict[bytes, int] = {}
 
-    def execute(self, words: list[bytes]) -> object:
-        """Carry out or queue one command and return its reply.
-
-        Raises:
-            RaftKvError: As of `Client.execute`.
-        """
-        name = words[0].upper()
-        if name == b"WATCH" and len(words) > 1:
-            return self._watch(words[1:])
-        if name in (b"MULTI", b"EXEC", b"DISCARD", b"UNWATCH") and len(words) == 1:
+    def execute(self, args: list[bytes]) -> object:
+        """Execute or queue one command and return its reply; raises like `Client.execute`."""
+        name = args[0].upper()
+        if name == b"WATCH" and len(args) > 1:
+            return self._watch(args[1:])
+        if name in (b"MULTI", b"EXEC", b"DISCARD", b"UNWATCH") and len(args) == 1:
             return self._control(name)
         if name == b"RESET":
             self._forget()
         elif self.is_open:
-            self._queue.append(words)
+            self._queue.append(args)
             return b"QUEUED"
-        return self._client.execute(*words)
+        return self._client.execute(*args)
 
     def _watch(self, keys: list[bytes]) -> object:
         if self.is_open:
@@ -74,8 +69,8 @@ class ShellTransaction:
         for key, revision in self._watched.items():
             request += (key, revision)
         request.append(len(self._queue))
-        for words in self._queue:
-            request += (len(words), *words)
+        for args in self._queue:
+            request += (len(args), *args)
         return request
 
     def _forget(self) -> None:

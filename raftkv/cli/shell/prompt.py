@@ -1,10 +1,9 @@
-"""The prompt of `raftkv cli`: completion, hints, history.
+"""The prompt of `raftkv cli`: completion, hints and history.
 
-Owns everything that needs prompt_toolkit, which is imported only here, because
-it takes longer than a whole `raftkv get`.
+Only this module imports prompt_toolkit, which takes longer to load than `raftkv get` takes to run.
 
-The history is ~/.raftkv_history, or the file that RAFTKV_HISTORY names; nobody
-else may read it, and lines with passwords are not written.
+The history file is ~/.raftkv_history or RAFTKV_HISTORY. Only its owner can read it, and lines that
+may contain a password are not saved.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from raftkv import Client, __version__
 from raftkv.cli.shell.command_help import CommandBook, load_book
 from raftkv.cli.shell.evaluator import Shell
 
-# Commands that may have a password in them, also in quotes or inside a KV command.
+# Commands that may contain a password, even if quoted or nested in a KV command.
 _MAY_HOLD_PASSWORD = re.compile(r"\W*(KV\b.*\b)?(ACL|AUTH|CONFIG|HELLO|MIGRATE)\b", re.IGNORECASE)
 _STYLE = Style.from_dict({
     "name": "ansicyan bold",
@@ -36,21 +35,20 @@ _STYLE = Style.from_dict({
     "bottom-toolbar": "noreverse fg:ansibrightblack",
 })  # fmt: skip
 _HELP = """\
-Type any command of Redis, for example: SET greeting hello EX 60
-  help            this text          help SET     what SET takes
+Type any Redis command, for example: SET greeting hello EX 60
+  help            this text          help SET     syntax of SET
   clear           clear the screen   quit         leave (also Ctrl-D)
   Tab             complete           arrow keys   history
-Words with spaces go in quotes; "\\x00" writes any byte."""
+Quote arguments that contain spaces; "\\x00" writes any byte."""
 
 
 class CommandCompleter(Completer):
-    """Completes names of commands and of their subcommands, in the case that is typed."""
+    """Completes command and subcommand names, matching the case that was typed."""
 
     def __init__(self, book: CommandBook) -> None:
         self._book = book
 
     def get_completions(self, document: Document, event: CompleteEvent) -> Iterable[Completion]:
-        """Yield what may follow the text before the cursor."""
         words = document.text_before_cursor.lstrip().split(" ")
         word = words[-1]
         if len(words) == 1:
@@ -69,32 +67,31 @@ class CommandCompleter(Completer):
                 yield Completion(text, -len(word), display_meta=hint if len(words) == 1 else "")
 
 
-class _CarefulHistory(FileHistory):
-    """History that keeps passwords to itself."""
+class _FilteredHistory(FileHistory):
+    """File history that omits lines which may contain a password."""
 
     def store_string(self, string: str) -> None:
-        """Write a line to the file, unless it may hold a password."""
         if not _MAY_HOLD_PASSWORD.match(string):
             super().store_string(string)
 
 
 def open_history() -> History:
-    """Return the history file, made so that only its owner can read it."""
+    """Open the history file, creating it with mode 0600."""
     path = Path(os.environ.get("RAFTKV_HISTORY") or Path.home() / ".raftkv_history")
     try:
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600))
     except OSError:
         return InMemoryHistory()
-    return _CarefulHistory(str(path))
+    return _FilteredHistory(str(path))
 
 
 def prompt_loop(shell: Shell, client: Client[bytes], **session_options: Any) -> None:
-    """Read and run lines until the end.
+    """Read and run lines until the user quits.
 
     Args:
         shell: Runs the lines.
-        client: Says which commands there are, and who leads.
-        session_options: For tests: where input comes from and output goes.
+        client: Supplies the command list and the leader's address.
+        session_options: Input and output overrides for tests.
     """
     book = load_book(client)
     session: PromptSession[str] = PromptSession(

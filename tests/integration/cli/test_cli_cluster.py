@@ -167,7 +167,7 @@ def test_a_node_that_dies_is_shown_and_its_cluster_goes_on(start: Start) -> None
     assert raftkv("set", "a", "1", nodes=up.nodes)[0] == 0
     os.kill(up.pid_of(leader), signal.SIGKILL)
     up.wait_for(f"{leader} ended (killed by SIGKILL)")
-    assert f"{leader}.log" in up.wait_for("whole log")
+    assert f"{leader}.log" in up.wait_for("Full log")
     with Client(up.nodes, deadline_s=WAIT_S) as client:
         assert client.get("a") == b"1"
         client.set("a", "2")

@@ -90,7 +90,7 @@ def test_all_keys_are_copied(filled: RedisConnection, port: int, address: str, o
     result = run_import(port, address)
     assert result.exit_code == 0, result.stderr
     assert re.match(
-        r"imported 1,541 keys \(string 1,5\d\d, .*\) in \S+ s, \S+ a second", result.stdout
+        r"imported 1,541 keys \(string 1,5\d\d, .*\) in \S+ s, \S+ per second", result.stdout
     )
     check_copy(filled, ours)
     kept = run_import(port, address, "--keep-existing")
@@ -106,8 +106,8 @@ def test_functions_come_with_all_databases(
     try:
         ours.call("FUNCTION", "FLUSH")
         told = run_import(port, address, "--db", "5").stderr
-        assert "libraries of functions: 1; an import without --db takes them" in told
-        assert run_import(port, address).stdout.endswith(", libraries of functions: 1\n")
+        assert "function libraries: 1; import without --db to include them" in told
+        assert run_import(port, address).stdout.endswith(", function libraries: 1\n")
         assert ours.call("FCALL", "one", "0") == 1
     finally:
         filled.call(b"FUNCTION", b"FLUSH")
@@ -120,10 +120,10 @@ def test_one_database_is_taken(
         ours.call("FLUSHALL")
         result = run_import(port, address, "--into", "0", *words, path=path)
         assert result.stdout.startswith("imported 1 key (")
-        assert "database 0 with 1540 keys; --db 0 takes it" in result.stderr
+        assert "database 0 with 1540 keys; --db 0 imports it" in result.stderr
         assert ours.call("KEYS", "*") == [b"other"]
     result = run_import(port, address, "--db", "4", path="/5")
-    assert (result.exit_code, "--db 4, or /5" in result.stderr) == (2, True)
+    assert (result.exit_code, "--db 4 conflicts with /5" in result.stderr) == (2, True)
     result = run_import(port, address, "--db", "99", "--into", "0")
     assert (result.exit_code, "SELECT: ERR DB index is out of range" in result.stderr) == (1, True)
 
@@ -175,7 +175,7 @@ def test_an_interrupted_copy_goes_on(
         _, rest = keys_from(port, place, 10_000, database)
         assert first | rest == every
         assert len(rest) < len(every) or not place
-    with pytest.raises(RaftKvError, match="was restarted, or is another one"):
+    with pytest.raises(RaftKvError, match="was restarted, or --offset"):
         keys_from(port, place ^ 1, 1, database)
     assert run_import(port, address, "--offset", str(place)).exit_code == 0
 

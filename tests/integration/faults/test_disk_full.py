@@ -123,7 +123,7 @@ def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(cluster: 
     exported = run_raftkv("export", *nodes, directory=cluster.directory)
     assert exported.returncode == 0, exported.stderr
     assert exported.stdout.count("\n") == leader.call("DBSIZE")
-    assert "disk full: keys of leases, such as locks, may be in there" in exported.stderr
+    assert "disk full: the export may contain leased keys" in exported.stderr
     # What was refused is nowhere, what was acknowledged is everywhere.
     cluster.wait_until_converged()
     for node in cluster.nodes:

@@ -121,5 +121,5 @@ def test_a_stopped_node_is_exported_as_the_running_cluster_is(tmp_path: Path) ->
         node.stop()
         stopped = run_raftkv("export", "-", "--data-dir", directory, directory=tmp_path)
         assert sorted(stopped.stdout.splitlines()) == sorted(running.stdout.splitlines())
-        assert "left out 1 key of leases" in stopped.stderr
+        assert "left out 1 leased key" in stopped.stderr
         assert stopped.stdout.count("\n") >= 4

@@ -171,7 +171,7 @@ def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Pat
 
         done = run_raftkv(*reset, directory=tmp_path)
         assert (done.returncode, done.stderr) == (0, "")
-        assert done.stdout == "default has the new password and all rights, on all nodes\n"
+        assert done.stdout == "default has the new password and full permissions, on all nodes\n"
         for node in cluster.nodes:
             with Wire(node.client) as wire:
                 assert wire.call("AUTH", "a new one") == b"OK"

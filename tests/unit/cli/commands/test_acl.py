@@ -24,7 +24,7 @@ def reset(tmp_path: Path) -> tuple[str, ...]:
 def test_it_says_what_is_missing(run: Run, reset: tuple[str, ...], tmp_path: Path) -> None:
     password = tmp_path / "password"
     nobody = run(*reset)
-    assert (nobody.exit_code, "needs --password-file" in nobody.stderr) == (2, True)
+    assert (nobody.exit_code, "with --password-file" in nobody.stderr) == (2, True)
     gone = run(*reset, "--password-file", str(password))
     assert (gone.exit_code, "No such file" in gone.stderr) == (2, True)
     password.write_text("\n")
@@ -32,10 +32,10 @@ def test_it_says_what_is_missing(run: Run, reset: tuple[str, ...], tmp_path: Pat
     assert (empty.exit_code, "must contain a password" in empty.stderr) == (2, True)
     password.write_text("new\n")
     alone = run(*reset, "--password-file", str(password))
-    assert (alone.exit_code, "the node has to run" in alone.stderr) == (1, True)
+    assert (alone.exit_code, "the node must be running" in alone.stderr) == (1, True)
 
 
 def test_without_a_secret_nobody_can_prove_anything(run: Run, reset: tuple[str, ...]) -> None:
     refused = run(*reset, "--set", "security.peer_secret_file=")
     assert refused.exit_code == 2
-    assert "security.peer_secret_file: is missing" in refused.stderr
+    assert "security.peer_secret_file: is required" in refused.stderr

@@ -126,8 +126,8 @@ def test_nobody_there_is_told(run: Run, cluster: FakeCluster) -> None:
 @pytest.mark.parametrize(
     ("options", "complaint"),
     [
-        (("set", "--reads", "0.5"), "--reads is for the workload `mixed`"),
-        (("set", "--rate", "10", "--pipeline", "2"), "it goes without --pipeline"),
+        (("set", "--reads", "0.5"), "--reads requires the workload `mixed`"),
+        (("set", "--rate", "10", "--pipeline", "2"), "cannot be combined with --pipeline"),
         (("set", "-c", "1000", "-s", "1000000"), "bytes in flight"),
         (("put",), "'put' is not one of 'set', 'get', 'mixed'"),
         (("set", "-c", "0"), "0 is not in the range"),

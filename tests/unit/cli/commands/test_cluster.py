@@ -108,7 +108,7 @@ def test_a_change_of_the_members_goes_to_the_leader(run: Run, cluster: FakeClust
         (("promote", "n4"), "n4 votes now"),
         (("demote", "n4"), "n4 is a learner now"),
         (("move", "n4", "h5:7001", "h5:7101"), "n4 has new addresses"),
-        (("remove", "n4"), "n4 is no member any more"),
+        (("remove", "n4"), "n4 is no longer a member"),
     ):
         assert run("member", *words).stdout == f"{said}\n"
     said = json.loads(run("member", "remove", "n4", "--json").stdout)

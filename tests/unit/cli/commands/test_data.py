@@ -151,7 +151,7 @@ def test_a_line_without_a_value_does_not_take_the_rest_of_the_file(
         env={**os.environ, "RAFTKV_NODES": ",".join(cluster.addresses)},
     )  # fmt: skip
     assert done.stdout == "OK\nOK\n"
-    assert "Write quotes" in done.stderr
+    assert "Quote a value" in done.stderr
     assert cluster.keys == {b"a": b"1", b"b": b"2"}
 
 
@@ -184,7 +184,7 @@ def test_options_may_stand_before_the_command(run: Run, cluster: FakeCluster) ->
     assert run("--nodes", first, "get", "a", "--nodes", third).stdout == "1\n"
     assert "'nowhere' is not host:port" in run("--nodes", "nowhere", "get", "a").stderr
     refused = run("--nodes", third, "init")
-    assert (refused.exit_code, "takes no --nodes" in refused.stderr) == (2, True)
+    assert (refused.exit_code, "does not accept --nodes" in refused.stderr) == (2, True)
 
 
 def test_an_error_of_the_server_exits_1(run: Run) -> None:

@@ -41,7 +41,7 @@ def test_a_file_that_cannot_be_used_is_told_and_left_alone(run: Run, tmp_path: P
 
 
 def test_it_shows_which_keys_the_files_need(run: Run, tmp_path: Path) -> None:
-    assert "no data directory" in run("data-key", "used", str(tmp_path)).stderr
+    assert "not a node's data directory" in run("data-key", "used", str(tmp_path)).stderr
     disk = RealDisk(str(tmp_path))
     save_identity(disk, golden.IDENTITY)
     golden.write_wal(disk)

@@ -53,8 +53,8 @@ def test_one_failure_does_not_stop_the_others(run: Run) -> None:
 
 def test_what_has_no_place_here_is_told_with_what_has(run: Run) -> None:
     told = run("cli", "-e", "kv watch key a", "-e", "subscribe a")
-    assert "KV WATCH is not supported here: changes come later; `raftkv watch KEY`" in told.stderr
-    assert "`redis-cli SUBSCRIBE ...` shows them" in told.stderr
+    assert "KV WATCH is not supported here: use `raftkv watch KEY`" in told.stderr
+    assert "`redis-cli SUBSCRIBE ...` to receive messages" in told.stderr
     assert told.exit_code == 1
 
 
@@ -182,7 +182,7 @@ def test_a_prompt_runs_lines_until_the_end(
         typed.send_text("set a 1\rget a\rhelp get\rhelp\rnonsense\rquit\r")
         prompt_loop(shell, client, input=typed, output=DummyOutput())
     printed = capsys.readouterr().out
-    assert 'OK\n"1"\nGET key\nSays it\nType any command' in printed
+    assert 'OK\n"1"\nGET key\nSays it\nType any Redis command' in printed
     assert "(error) ERR unknown command" in printed
     assert shell.exit_code == 1
 

@@ -78,7 +78,7 @@ def test_the_end_of_a_node_is_told_with_its_log(view: _View, cluster: FakeCluste
     told = "\n".join(said)
     assert told.count("n2 ended (exit code 3: damaged data)") == 1
     assert "  wal/1: damaged at byte 12" in said
-    assert f"  Its whole log: {node.log}" in said
+    assert f"  Full log: {node.log}" in said
     assert "raftkv start --config node2.toml" in told
     assert [cell_text(cell) for cell in view.rows()[1]][1] == "stopped"
     assert cell_text(view.rows()[1][-1]) == "exit 3"
@@ -132,4 +132,4 @@ def test_without_a_terminal_the_view_ends_with_its_last_node(
     _show_lines(view)
     printed = capsys.readouterr().out
     assert printed.count("ended (exit code 0: stopped as asked)") == 3
-    assert "whole log" not in printed
+    assert "Full log" not in printed

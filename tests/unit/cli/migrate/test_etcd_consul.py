@@ -77,7 +77,7 @@ def test_leases_and_flags_are_told(address: str, client: Client[bytes], tmp_path
     file.write_text(json.dumps(dump))
     result = run_command(["import", str(file), "-n", address])
     assert (result.exit_code, client.dbsize()) == (0, 4)
-    assert "the leases of 2 keys, such as /a: what had one stays" in result.stderr
+    assert "the leases of 2 keys, such as /a: these keys will not expire" in result.stderr
     keys = {b"%d" % number: b"v" for number in range(12)}
     file.write_text(json.dumps([*of_consul(TEXTS), *of_consul(keys, flags=42)]))
     result = run_command(["import", str(file), "-n", address])
@@ -116,7 +116,7 @@ def test_a_damaged_dump_is_gone_on_with(
             data = json.dumps(dump).encode(encoding)
             file.write_bytes(data[: len(data) // 2])
             result = run_command(["import", str(file), "-n", address])
-            (offset,) = re.findall(r"go on with --offset (\d+)", result.stderr)
+            (offset,) = re.findall(r"resume with --offset (\d+)", result.stderr)
             assert (result.exit_code, "the text ends too early" in result.stderr) == (1, True)
             done = client.dbsize()
             assert 2 < done < 6
@@ -129,14 +129,14 @@ def test_a_damaged_dump_is_gone_on_with(
 @pytest.mark.parametrize(
     ("dump", "reason"),
     [
-        ('[{"key": "k", "type": "string", "value": "v"}]', "one key a line"),
-        ('[{"key": "k", "value": "v"}]', "no key of Consul: no 'flags'"),
-        ('[{"key": "k", "flags": Infinity, "value": "v"}]', "no key of Consul: "),
-        ('[{"key": "k", "flags": 0, "value": "a b"}]', "no key of Consul: "),
-        ("[1]", "no key of Consul: "),
+        ('[{"key": "k", "type": "string", "value": "v"}]', "one key per line"),
+        ('[{"key": "k", "value": "v"}]', "invalid Consul entry: no 'flags'"),
+        ('[{"key": "k", "flags": Infinity, "value": "v"}]', "invalid Consul entry: "),
+        ('[{"key": "k", "flags": 0, "value": "a b"}]', "invalid Consul entry: "),
+        ("[1]", "invalid Consul entry: "),
         ('[{"key": "k", "flags": 0, "value": "YQ=="} {]', "byte 43: not JSON: Expecting"),
-        ('{"header": {}, "kvs": [{"key": "?"}]}', "no key of etcd: "),
-        ('{"header": {}, "kvs": [{"value": ""}]}', "no key of etcd: no 'key'"),
+        ('{"header": {}, "kvs": [{"key": "?"}]}', "invalid etcd entry: "),
+        ('{"header": {}, "kvs": [{"value": ""}]}', "invalid etcd entry: no 'key'"),
         ('{"header": {}', "the text ends too early"),
         ('[{"key": "\xe9", "flags": 0, "value": ""}]', "save the file as UTF-8"),
     ],

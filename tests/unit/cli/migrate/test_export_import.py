@@ -100,7 +100,7 @@ def test_an_interrupted_export_goes_on(
     assert run("export", str(file), "--match", "k*").exit_code == 1  # other options
     result = run("export", str(file))
     assert result.exit_code == 0
-    assert "going on behind 20 keys" in result.stderr
+    assert "resuming after 20 keys" in result.stderr
     assert keys_of(file.read_text()) == [f"k{number:02d}" for number in range(40)]
     assert (b"SCAN", b"0", b"COUNT", b"10") not in [words for _, words in cluster.executed]
     assert list(tmp_path.iterdir()) == [file]
@@ -145,7 +145,7 @@ def test_an_import_that_keeps_failing_says_where_to_go_on(
     cluster.nodes[0].acts += ["", *["UNKNOWN timeout"] * 5]
     result = run("import", str(file))
     assert result.exit_code == 5
-    assert f"1 key done; go on with --offset {second}" in result.stderr
+    assert f"1 key done; resume with --offset {second}" in result.stderr
     assert run("import", str(file), "--offset", str(second)).stdout == "imported 2 keys\n"
     assert cluster.keys == {b"a": b"1", b"b": b"\xff", b"c": b"text"}
 
@@ -185,11 +185,11 @@ def test_failed_commands_are_counted_and_shown(run: Run, tmp_path: Path) -> None
 
 WRONG_FILES = [
     (b"nonsense\n", "line 1: not a key"),
-    (b'\n{"key": "a", "type": "text", "value": "2"}\n', "line 2: not a key: the type"),
+    (b'\n{"key": "a", "type": "text", "value": "2"}\n', "line 2: not a key: type must be"),
     ('{"key": "\u00e9", "type": "string", "value": "2"}\n'.encode("latin-1"),
      "line 1: is not UTF-8 after 9 bytes; save the file as UTF-8"),
     (b'{"key": "a", "type": "list", "value": ["x"], "part": 1}\n', "line 1: not the next part"),
-    (b'{"key": "a", "type": "string", "value": "2", "more": true}\n', "a string has one part"),
+    (b'{"key": "a", "type": "string", "value": "2", "more": true}\n', "must have exactly one part"),
     (b'{"key": "l", "type": "list", "value": ["x"], "more": true}\n', "ends within a key"),
     (
         b'{"key": "l", "type": "list", "value": ["x"], "more": true}\n'
@@ -197,8 +197,8 @@ WRONG_FILES = [
         "line 2: not the next part",
     ),
     (b"*1\r\n$4\r\nPING\r\n*1\r\nrest", "byte 14: not a command"),
-    (b"*1\r\n$5\r\nMULTI\r\n", "MULTI changes its connection"),
-    (b"*2\r\n$6\r\nSELECT\r\n$2\r\n16\r\n", "SELECT takes a database from 0 to 15"),
+    (b"*1\r\n$5\r\nMULTI\r\n", "MULTI changes connection state"),
+    (b"*2\r\n$6\r\nSELECT\r\n$2\r\n16\r\n", "SELECT must name a database from 0 to 15"),
 ]  # fmt: skip
 
 
@@ -264,7 +264,7 @@ def test_an_interrupted_import_has_an_unknown_outcome(
     result = run("import", "-", stdin=file.read_bytes())
     assert result.exit_code == 5
     assert "--offset" not in result.stderr
-    assert "0 keys done; go on behind the first 0 bytes (tail -c +1)" in result.stderr
+    assert "0 keys done; resume after the first 0 bytes (tail -c +1)" in result.stderr
 
 
 @pytest.mark.parametrize("file", ["keys", "-"])
@@ -295,15 +295,15 @@ def test_an_interrupted_export_says_how_to_go_on(
     file = str(tmp_path / "keys.jsonl")
     result = run("export", file)
     assert result.exit_code == 1
-    assert result.stderr == "error: interrupted\nthe same command goes on\n"
+    assert result.stderr == "error: interrupted\nrun the same command to resume\n"
     result = run("export", file, "--restart")
-    assert "the same command without --restart goes on" in result.stderr
+    assert "the same command without --restart to resume" in result.stderr
     result = run("export")
     assert (result.exit_code, keys_of(result.stdout)) == (1, ["a"])
-    assert result.stderr == "error: interrupted\nwhat was written is not all\n"
+    assert result.stderr == "error: interrupted\nthe output is incomplete\n"
     monkeypatch.setattr(export_import._Output, "page_done", real_page_done)
     result = run("export", file)
-    assert (result.exit_code, result.stderr) == (0, "going on behind 1 key\n")
+    assert (result.exit_code, result.stderr) == (0, "resuming after 1 key\n")
 
 
 def test_an_offset_behind_the_end_is_wrong_usage(run: Run, tmp_path: Path) -> None:

@@ -156,7 +156,7 @@ def test_what_lives_as_long_as_a_lease_is_not_copied(
     with client.lock("nightly"), client.lease(30) as lease:
         lease.attach("large")
         result = run_command(["export", str(file)], env={"RAFTKV_NODES": address})
-        assert "exported 2 keys; left out 2 keys of leases" in result.output
+        assert "exported 2 keys; left out 2 leased keys" in result.output
     client.flushall()
     assert run_command(["import", str(file)], env={"RAFTKV_NODES": address}).exit_code == 0
     assert client.llen("queue") == 3000
@@ -175,4 +175,4 @@ def test_a_file_of_commands_may_have_a_mark_and_empty_lines(
     assert (again.stdout, client.get("n")) == ("imported 2 commands\n", b"5")
     file.write_bytes(commands.decode().encode("utf-16"))
     refused = run_command(["import", str(file), "-n", address])
-    assert (refused.exit_code, "changed to UTF-16" in refused.stderr) == (1, True)
+    assert (refused.exit_code, "converted to UTF-16" in refused.stderr) == (1, True)

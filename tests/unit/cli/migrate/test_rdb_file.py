@@ -48,7 +48,7 @@ def test_what_cannot_be_copied_is_told() -> None:
     assert file.left_out.databases == {0: len(PAYLOADS)}
     assert list(file.left_out.lines()) == [
         "1 key, such as module: values of Redis modules",
-        f"database 0 with {len(PAYLOADS)} keys; --db 0 takes it",
+        f"database 0 with {len(PAYLOADS)} keys; --db 0 imports it",
     ]
 
 
@@ -59,7 +59,9 @@ def test_all_databases_are_read_that_the_cluster_has() -> None:
     far = database(20, entry(b"k", string(b"v")))
     file, records = read(file_of(far, database(2, entry(b"k", string(b"v")))), number=None)
     assert [record.database for record in records] == [2]
-    assert list(file.left_out.lines()) == ["database 20 with 1 key; --db 20 --into NUMBER takes it"]
+    assert list(file.left_out.lines()) == [
+        "database 20 with 1 key; --db 20 --into NUMBER imports it"
+    ]
     assert file.left_out.is_incomplete
     assert [record.database for record in read(file_of(far), number=20)[1]] == [20]
 
@@ -127,5 +129,5 @@ def test_lengths_that_are_made_up_take_no_memory() -> None:
 
 def test_what_is_not_known_ends_the_reading() -> None:
     for part in (b"\x1f\x01k\x01v", b"\xf6\x01a"):
-        with pytest.raises(RaftKvError, match="which this version does not know"):
+        with pytest.raises(RaftKvError, match=r"unknown RDB (value type|opcode)"):
             read(file_of(part))

@@ -49,7 +49,7 @@ def dumps_of(client: Client[bytes]) -> dict[bytes, bytes]:
 
 
 def without_rate(text: str) -> str:
-    return re.sub(r"in [\d.]+ s, [\d,]+ a second", "in S", text)
+    return re.sub(r"in [\d.]+ s, [\d,]+ per second", "in S", text)
 
 
 def test_a_file_is_known_by_its_content(
@@ -60,7 +60,7 @@ def test_a_file_is_known_by_its_content(
     result = run_command(["import", str(file), "-n", address])
     assert without_rate(result.stdout) == (
         "imported 27 keys (string 6, set 5, hash 5, list 4, zset 4, stream 3) in S, "
-        "libraries of functions: 1\n"
+        "function libraries: 1\n"
     )
     assert "such as module: values of Redis modules" in result.stderr
     assert (result.exit_code, client.dbsize()) == (1, len(PAYLOADS))
@@ -101,10 +101,10 @@ def test_one_database_is_taken_when_it_is_named(
     assert client.pexpiretime("mortal") == 1 << 45
     client.flushall()
     assert (run("--db", "3").exit_code, client.dbsize()) == (1, 0)
-    assert "--into goes with one database" in run("--into", "3").stderr
-    assert "--into NUMBER says where database 16 goes" in run("--db", "16").stderr
+    assert "--into requires a source database" in run("--into", "3").stderr
+    assert "choose a target for database 16" in run("--db", "16").stderr
     file.write_text('{"key": "k", "type": "string", "value": "v"}')
-    assert "--db and --into go with" in run("--db", "3").stderr
+    assert "--db and --into require" in run("--db", "3").stderr
 
 
 def test_libraries_of_functions_replace_those_of_their_name(
@@ -204,7 +204,7 @@ def test_a_failed_import_goes_on_where_it_says(
     data = file_of(database(0, *(entry(b"%d" % n, string(b"v")) for n in range(9))))
     file.write_bytes(data[:-40])
     result = run_command(["import", str(file), "-n", address])
-    (offset,) = re.findall(r"go on with --offset (\d+)", result.stderr)
+    (offset,) = re.findall(r"resume with --offset (\d+)", result.stderr)
     assert (result.exit_code, "the file ends too early" in result.stderr) == (1, True)
     done = client.dbsize()
     file.write_bytes(data)
@@ -221,7 +221,7 @@ def test_commands_behind_the_saved_part_can_be_taken(
     file.write_bytes(saved + encode_command((b"SELECT", b"0")) + encode_command((b"INCR", b"n")))
     result = run_command(["import", str(file), "-n", address])
     assert result.exit_code == 1
-    assert f"commands behind what was saved; --offset {len(saved)} takes them" in result.stderr
+    assert f"commands after the RDB data; --offset {len(saved)} imports them" in result.stderr
     again = run_command(["import", str(file), "-n", address, "--offset", str(len(saved))])
     assert (again.stdout, client.get("n")) == ("imported 2 commands\n", b"6")
 
@@ -240,7 +240,7 @@ def test_a_file_may_be_packed(address: str, client: Client[bytes], tmp_path: Pat
     file.write_bytes(gzip.compress(data)[:-20])
     broken = run_command(["import", str(file), "-n", address])
     assert broken.exit_code == 1
-    assert re.search(r"ended before .*\n.* go on with --offset \d+", broken.stderr)
+    assert re.search(r"ended before .*\n.* resume with --offset \d+", broken.stderr)
 
 
 def test_a_file_may_come_through_a_pipe(address: str, client: Client[bytes]) -> None:
@@ -250,7 +250,7 @@ def test_a_file_may_come_through_a_pipe(address: str, client: Client[bytes]) -> 
     assert (done.returncode, client.dbsize()) == (1, len(PAYLOADS))
     done = subprocess.run(command, input=EVERYTHING[:-300], capture_output=True, check=False)
     assert done.returncode == 1
-    assert b"go on with a file and --offset " in done.stderr
+    assert b"resume with a file and --offset " in done.stderr
 
 
 @pytest.mark.long
