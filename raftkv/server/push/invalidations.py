@@ -56,7 +56,7 @@ class Interjection:
         invalidation: The message to send.
     """
 
-    # The attributes of a run that `Replies` and the diagnostics read.
+    # The attributes of a run that the reply queue and the diagnostics read.
     results = failure = slices = None
     finished = True
     first = end = 0

@@ -249,7 +249,7 @@ def test_one_user_may_have_other_limits_than_the_rest() -> None:
     assert owner.ask("CONFIG GET user-exceptions") == [b"user-exceptions", exceptions.encode()]
     node.wait(60_000)
     refused = owner.ask(encode("CONFIG", "SET", "user-exceptions", "admin clients=1"))
-    assert "has 'clients=1' for 'admin'; limits are clients_max," in refused
+    assert "limit 'clients=1' for user 'admin'; limits are clients_max," in refused
     assert owner.ask(encode("CONFIG", "SET", "user-exceptions", "")) == b"OK"
     answers(client, ["PING"] * 200)
     node.wait(1000)
