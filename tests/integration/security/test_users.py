@@ -167,7 +167,7 @@ def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Pat
             *reset, "--set", f"security.peer_secret_file={other}", directory=tmp_path
         )
         assert refused.returncode == 1
-        assert "needs the peer secret of this node" in refused.stderr
+        assert "made from this node's peer secret" in refused.stderr
 
         done = run_raftkv(*reset, directory=tmp_path)
         assert (done.returncode, done.stderr) == (0, "")
