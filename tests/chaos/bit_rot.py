@@ -1,18 +1,18 @@
 #!/usr/bin/env python3
-"""Flips single bits in the data of a stopped node: it must refuse to start, and say why.
+"""Flips single bits in a stopped node's files; the node must refuse to start and say why.
 
     python tests/chaos/bit_rot.py --flips 100 --snapshot-flips 30 --seed 1
 
-One node of a cluster under load is stopped, a second time killed. In copies of its
-directory one random bit is flipped before the last sync mark of the WAL, in the newest
-snapshot, in the identity, and the node is started with each copy: every time it must
-end with exit code 3, name file, position and what to do, and change nothing. The other
-nodes serve all the time, and what a few clients record must be linearizable. For some
-flips the advice is followed: the directory is deleted, the node started, refilled and
-counted again.
+One node of a cluster under load is stopped cleanly, and later killed. In copies of its data
+directory, one random bit is flipped in the WAL before the last sync mark, in the newest snapshot,
+or in the identity file. Started on each copy, the node must exit with code 3, report the file, the
+position and the remedy, and modify nothing. The other nodes keep serving, and the recorded history
+must be linearizable. For some flips the remedy is applied: the directory is deleted, and the node
+must catch up and be admitted again.
 
-With a longer --duration, all flips are made again at other positions until it is over.
-Exit code 0: every flip was noticed. 1: one was not; data and logs are kept.
+With a longer --duration, the flips are repeated at other positions.
+
+Exit code 0: every flip was detected. 1: one was not; data and logs are kept.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class BitRot:
             assert digest_of(victim.data_dir) == whole, f"a refused start changed data: {place}"
             self.noticed[where] += 1
             if self.noticed.total() % SAY_EVERY == 0:
-                self._script.say(f"{self.noticed.total()} flips, all noticed")
+                self._script.say(f"{self.noticed.total()} flips, all detected")
                 self._load.check_alive()
         shutil.rmtree(victim.data_dir)
         aside.rename(victim.data_dir)
@@ -186,13 +186,13 @@ def run(script: Script) -> str:
         kinds = ", ".join(f"{count} in {where}" for where, count in sorted(rot.noticed.items()))
         total = rot.noticed.total()
         return (
-            f"{total} of {total} flips noticed with exit code 3 and advice ({kinds}), "
-            f"{rot.exact} with the very file and a position at or before the bit; "
+            f"{total} of {total} flips detected with exit code 3 and advice ({kinds}), "
+            f"{rot.exact} with the exact file and a position at or before the bit; "
             f"a refused start took {statistics.median(rot.starts_s):.2f} s, "
             f"at most {max(rot.starts_s):.2f} s; the advice brought {len(rot.refills_s)} nodes "
             f"back in {', '.join(f'{one:.1f}' for one in rot.refills_s)} s; meanwhile the others "
             f"acknowledged {acknowledged} writes, longest gap {load.totals().longest_gap_s:.2f} s; "
-            f"every key right on all nodes, equal state hash at index {status['applied_index']}; "
+            f"every key correct on all nodes, equal state hash at index {status['applied_index']}; "
             f"{verdict}"
         )
 
@@ -201,13 +201,13 @@ def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=0.0)
     add_report_option(script.parser)
     script.parser.add_argument("--flips", type=int, default=100, metavar="N",
-                               help="bits before the last sync mark of a WAL (100)")  # fmt: skip
+                               help="flips before the last WAL sync mark (100)")  # fmt: skip
     script.parser.add_argument("--snapshot-flips", type=int, default=30, metavar="N",
-                               help="bits in a snapshot (30)")  # fmt: skip
+                               help="flips in a snapshot (30)")  # fmt: skip
     script.parser.add_argument("--identity-flips", type=int, default=6, metavar="N",
-                               help="bits in the identity (6)")  # fmt: skip
+                               help="flips in the identity file (6)")  # fmt: skip
     script.parser.add_argument("--repairs", type=int, default=6, metavar="N",
-                               help="how often the advice is followed to its end (6)")  # fmt: skip
+                               help="times to wipe and refill the node (6)")  # fmt: skip
     return script.main(run, arguments)
 
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Clocks that jump: the wall clock by up to a day, the boot clock ahead by up to an hour.
+"""Makes clocks jump: the wall clock by up to a day, the boot clock forward by up to an hour.
 
-Through the clock seam of the node's test entry point. Keys without a deadline must not
-care; elections and leaders must survive a clock that says the election timeout passed.
+The nodes run with a substitute clock. Keys without a TTL must be unaffected, and the cluster must
+recover when a jump makes the election timeout expire.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""The scripts restart nodes again and again: as tests, they fork them."""
+"""Forks nodes from a fork server, because the scripts restart them many times."""
 
 from __future__ import annotations
 

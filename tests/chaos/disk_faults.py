@@ -1,11 +1,10 @@
 #!/usr/bin/env python3
-"""Disks that are slow, that fail, that are full, and that rot.
+"""Injects disk faults: slow and failing syncs, failing writes, full disks and corrupt files.
 
-Syncs and writes fail in the disk seam of the node's test entry point, which can delay a
-sync and knows what it had not saved; a node must stop with 6 then. Full is really full:
-each node has a small file system of its own (tmpfs), and a file takes the rest of it.
-Nobody may stop for that, and it must end by itself. A node with a rotten file must
-refuse with 3; it is wiped, as it advises, and refilled by a snapshot.
+The nodes run with a substitute disk that can delay or fail a write or sync. After a failure, the
+node must exit with code 6. Each node has a small tmpfs, which a file fills up: no node may exit
+because of that, and writes must resume once there is space. A node with a corrupt file must exit
+with code 3; it is then wiped and refilled from a snapshot.
 """
 
 import sys

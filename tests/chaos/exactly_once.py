@@ -1,13 +1,12 @@
 #!/usr/bin/env python3
-"""INCR from many threads of one client while leaders are killed: each counts once.
+"""Checks that each INCR is applied exactly once while leaders are killed.
 
     python tests/chaos/exactly_once.py --duration 60 --calls 20000 --kills 15 --seed 1
 
-Threads share one client of the library and increment one counter. The process of the
-leader is killed again and again, with calls in flight, and started again. Each call has
-30 seconds. A call that raises an indefinite error is asked about in the end. Then the
-counter must be the number of calls that returned, and of those that raised and were
-applied; the numbers that came back must be 1, 2, 3, ... without a gap and none twice.
+Threads share one Python client and increment one counter. The leader is repeatedly killed with
+calls in flight, and restarted. Each call has a deadline of 30 seconds. At the end, the script asks
+for the outcome of every call that raised an indefinite error. The counter must equal the number of
+applied calls, and their results must be 1, 2, 3, ... without gaps or duplicates.
 
 Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 """
@@ -118,7 +117,7 @@ def ask(client: Client[bytes], error: IndefiniteError) -> int | None:
         try:
             outcome = client.outcome(error)
         except RequestError as unanswered:
-            assert "expired" not in str(unanswered), f"nobody knows any more: {error!r}"
+            assert "expired" not in str(unanswered), f"the session expired: {error!r}"
             assert time.monotonic() < end_s, f"no outcome of {error!r}: {unanswered!r}"
             continue
         return int(outcome.result) if outcome.applied else None
@@ -129,7 +128,7 @@ def check(work: Incrementers, applied: list[int], counter: int) -> None:
     seen = work.returned + applied
     twice = [number for number, count in Counter(seen).items() if count > 1]
     assert not twice, f"two calls got the same number: {twice[:5]}"
-    assert counter == len(seen), f"the counter is {counter}, {len(seen)} calls count"
+    assert counter == len(seen), f"the counter is {counter}, but {len(seen)} calls were applied"
     assert sorted(seen) == list(range(1, counter + 1)), "the numbers have gaps"
     raised = len(work.definite) + len(work.indefinite)
     assert raised <= work.calls * RAISED_SHARE_MAX, f"{raised} of {work.calls} calls raised"
@@ -175,13 +174,13 @@ def run(script: Script) -> str:
 def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=60.0)
     script.parser.add_argument(
-        "--calls", type=int, default=20_000, metavar="N", help="at least so many calls (20000)"
+        "--calls", type=int, default=20_000, metavar="N", help="minimum number of calls (20000)"
     )
     script.parser.add_argument(
-        "--kills", type=int, default=15, metavar="N", help="at least so many kills (15)"
+        "--kills", type=int, default=15, metavar="N", help="minimum number of kills (15)"
     )
     script.parser.add_argument(
-        "--threads", type=int, default=8, metavar="N", help="threads of the client (8)"
+        "--threads", type=int, default=8, metavar="N", help="threads that share the client (8)"
     )
     return script.main(run, arguments)
 

@@ -1,17 +1,16 @@
 #!/usr/bin/env python3
-"""How long nothing is acknowledged when the leader is killed under load.
+"""Measures how long writes pause when the leader is killed under load.
 
     python tests/chaos/failover.py --kills 20 --seed 1
 
-Real processes with the timings, the disk and the network they have by default. Clients
-write all the time; the leader is killed (kill -9) at a random moment with writes in
-flight, and started again when the others go on. The gap of a kill is the longest time
-between two acknowledged writes of anybody, from the last one before it until they flow. Every
-operation is recorded and the history judged.
+The nodes use the default timeouts and the real disk and network. Clients write continuously. The
+leader is killed (kill -9) at a random moment with writes in flight, and restarted once the others
+have taken over. The gap of a kill is the longest interval around it in which no write was
+acknowledged. The recorded history must be linearizable.
 
-On a busy machine the gaps say more about the machine: see the load in the summary.
+A busy machine lengthens the gaps; the summary shows the load average.
 
-Exit code 0: all promises held, and the gaps are within --median-max and --gap-max. 1: not.
+Exit code 0: all promises held, and the gaps are within --median-max and --gap-max. 1: otherwise.
 """
 
 from __future__ import annotations
@@ -110,14 +109,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = script.parser
     add_report_option(parser)
     parser.set_defaults(seed=random.SystemRandom().getrandbits(32))
-    parser.add_argument("--kills", type=int, default=20, metavar="N", help="at least (20)")
+    parser.add_argument("--kills", type=int, default=20, metavar="N", help="minimum kills (20)")
     parser.add_argument("--clients", type=int, default=8, metavar="N", help="clients (8)")
     parser.add_argument("--think-ms", type=float, default=2.0, metavar="MS",
-                        help="pause of a client after an operation (2)")  # fmt: skip
+                        help="pause after each operation of a client (2)")  # fmt: skip
     parser.add_argument("--median-max", type=float, default=0.7, metavar="S",
-                        help="the median gap may be, in seconds (0.7)")  # fmt: skip
+                        help="limit for the median gap, in seconds (0.7)")  # fmt: skip
     parser.add_argument("--gap-max", type=float, default=1.5, metavar="S",
-                        help="each gap may be, in seconds (1.5)")  # fmt: skip
+                        help="limit for every gap, in seconds (1.5)")  # fmt: skip
     return script.main(run, arguments)
 
 

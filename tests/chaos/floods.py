@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Floods of connections to client and peer ports: idle, half a request, junk.
+"""Floods the client and peer ports with connections that idle, or send junk or half a request.
 
-The other clients must be served all the same.
+Other clients must still be served.
 """
 
 import sys

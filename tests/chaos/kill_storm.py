@@ -1,16 +1,13 @@
 #!/usr/bin/env python3
-"""kill -9 of one, of some, of all nodes, again and again, under writing clients.
+"""Repeatedly kills one, several or all nodes (kill -9) while clients write.
 
     python tests/chaos/kill_storm.py --duration 60 --rounds 12 --seed 1
 
-Clients write all the time, half of their writes over and over to the same keys. At
-random moments, with writes in flight, processes are killed: all at once, a majority,
-the leader, or one after the other; and started again. In the end the writers stop,
-and on every node the value of every key must be its last acknowledged write or a
-later one whose outcome was unknown, with equal state hashes at equal index. Beside them
-a few clients record everything they ask and are told, and that history must be
-linearizable. What the seed decides is what is written and killed, not how the processes
-are scheduled.
+Clients write continuously, half of the time to a few hot keys. At random moments, with writes in
+flight, the script kills and restarts all nodes, a majority, the leader, or each node in turn. At
+the end, every key on every node must hold its last acknowledged write or a later one of unknown
+outcome, and the state hashes must be equal. The history of a few recording clients must be
+linearizable. The seed determines the writes and kills, but not process scheduling.
 
 Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 """
@@ -133,7 +130,7 @@ def run(script: Script) -> str:
             f"{load_s:.0f} s of load from {len(load.writers)} clients, "
             f"{storm.rounds.total()} rounds ({kinds}), {storm.kills} processes killed, "
             f"{sum(one > 0 for one in waiting)} of {len(waiting)} times with writes in flight "
-            f"(mean {sum(waiting) / len(waiting):.1f} clients); {load.totals()}; every key right "
+            f"(mean {sum(waiting) / len(waiting):.1f} clients); {load.totals()}; every key correct "
             f"on all {len(cluster.nodes)} nodes, equal state hash {status['state_hash']} "
             f"at index {status['applied_index']}; {verdict}"
         )
@@ -143,13 +140,13 @@ def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=60.0)
     add_report_option(script.parser)
     script.parser.add_argument(
-        "--rounds", type=int, default=12, metavar="N", help="at least so many rounds (12)"
+        "--rounds", type=int, default=12, metavar="N", help="minimum number of rounds (12)"
     )
     script.parser.add_argument(
         "--clients", type=int, default=8, metavar="N", help="writing clients (8)"
     )
     script.parser.add_argument(
-        "--small-log", action="store_true", help="snapshots all the time, and little log behind"
+        "--small-log", action="store_true", help="take snapshots often and keep little log"
     )
     return script.main(run, arguments)
 

@@ -1,18 +1,16 @@
 #!/usr/bin/env python3
-"""Lock holders that are suspended beyond their lease, and leaders that are killed.
+"""Checks mutual exclusion while lock holders are paused beyond their lease and leaders are killed.
 
     python tests/chaos/locks.py --duration 600 --seed 1
 
-Several processes compete for one lock of our client and write to a resource in another
-process, which refuses any token lower than the highest it has seen. Meanwhile holders
-are stopped (SIGSTOP) for longer than their lease lives and go on where they were, or are
-killed; leaders are killed, stopped, and started again.
+Several processes compete for one lock of the Python client. They write to a resource in another
+process, which rejects any fencing token lower than the highest it has seen. Holders are killed, or
+paused (SIGSTOP) for longer than their lease. Leaders are killed, paused and restarted.
 
-Judged is what all of them wrote down, on the clock that the processes of a host share:
-the periods in which two holders believed to have the lock never overlap; each holder's
-token is higher than all before it; the resource accepted no write of an older holder
-after one of a newer. With --plant belief the holders are said to believe for the whole
-time to live after their last look, and the verdict must be wrong.
+All processes log against the host's monotonic clock. Two holders must never believe that they hold
+the lock at the same time, tokens must increase, and the resource must accept no write from an older
+holder after one from a newer holder. With --plant belief, holders are assumed to trust the lock for
+a full TTL after their last check, and the run must fail.
 
 Exit code 0: all promises held. 1: one was broken; logs are kept.
 """
@@ -197,8 +195,8 @@ def judge(periods: Sequence[Period], writes: Sequence[Write]) -> None:
     assert max(tokens.values(), default=1) == 1, f"two holders have one token: {tokens}"
     for before, after in pairwise(periods):
         overlap_s = before.until_s - after.from_s
-        assert overlap_s <= 0, f"two believe to hold for {overlap_s:.3f} s: {before}, {after}"
-        assert before.token < after.token, f"a token does not grow: {before}, {after}"
+        assert overlap_s <= 0, f"two holders overlap for {overlap_s:.3f} s: {before}, {after}"
+        assert before.token < after.token, f"a token does not increase: {before}, {after}"
     holders = {period.token: period.holder for period in periods}
     highest = 0
     for write in writes:
@@ -246,7 +244,7 @@ def run(script: Script) -> str:
             *[holders.suspend] * 5, *[holders.kill_leader] * 2, holders.kill, holders.pause_leader
         )  # fmt: skip
         try:
-            cluster.wait_until(holders.periods, "somebody holds the lock")
+            cluster.wait_until(holders.periods, "the lock is held")
             bag = list(strikes)
             while not script.is_over or len(bag) == len(strikes):
                 script.random.shuffle(bag)
@@ -274,10 +272,10 @@ def run(script: Script) -> str:
 def main(arguments: Sequence[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=60.0)
     script.parser.add_argument(
-        "--holders", type=int, default=4, metavar="N", help="processes that compete (4)"
+        "--holders", type=int, default=4, metavar="N", help="competing processes (4)"
     )
     script.parser.add_argument(
-        "--plant", choices=("belief",), default=None, help="tell this lie; must be found"
+        "--plant", choices=("belief",), default=None, help="plant this bug; the run must fail"
     )
     return script.main(run, arguments)
 

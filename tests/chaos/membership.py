@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""The members of the cluster change: demoted, promoted, removed, added; leadership handed over.
+"""Demotes, promotes, removes and adds members, and transfers leadership.
 
-A removed node ends with 7, loses its disk, and comes back as a new one. In between nodes
-are killed and lose their disks, and links are cut.
+A removed node exits with code 7, is wiped, and joins as a new member. Meanwhile nodes are killed or
+wiped, and links are cut.
 """
 
 import sys

@@ -1,23 +1,24 @@
 #!/usr/bin/env python3
-"""All nemeses mixed, for minutes: the claim that every read is linearizable, put to the test.
+"""Mixes all faults for minutes, and checks that every operation is linearizable.
 
     python tests/chaos/mixed.py --duration 1800 --seed 1 --report chaos-report
-    python tests/chaos/mixed.py --duration 60 --plant stale-read        (must be illegal)
+    python tests/chaos/mixed.py --duration 60 --plant stale-read        (must fail)
 
-Cuts and bad links, kills, storms, pauses, slow, failing, full, rotten and wiped disks,
-power cuts, clock jumps, floods and long commands; now and then two at once. Nodes take
-snapshots all the time. `--plant` makes the recording clients lie about one operation in many:
-a run that calls such a history legal would be worth nothing.
+The faults ("nemeses") are partitions, bad links, kills, pauses, power cuts, clock jumps, floods,
+long commands, and slow, failing, full, corrupt or wiped disks; sometimes two at once. Nodes take
+snapshots continuously. --plant makes the clients record a few wrong results, to show that the
+checker detects them.
 
-A run of 1800 seconds or more has to see every nemesis strike 20 times with operations in
-flight, and 200,000 acknowledged operations; a shorter one, proportionally less. Whatever
-its length, writes are acknowledged in 60 % of the seconds, and five clients write to a
-key, or all where there are fewer. All but the last can be set.
+A run also fails if it exercised too little. In 1800 seconds, every fault must be injected 20 times
+with operations in flight, and 200,000 operations must be acknowledged; shorter runs need
+proportionally less. In any run, 60 % of the seconds must have an acknowledged write, and five
+clients (or all, if there are fewer) must write to each key. All but the last threshold have
+options.
 
 Needs root or user namespaces (see tests/support/chaos/network.py).
 
-Exit code 0: all promises held. 1: one was broken, or a lie was planted and found; data,
-logs, history and timeline are kept. 2: wrong options, or such a network cannot be made.
+Exit code 0: all promises held. 1: one was broken, or a planted bug was detected; data, logs,
+history and timeline are kept. 2: invalid options, or the namespaces cannot be created.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ def shortcomings(
         found.append(f"progress in less than {100 * arguments.progress_min:.0f} % of seconds")
     writers_min = min(WRITERS_A_KEY_MIN, arguments.clients)
     if figures.writers_a_key < writers_min:
-        found.append(f"fewer than {writers_min} writers a key")
+        found.append(f"fewer than {writers_min} writers per key")
     if figures.acknowledged < acknowledged_min:
         found.append(f"fewer than {acknowledged_min} operations acknowledged")
     rare = [name for name in names if figures.strikes_in_flight.get(name, 0) < strikes_min]
@@ -99,16 +100,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     add_options(script, clients=12)
     parser = script.parser
     parser.add_argument("--only", action="append", choices=list(NEMESES), metavar="NAME",
-                        help=f"may be given again: {', '.join(NEMESES)}")  # fmt: skip
+                        help=f"only this fault (repeatable): {', '.join(NEMESES)}")  # fmt: skip
     parser.add_argument("--without", action="append", default=[], choices=list(NEMESES),
-                        metavar="NAME", help="leave this out; may be given again")  # fmt: skip
+                        metavar="NAME", help="omit this fault (repeatable)")  # fmt: skip
     parser.add_argument("--progress-min", type=float, default=0.6, metavar="SHARE",
-                        help="of the seconds, with an acknowledged write (0.6)")  # fmt: skip
+                        help="minimum share of seconds with a write (0.6)")  # fmt: skip
     parser.add_argument("--strikes-min", type=int, default=None, metavar="N",
-                        help="of each nemesis, with operations in flight "
+                        help="minimum injections of each fault with operations in flight "
                              f"({STRIKES_MIN} in {FULL_DURATION_S:.0f} s)")  # fmt: skip
     parser.add_argument("--acknowledged-min", type=int, default=None, metavar="N",
-                        help=f"operations ({ACKNOWLEDGED_MIN} in "
+                        help=f"minimum acknowledged operations ({ACKNOWLEDGED_MIN} in "
                              f"{FULL_DURATION_S:.0f} s)")  # fmt: skip
     return script.main(run, arguments)
 

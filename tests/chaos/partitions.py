@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Cuts the links between real nodes: leader alone, one-way, bridge, ring, flapping; bad links.
+"""Partitions real nodes: isolated leader, one-way cut, bridge, ring, flapping and lossy links.
 
-Each node has a network namespace; cuts drop packets of one direction, so connections
-stay and nobody is told. Bad links hold packets back, lose, double and reorder them.
-Clients reach every node all the time, also a leader that nobody else reaches.
+Each node has its own network namespace. A cut silently drops the packets of one direction, so
+connections stay open. Lossy links delay, drop, duplicate and reorder packets. Clients can always
+reach every node, including an isolated leader.
 """
 
 import sys

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Stops and continues processes (SIGSTOP, SIGCONT), the leader above all.
+"""Pauses and resumes nodes (SIGSTOP, SIGCONT), mostly the leader.
 
-Reads are sent to the paused leader over connections it had before, at once and again
-just before it wakes, when others have long written. It must not answer them with what
-was true when it fell asleep: the reads are part of the judged history.
+Reads are sent to the paused leader over existing connections: at once, and again just before it
+resumes, after a new leader has accepted writes. It must not reply with stale data; these reads are
+part of the checked history.
 """
 
 import sys

@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
-"""The power goes: what was not synced is not in the files any more.
+"""Simulates power cuts on one node or on all; no acknowledged write may be lost.
 
-The disk seam of the node's test entry point keeps beside the data directory what was
-synced, file contents and names apart. After the kill that takes the directory's place;
-in half of the cuts any sectors of unsynced writes are left, torn. One node, or all at
-once: no acknowledged write may be missing.
+The nodes run with a substitute disk that keeps a copy of the synced file contents and directory
+entries. After the kill, that copy replaces the data directory. In half of the cuts, random sectors
+of unsynced writes survive as torn writes.
 """
 
 import sys

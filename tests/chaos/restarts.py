@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Processes that end: kill -9 of one, of a majority, of all; storms; clean restarts; lost disks.
+"""Kills one node, a majority or all (kill -9); also restarts nodes cleanly and wipes disks.
 
-Unlike kill_storm.py the history of every operation is judged, and clients share keys.
+Unlike in kill_storm.py, clients share keys and every operation is checked for linearizability.
 """
 
 import sys

@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
-"""Limits and locks that are Lua scripts, while leaders are killed under them.
+"""Checks rate limits and locks that use Lua scripts while leaders are killed.
 
     python tests/chaos/scripted.py --kills 10 --seed 1
 
-Threads with redis-py share limits: a script grants a fixed number of permits for each of them.
-Whatever happens, no limit may grant more, and what is missing at its end must be among the calls
-that nobody was told the outcome of. And they share a lock of redis-py, which releases by a script:
-no two may hold it at a time. Every few seconds the leader is killed (kill -9) and started again.
+Threads use redis-py to share limits, for each of which a script grants a fixed number of permits.
+No limit may grant more, and missing permits must be explained by calls of unknown outcome. The
+threads also share a redis-py lock, which is released by a script and must never have two holders.
+Every few seconds the leader is killed (kill -9) and restarted.
 
-Exit code 0: all limits were exact and no two held the lock. 1: not.
+Exit code 0: all limits were exact and the lock never had two holders. 1: otherwise.
 """
 
 from __future__ import annotations
@@ -154,7 +154,7 @@ def run(script: Script) -> str:
     return (
         f"{arguments.kills} times kill -9 of the leader under {arguments.threads} threads: "
         f"{shared.limit} limits of {_PERMITS} exact, {sum(shared.unknown.values())} calls of "
-        f"unknown outcome, a lock held {shared.held} times by one at a time"
+        f"unknown outcome, a lock held {shared.held} times without overlap"
     )
 
 
@@ -165,7 +165,8 @@ def kill(script: Script, cluster: Cluster, shared: Shared) -> None:
     leader.kill()
     before = shared.limit, shared.held
     cluster.wait_until(
-        lambda: shared.limit > before[0] and shared.held > before[1], "limits and the lock go on"
+        lambda: shared.limit > before[0] and shared.held > before[1],
+        "limits and the lock are in use",
     )
     leader.start()
     cluster.wait_until_caught_up(leader)
@@ -174,8 +175,12 @@ def kill(script: Script, cluster: Cluster, shared: Shared) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=0.0)
-    script.parser.add_argument("--kills", type=int, default=10, metavar="N")
-    script.parser.add_argument("--threads", type=int, default=32, metavar="N")
+    script.parser.add_argument(
+        "--kills", type=int, default=10, metavar="N", help="leader kills (10)"
+    )
+    script.parser.add_argument(
+        "--threads", type=int, default=32, metavar="N", help="client threads (32)"
+    )
     return script.main(run, arguments)
 
 

@@ -1,15 +1,15 @@
 #!/usr/bin/env python3
-"""A follower is down until it needs a snapshot, and is refilled while everything is hurt.
+"""Keeps a follower down until it needs a snapshot, and disturbs the transfer.
 
     python tests/chaos/snapshot_catchup.py --duration 60 --seed 1
 
-Nodes take snapshots all the time and keep as little log as they may. In each round one
-follower is killed, in some its directory is deleted; the others write until the log that
-it needs is gone; then it comes back under load. While it is refilled, it is killed again,
-or the leader which sends the snapshot is, at a random moment. At the end of the round it
-must have what the others have. In the end every key must hold its last acknowledged write
-or a later one whose outcome was unknown, on all nodes, with equal state hashes. What a few
-clients recorded of everything that they asked must be linearizable.
+Nodes take snapshots continuously and keep as little log as possible. Each round kills one follower
+and sometimes deletes its directory. Once the log that it needs has been compacted, it restarts
+under load. During the snapshot transfer, the follower or the leader may be killed at a random
+moment. The follower must catch up by the end of the round.
+
+At the end, every key on every node must hold its last acknowledged write or a later one of unknown
+outcome, the state hashes must be equal, and the recorded history must be linearizable.
 
 Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 """
@@ -132,9 +132,9 @@ def run(script: Script) -> str:
         times = catch_up.catch_up_s
         return (
             f"{catch_up.rounds.total()} rounds ({kinds}), {catch_up.installed} snapshots "
-            f"installed, {catch_up.bulk_bytes / 1e6:.0f} MB of bulk; caught up in "
+            f"installed, {catch_up.bulk_bytes / 1e6:.0f} MB of data; caught up in "
             f"{statistics.median(times):.1f} s, at most {max(times):.1f} s; {load.totals()}; "
-            f"every key right on all nodes, equal state hash at index {status['applied_index']}; "
+            f"every key correct on all nodes, equal state hash at index {status['applied_index']}; "
             f"{verdict}"
         )
 

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Followers are filled by snapshots, while the transfer, both its ends and the members are hurt.
+"""Injects faults into snapshot transfers, their senders and their receivers.
 
-Nodes take snapshots all the time and keep as little log as they may, so whoever has
-lost its disk, or was removed and added again, gets one, in pieces of 16 KiB over slow
-links. In the middle of a transfer the follower or the leader is killed, or their link
-is cut; leaders change and links are bad. snapshot_catchup.py does it with more data.
+Nodes take snapshots continuously and keep as little log as possible, so a node that was wiped, or
+removed and added again, needs a snapshot. It arrives in chunks of 16 KiB over slow links. During a
+transfer, the follower or the leader is killed, or their link is cut; leaders change and links are
+lossy. snapshot_catchup.py does the same with more data.
 """
 
 import sys

@@ -86,7 +86,7 @@ def test_locks_finds_a_holder_that_believes_too_long(
 ) -> None:
     code = locks.main(f"--dir {tmp_path} --duration 8 --seed 5 --plant belief".split())
     assert code == 1
-    assert "two believe to hold" in capsys.readouterr().out
+    assert "two holders overlap" in capsys.readouterr().out
 
 
 @pytest.mark.long

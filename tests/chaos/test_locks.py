@@ -30,8 +30,8 @@ def test_what_is_right_passes() -> None:
 @pytest.mark.parametrize(
     ("period", "reason"),
     [
-        (Period(2.9, 3.5, 25, "c"), "believe to hold"),
-        (Period(4.5, 5.0, 29, "c"), "does not grow"),
+        (Period(2.9, 3.5, 25, "c"), "two holders overlap"),
+        (Period(4.5, 5.0, 29, "c"), "does not increase"),
         (Period(4.5, 5.0, 30, "c"), "one token"),
     ],
 )

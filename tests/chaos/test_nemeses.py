@@ -101,4 +101,4 @@ def test_a_power_cut_finds_what_a_weaker_sync_loses(tmp_path: Path) -> None:
     options = ["--duration", "10", "--only", "power-cut-all", "--clients", "5", "--seed", "5"]
     code, last = run("power_cut", tmp_path, *options, "--think-ms", "40", *settings)
     assert code == 1, last
-    assert "the history is illegal" in last or "which nobody caused" in last
+    assert "the history is illegal" in last or "exited unexpectedly" in last

@@ -38,7 +38,7 @@ def test_every_shortcoming_is_named() -> None:
     )  # fmt: skip
     assert shortcomings(few, ["bridge", "kill", "flap"], asked(1800.0)) == [
         "progress in less than 60 % of seconds",
-        "fewer than 5 writers a key",
+        "fewer than 5 writers per key",
         "fewer than 200000 operations acknowledged",
         "fewer than 20 times with operations in flight: bridge, flap",
     ]

@@ -1,15 +1,14 @@
 #!/usr/bin/env python3
-"""A cluster of an earlier version is upgraded node by node, while clients write.
+"""Upgrades a cluster of an earlier version node by node while clients write.
 
     python tests/chaos/upgrade.py --from 0f19fb9 --seed 1
 
-The earlier version runs from its own source, taken from git. At every step the leadership
-changes: to the node that has just been started, and away from it by kill -9. An upgraded
-node gets a snapshot from an old leader, an old node gets one from an upgraded leader, and
-one node is taken back a version in between. In the end all nodes must agree to use what
-the new version knows, and one that is taken back after that must do no harm. Every key must
-have its last acknowledged write on every node, and the recorded history must be linearizable.
-Where the earlier version has Lua, some of the clients write through scripts and functions.
+The earlier version is checked out from git. At every step, leadership moves to the restarted node,
+and then away from it by kill -9. An upgraded node receives a snapshot from an old leader and vice
+versa, and one node is rolled back midway. At the end, all nodes must switch to the new cluster
+version, and a node that is rolled back after the switch must do no harm. Every key must hold its
+last acknowledged write on every node, and the recorded history must be linearizable. If the earlier
+version supports Lua, some clients write through scripts and functions.
 
 Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 """
@@ -93,13 +92,13 @@ class Upgrade:
     def course(self, witnesses: Witnesses) -> None:
         """Go from the one version to the other, with every mixture between them."""
         first, second, third = self._script.random.sample(self._cluster.nodes, 3)
-        with witnesses.watching("upgrade one, by a snapshot"):
+        with witnesses.watching("upgrade one node from a snapshot"):
             self._restart(first, upgraded=True, misses_log=True)
             self._lead(first)
-        with witnesses.watching("feed an old one by a snapshot"):
+        with witnesses.watching("send a snapshot to an old node"):
             self._restart(second, upgraded=False, misses_log=True)
             self._fail_over()
-        with witnesses.watching("take the upgraded one back"):
+        with witnesses.watching("roll the upgraded node back"):
             self._restart(first, upgraded=False)
             self._lead(first)
             self._fail_over()
@@ -115,7 +114,7 @@ class Upgrade:
                 self._lead(node)
             self._restart(second, upgraded=True, misses_log=True)
             self._fail_over()
-        with witnesses.watching("take one back too late"):
+        with witnesses.watching("roll a node back after the switch"):
             self._take_back_too_late(second)
 
     def _restart(self, node: ClusterNode, *, upgraded: bool, misses_log: bool = False) -> None:
@@ -205,7 +204,7 @@ class Upgrade:
                 one is not None and one.get("level") == cluster_version.NEWEST for one in statuses
             )
 
-        self._cluster.wait_until(switched, "all nodes use what the new version knows")
+        self._cluster.wait_until(switched, "all nodes use the new cluster version")
 
 
 def run(script: Script) -> str:
@@ -224,12 +223,12 @@ def run(script: Script) -> str:
         status = cluster.wait_until_converged()
         load.check(cluster.addresses)
         scripted = [one.counted.acknowledged for one in load.writers if type(one) is ScriptWriter]
-        assert all(scripted), "a client got no script executed"
+        assert all(scripted), "a client executed no script"
         verdict = witnesses.judge()
         return (
             f"from {commit} in {upgrade.steps} steps, {upgrade.snapshots} snapshots between "
             f"versions; {load.totals()}; {sum(scripted)} writes by scripts; "
-            f"every key right on all nodes, equal state hash at index "
+            f"every key correct on all nodes, equal state hash at index "
             f"{status['applied_index']}; {verdict}"
         )
 
@@ -239,7 +238,7 @@ def main(arguments: list[str] | None = None) -> int:
     add_report_option(script.parser)
     script.parser.add_argument(
         "--from", dest="earlier", default=EARLIER[0], metavar="COMMIT",
-        help=f"the version to begin with ({EARLIER[0]})",
+        help=f"commit of the version to upgrade from ({EARLIER[0]})",
     )  # fmt: skip
     return script.main(run, arguments)
 

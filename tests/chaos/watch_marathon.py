@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""Watches from revision 1 on, while leaders are killed and a node is fed by a snapshot.
+"""Watches from revision 1 while leaders are killed and a node installs a snapshot.
 
     python tests/chaos/watch_marathon.py --events 100000 --kills 5 --seed 1
 
-Clients write all the time. One watch sees everything from the beginning on, whichever node
-it finds itself at: every revision must come, once and in order. Between the kills one
-follower is down until it needs a snapshot; as soon as it has installed it, a watch from
-revision 1 and one from the middle go on at that very node, and must be told the same. In
-the end the history is cut, and who asks below the oldest revision must be told which it is.
+Clients write continuously. One watch follows the whole history, moving between nodes as needed, and
+must receive every revision once and in order. Between kills, one follower stays down until it needs
+a snapshot. Once it has installed that, two more watches start on it, from revision 1 and from the
+middle, and must receive the same events. At the end the history is compacted, and a watch from
+before the oldest revision must fail with an error that names that revision.
 
 Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 """
@@ -89,7 +89,7 @@ class Spectator:
             self.defect = str(error)
 
     def _note(self, change: Change[bytes]) -> None:
-        assert change.revision == self.last + 1, f"{change.revision} came behind {self.last}"
+        assert change.revision == self.last + 1, f"{change.revision} came after {self.last}"
         self.seen.append([(event.key, event.value) for event in change.events])
         self.last = change.revision
 
@@ -147,7 +147,7 @@ class Marathon:
             return all(one is not None and one["first_index"] > index for one in statuses)
 
         index = status["last_index"] + 1
-        self._cluster.wait_until(dropped, f"the log behind index {index} is dropped", WAIT_S)
+        self._cluster.wait_until(dropped, f"the log up to index {index} is dropped", WAIT_S)
         before = fed.log_text().count("snapshot_installed")
         fed.start()
 
@@ -163,7 +163,7 @@ class Marathon:
         for name, spectator in self.spectators.items():
             assert not spectator.defect, f"{name}: {spectator.defect}"
             part = everything.seen[spectator.first - 1 :]
-            assert spectator.seen == part, f"{name} was told something else"
+            assert spectator.seen == part, f"{name} received different events"
 
     def check_compacted(self) -> int:
         """Cut the history, and ask below its end on every node."""
@@ -213,7 +213,7 @@ def _race(script: Script, cluster: Cluster, marathon: Marathon) -> str:
     middle = marathon.spectators["anywhere"].last // 2
     marathon.watch("fed node, from 1", 1, fed)
     marathon.watch("fed node, from the middle", middle, fed)
-    script.say(f"{fed.id} is fed by a snapshot, and watched from 1 and {middle}")
+    script.say(f"{fed.id} installed a snapshot; watching it from 1 and {middle}")
     marathon.wait_for("anywhere", goal)
     writers.stop()
     took_s = time.monotonic() - started_s
@@ -227,8 +227,8 @@ def _race(script: Script, cluster: Cluster, marathon: Marathon) -> str:
     oldest = marathon.check_compacted()
     return (
         f"{newest} revisions in {took_s:.0f} s, {marathon.kills} leaders killed; each seen "
-        f"once and in order, from 1 and from {middle} on {fed.id} behind its snapshot, too; "
-        f"below {oldest} every node names it"
+        f"once and in order, from 1 and from {middle} on {fed.id} after its snapshot; "
+        f"every node rejects watches from before {oldest}"
     )
 
 
@@ -241,11 +241,13 @@ def revision_of(cluster: Cluster) -> int:
 def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=0.0)
     script.parser.add_argument(
-        "--events", type=int, default=100_000, metavar="N", help="changes at least (100000)"
+        "--events",
+        type=int,
+        default=100_000,
+        metavar="N",
+        help="minimum number of changes (100000)",
     )
-    script.parser.add_argument(
-        "--kills", type=int, default=5, metavar="N", help="leaders that are killed (5)"
-    )
+    script.parser.add_argument("--kills", type=int, default=5, metavar="N", help="leader kills (5)")
     return script.main(run, arguments)
 
 

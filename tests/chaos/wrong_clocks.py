@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Two wall clocks of five are wrong, the leader changes again and again, and a lock lives on.
+"""Checks a lock's TTL while two of five wall clocks are wrong and the leader keeps changing.
 
     python tests/chaos/wrong_clocks.py --duration 60 --seed 1
 
-One client takes a lock with a time to live, as `SET lock me NX PX ...`, another one asks for
-it all the time. Meanwhile the leadership is handed from node to node, to those with a wrong
-clock too, or its holder is killed. The second client must get the lock when the time is
-over, within a second (--allowed), and the nodes with wrong clocks must say so.
+One client takes a lock with `SET lock me NX PX ...`, and another keeps trying to take it. Meanwhile
+leaders are killed, or leadership is transferred, also to the nodes with wrong clocks. The second
+client must get the lock within --allowed seconds of its expire time, and the nodes with wrong
+clocks must report them.
 
 Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 """
@@ -79,7 +79,7 @@ def change_leader(script: Script, cluster: Cluster, number: int) -> None:
                 leader.call("RAFT", "TRANSFER", target.id)
             return cluster.wait_for_leader() is not leader
 
-        cluster.wait_until(handed_over, f"{leader.id} hands over")
+        cluster.wait_until(handed_over, f"{leader.id} transfers leadership")
     script.say(f"{cluster.wait_for_leader().id} leads")
 
 
@@ -114,7 +114,7 @@ def run(script: Script) -> str:
                 for node in cluster.nodes
             )
 
-        cluster.wait_until(all_know, "those with wrong clocks say so, and nobody else")
+        cluster.wait_until(all_know, "exactly the nodes with wrong clocks report them")
         summary = f"a lock of {ttl_s:g} s lived {lived_s:.2f} s through {leaders} leaders"
         assert leaders >= LEADERS // 2, summary
         assert abs(lived_s - ttl_s) <= script.arguments.allowed, summary
@@ -126,7 +126,7 @@ def main(arguments: list[str] | None = None) -> int:
     script.parser.set_defaults(nodes=5)
     script.parser.add_argument(
         "--allowed", type=float, default=1.0, metavar="SECONDS",
-        help="what the lock may live more or less (1)",
+        help="tolerance for the lock's lifetime (1)",
     )  # fmt: skip
     return script.main(run, arguments)
 

@@ -1,8 +1,8 @@
-"""What the chaos scripts share: options, a cluster in a directory, a summary, an exit code.
+"""Options, cluster directory, summary and exit code that all chaos scripts share.
 
-A script prints one line a step and one line of summary at the end, beginning with
-`ok` or `FAILED`. It exits with 0 or 1; on 1 the directory with data and logs stays
-and is named. SIGTERM and Ctrl-C end the processes it started, too.
+A script prints one line per step, and a final summary that begins with `ok` or `FAILED`. It exits
+with 0 or 1; on 1 it keeps the directory with data and logs and prints its path. SIGTERM and Ctrl-C
+also end the processes that it started.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ class Script:
                                  help="repeat the random choices of a run")  # fmt: skip
         self.parser.add_argument(
             "--duration", type=float, default=default_duration_s, metavar="SECONDS",
-            help=f"how long at least, checks not counted ({default_duration_s:g})",
+            help=f"minimum duration, excluding the final checks ({default_duration_s:g})",
         )  # fmt: skip
         self.parser.add_argument("--nodes", type=int, default=3, metavar="N",
-                                 help="size of the cluster, 3..5 (3)")  # fmt: skip
+                                 help="cluster size, 3 to 5 (3)")  # fmt: skip
         self.parser.add_argument("--dir", type=Path, default=None, metavar="DIR",
-                                 help="where the temporary directory is made")  # fmt: skip
+                                 help="parent of the temporary directory")  # fmt: skip
         self.parser.add_argument("--keep", action="store_true",
-                                 help="keep data and logs also when all is well")  # fmt: skip
+                                 help="keep data and logs after a successful run")  # fmt: skip
         self.arguments = argparse.Namespace()
         self.random = random.Random()
         self._started_s = 0.0
@@ -81,7 +81,7 @@ class Script:
         """Parse, run, print the summary that `run` returns; return the exit code."""
         self.arguments = self.parser.parse_args(arguments)
         if not 3 <= self.arguments.nodes <= 5:
-            self.parser.error("--nodes is 3..5")
+            self.parser.error(f"--nodes must be 3 to 5, not {self.arguments.nodes}")
         seed = self.arguments.seed
         if seed is None:
             seed = random.SystemRandom().getrandbits(32)
@@ -104,7 +104,7 @@ class Script:
             raise
         if not self.arguments.keep:
             shutil.rmtree(self.directory, ignore_errors=True)
-        print(f"ok {self.title}: {summary}; {self.elapsed_s:.0f} s in all", flush=True)
+        print(f"ok {self.title}: {summary}; {self.elapsed_s:.0f} s in total", flush=True)
         return 0
 
 

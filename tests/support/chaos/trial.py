@@ -1,12 +1,11 @@
-"""One run of nemeses against a cluster under recorded load, its judgement and its report.
+"""Runs nemeses against a cluster under recorded load, checks the result and writes a report.
 
-The run is: start, load, one nemesis after the other (now and then two at once), each
-followed by a bounded wait for writes to flow again; then heal, let all nodes agree,
-read every key once more, compare the state hashes, and judge the history.
+Nemeses run one after another, sometimes two at once, each followed by a bounded wait for writes to
+resume. Then all faults are removed, the nodes converge, every key is read once more, and the state
+hashes and the history are checked.
 
-It fails when a part of the history is not linearizable or was not decided, when state
-hashes differ, when a node ended in a way that nobody caused, or when a healed cluster
-acknowledges nothing for 30 seconds.
+A run fails if the history is not linearizable or could not be decided, state hashes differ, a node
+exited unexpectedly, or a recovered cluster acknowledges nothing for 30 seconds.
 """
 
 from __future__ import annotations
@@ -125,7 +124,7 @@ class Figures:
             f"{self.seconds:.0f} s of load, {self.operations} operations, {self.acknowledged} "
             f"acknowledged ({self.acknowledged_writes} writes), {self.unknown} unknown, "
             f"{self.refused} refused; progress in {100 * self.progress:.0f} % of the seconds, "
-            f"longest gap {self.gap_s:.2f} s; {self.keys} keys, {self.writers_a_key:g} writers a "
+            f"longest gap {self.gap_s:.2f} s; {self.keys} keys, {self.writers_a_key:g} writers per "
             f"key; {strikes}{facts}; state hash {self.state_hash or '?'} at index {self.index} on "
             f"all nodes; {self.verdict}"
         )
@@ -135,24 +134,24 @@ def add_options(script: Script, *, clients: int = 10, think_ms: float = 10.0) ->
     """Add the options of every trial."""
     parser = script.parser
     parser.add_argument("--clients", type=int, default=clients, metavar="N",
-                        help=f"clients at once ({clients})")  # fmt: skip
+                        help=f"concurrent clients ({clients})")  # fmt: skip
     parser.add_argument("--think-ms", type=float, default=think_ms, metavar="MS",
-                        help=f"pause of a client after an operation ({think_ms:g})")  # fmt: skip
+                        help=f"pause after each operation ({think_ms:g})")  # fmt: skip
     parser.add_argument("--bulk", type=int, default=100_000, metavar="BYTES",
-                        help="data that stays, for snapshots of some size (100000)")  # fmt: skip
+                        help="extra data, to make snapshots larger (100000)")  # fmt: skip
     parser.add_argument("--overlap", type=float, default=0.2, metavar="SHARE",
-                        help="share of the rounds with two nemeses at once (0.2)")  # fmt: skip
+                        help="share of rounds with two faults at once (0.2)")  # fmt: skip
     parser.add_argument("--hold", type=float, nargs=2, default=(0.7, 2.0), metavar="S",
-                        help="how long a nemesis lasts, in seconds (0.7 2.0)")  # fmt: skip
+                        help="range of a fault's duration, in seconds (0.7 2.0)")  # fmt: skip
     parser.add_argument(
         "--plant",
         choices=PLANTS,
         default=None,
-        help="let the clients tell this lie; the verdict must be illegal",
+        help="make the clients record this wrong result; the run must fail",
     )
     add_report_option(parser)
     parser.add_argument("--set", dest="overrides", action="append", default=[],
-                        metavar="SECTION.KEY=VALUE", help="a setting of every node")  # fmt: skip
+                        metavar="SECTION.KEY=VALUE", help="setting for all nodes")  # fmt: skip
 
 
 class Trial:
@@ -281,7 +280,7 @@ class Trial:
         cluster.wait_until(flowing, "writes are acknowledged again", FLOW_LIMIT_S)
         waited_s = time.monotonic() - started_s
         if waited_s > 3:
-            self._script.say(f"  writes flow again after {waited_s:.1f} s")
+            self._script.say(f"  writes resumed after {waited_s:.1f} s")
 
     def _make_all_voters(self, cluster: HurtCluster) -> None:
         """Add and promote until every node is a voter, as an administrator would."""
@@ -333,7 +332,7 @@ class Trial:
                 node.expected_exits = ()
             elif code != -9:
                 raise AssertionError(
-                    f"{node.id} ended with {code}, which nobody caused:\n"
+                    f"{node.id} exited unexpectedly with code {code}:\n"
                     f"{node.log_since_start()[-3000:]}"
                 )
             node.spawn()
@@ -379,11 +378,11 @@ class Trial:
 
 
 _OF_EVERY_SCRIPT = """
-Every operation of every client is recorded and the history judged; at the end all nodes
+Every operation is recorded, and the history must be linearizable. At the end all nodes
 must have the same state hash. Needs root or user namespaces (see tests/support/chaos/network.py).
 
 Exit code 0: all promises held. 1: one was broken; data, logs, history and timeline are
-kept. 2: wrong options, or such a network cannot be made here.
+kept. 2: invalid options, or the namespaces cannot be created.
 """
 
 
@@ -401,7 +400,7 @@ def run_script(description: str | None, *names: str, nodes: int = 3) -> NoReturn
     add_options(script)
     script.parser.add_argument(
         "--only", action="append", choices=names, default=None, metavar="NAME",
-        help=f"only this nemesis; may be given again: {', '.join(names)}",
+        help=f"only this fault (repeatable): {', '.join(names)}",
     )  # fmt: skip
 
     def run(script: Script) -> str:

@@ -1,8 +1,7 @@
-"""From what clients recorded to a verdict and a report, for every script.
+"""Checks the history that clients recorded, and writes the report.
 
-A report is a folder: `history.jsonl`, `course.html` (what was done when, what was
-acknowledged in each second) and, of an illegal history, `timeline.html` with its
-smallest failing part.
+A report is a folder with `history.jsonl`, `course.html` (faults and acknowledged operations over
+time) and, if the history is not linearizable, `timeline.html` with its smallest failing part.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ def add_report_option(parser: argparse.ArgumentParser) -> None:
         type=Path,
         default=None,
         metavar="DIR",
-        help="where figures, history and timeline go; else only on failure",
+        help="directory for the report (default: write one only on failure)",
     )
 
 
@@ -87,7 +86,7 @@ def judge(script: Script, load: Load) -> tuple[CheckResult, str]:
         html = report_directory(script) / "timeline.html"
         timeline.write(html, [result.failing], comment=script.title)
     line = str(result).splitlines()[0]
-    return result, f"history {line}, judged in {time.monotonic() - started_s:.0f} s"
+    return result, f"history {line}, checked in {time.monotonic() - started_s:.0f} s"
 
 
 def require_ok(script: Script, result: CheckResult, summary: str) -> None:
@@ -130,7 +129,7 @@ class Witnesses:
         try:
             self._load.__exit__(kind, error, trace)
         finally:
-            write_course(self._script, self._load, self._blows, "not judged")
+            write_course(self._script, self._load, self._blows, "not checked")
 
     @contextlib.contextmanager
     def watching(self, name: str) -> Iterator[None]:
