@@ -1,4 +1,4 @@
-"""Compares what two pieces of work cost, on a machine whose speed keeps changing."""
+"""Compares the cost of two pieces of work on a machine whose speed varies."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
-"""Ports of loopback that stay free until the test that asked for them listens there.
+"""Loopback ports that stay free until the test that requested them listens there.
 
-A port that the system has chosen is safe only while its socket is open: afterwards any
-outgoing connection may take it, and its neighbours at any time. So each process claims a
-block below the system's range, and hands out its ports in turn. The first half of a block
-is for clusters, which have three rows of ports, and the second half for everybody else.
+An ephemeral port is safe only while its socket is open: afterwards any outgoing connection may take
+it. So each process claims a block below the ephemeral range and hands out its ports in turn. The
+first half of a block is for clusters, which need three rows of ports, and the second half for
+single ports.
 
-Others keep out of these blocks: labs use 17400 to 25400, `integration.cluster` 28000 to
-30700, and benchmarks 31000 and up.
+Other ranges in use: labs 17400 to 25400, `tests.support.cluster.processes` 28000 to 30700,
+benchmarks 31000 and up.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The pytest plugin that keeps `python -m pytest` short without leaving anything out.
+"""Pytest plugin that speeds up `python -m pytest` on two cores.
 
-Owns how the run uses two processors: the number of workers, the order of the files, bytecode
-and the garbage collector. Does not own what is run: the marker `long` decides that.
+Sets the number of workers and the order of files, and tunes bytecode caching and the garbage
+collector. It does not select tests; the `long` marker does.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Foreign programs that some tests drive: redis-server, redis-cli, node.
+"""Locates the external programs that some tests need: redis-server, redis-cli, node.
 
-A test that needs one asks for it by name and is skipped where it is absent,
-so that the tests run on a machine with nothing but Python. With
-`RAFTKV_REQUIRE_TOOLS=1`, which `.ci/run` sets after installing them, absence
-fails: otherwise a broken installation would look like success.
+A test is skipped if its program is missing, so the suite runs with Python alone. With
+`RAFTKV_REQUIRE_TOOLS=1`, which `.ci/run` sets, it fails instead, so that a broken installation
+cannot look like success.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""Takes the pictures of the live page that the docs show, from real clusters.
+"""Takes the docs' screenshots of the live page from real clusters.
 
     python -m tests.tools.page_pictures [page] [data] [partition]
 
-`page`: starts three nodes, loads them, and kills the leader while a browser watches.
-`data`: lets two people edit the same key.
-`partition`: lets `raftkv lab --web` split its cluster, and stops the saved run at four
-moments. Without arguments all. Writes docs/pictures/*.png; needs chromium on PATH and
-`pip install '.[browser]'`.
+* `page`: three nodes under load, whose leader is killed.
+* `data`: two users edit the same key.
+* `partition`: four moments of a partition in `raftkv lab --web`.
+
+Without arguments it takes all. Writes docs/pictures/*.png; needs chromium on PATH and `pip install
+'.[browser]'`.
 """
 
 from __future__ import annotations

@@ -1,11 +1,9 @@
-"""Makes the pages that are tables of something else: commands, settings, decisions.
+"""Generates the reference pages on commands and settings, and the index of decisions.
 
     python -m tests.tools.reference_pages
 
-writes them; tests/house/test_docs.py fails while a page differs from what this
-would write. The words around the tables live here too, so that a page is made
-whole or not at all. It also updates the marked tables of hand-written pages
-(`tests.tools.reference_tables`).
+tests/house/test_docs.py fails if a page is out of date. The prose of these pages is defined here
+too. Also updates the marked tables of hand-written pages (`tests.tools.reference_tables`).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Makes the tables in hand-written pages that list what the code already holds.
+"""Generates tables from the code for hand-written pages.
 
-A page asks for a table of `TABLES` with two comments, and `python -m tests.tools.reference_pages`
+A page requests a table of `TABLES` with two comments, and `python -m tests.tools.reference_pages`
 replaces the lines between them:
 
     <!-- generated: metrics -->

@@ -1,9 +1,8 @@
-"""What a release offers to programs, scripts and configs, as plain data to compare.
+"""Dumps a release's public interface as plain data, for compatibility checks.
 
     python -m tests.tools.surface > tests/golden/surface/0.1.0.json
 
-writes it down for a release. `losses` says what a later tree has taken away or changed;
-what is new is no loss.
+`losses` lists what a later tree has removed or changed; additions are allowed.
 """
 
 from __future__ import annotations

@@ -1,13 +1,12 @@
-"""Makes the blocking client from the asyncio one.
+"""Generates the blocking client from the asyncio client.
 
     python -m tests.tools.sync_client
 
-writes each module of raftkv/client/_async to raftkv/client/_sync, without what makes it
-asynchronous; tests/house/test_sync_client.py fails while a module differs from what this
-would write. The modules in `BY_HAND` are written twice: sockets and waiting are what
-truly differs. Needs ruff, which gives the result the form of all other modules.
+Converts each module of raftkv/client/_async into raftkv/client/_sync, and formats it with ruff.
+tests/house/test_sync_client.py fails if the result is out of date. The modules in `BY_HAND`, which
+handle sockets and waiting, are written separately for each client.
 
-A line of the source that begins with `# sync:` is for the blocking client only.
+A source line that begins with `# sync:` is for the blocking client only.
 """
 
 from __future__ import annotations

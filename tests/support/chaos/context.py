@@ -1,9 +1,8 @@
-"""The field of a chaos run: what nemeses work on, what they met, and their list.
+"""Shared state of a chaos run, and the registry of nemeses (fault injectors).
 
-A nemesis is a context manager: entering hurts, leaving heals, and one may be entered
-within another. It calls `field.strikes()` at the moment it hurts, which waits for
-operations in flight and counts. The nemeses themselves are in `tests.support.chaos.nemeses` and
-`tests.support.chaos.disk_nemeses`.
+A nemesis is a context manager: entering injects the fault and leaving removes it. Nemeses may be
+nested. Each calls `field.strikes()` just before the fault, which waits for operations in flight and
+counts the injection. They are defined in `nemeses` and `disk_nemeses`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What is done to the disks of a cluster under load, one context manager each.
+"""Disk faults for a cluster under load, one context manager each; see `context`.
 
-See `tests.support.chaos.context`. None takes the disks of more than a minority, and none wipes
-one before the last wiped one is admitted again, because beyond that nothing is promised.
+They stay within what the guarantees cover: only a minority loses its disks, and no disk is wiped
+before the previous one is admitted again.
 """
 
 from __future__ import annotations

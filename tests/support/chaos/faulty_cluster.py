@@ -1,10 +1,8 @@
-"""A cluster whose links, disks and clocks the chaos scripts can hurt.
+"""A process cluster with fault injection for links, disks and clocks.
 
-Every node has the clock of `raftkv.lab` and its disk with a platter
-(`tests.support.chaos.synced_state`), a network namespace of its own
-(`tests.support.chaos.network`), and its data directory on a small file system of its own, which can
-really be full. Beside what `tests.support.cluster.processes` gives, a node can lose the power and
-its disk. Nobody but `HurtNode` changes a data directory.
+Each node has the substitute clock of `raftkv.lab`, a disk that tracks what was synced
+(`synced_state`), its own network namespace (`network`), and a small file system that can fill up.
+Only `HurtNode` modifies a data directory.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""What a lock protects: a process that refuses every token below the highest it has seen.
+"""A resource protected by a lock: rejects any fencing token below the highest it has seen.
 
     python tests/support/chaos/fenced_resource.py SOCKET LOG
 
-Serves lines `token holder` on a Unix socket with `accepted` or `refused`, and writes each
-into LOG: time, token, holder, 1 or 0.
+Reads `token holder` lines from a Unix socket, replies `accepted` or `refused`, and appends time,
+token, holder and 1 or 0 to LOG.
 """
 
 from __future__ import annotations

@@ -1,19 +1,16 @@
-"""Clients that record everything: what they asked, when, and what they were told.
+"""Clients that record every request, its times and its reply.
 
-Each client is a loop that sends one command and waits for its reply, a raw socket and
-nothing else: nothing is ever sent twice. All of them share a few keys, so that many
-write to the same one; a key is left alone after 200 operations or 8 unknown outcomes
-(`tests.support.linearizability.retirement`). Some keys have a partner, with which they are written
-and read in transactions only. Some clients follow MOVED, some stay with any node and let
-it forward (`RAFT ROUTING proxy`); of both, some read from the lease of the leader.
+Each client sends one command at a time over a raw socket and never retries. Clients share a few
+keys; a key is retired after 200 operations or 8 unknown outcomes
+(`tests.support.linearizability.retirement`). Some keys come in pairs that are accessed only in
+transactions. Some clients follow MOVED, others use `RAFT ROUTING proxy`; some of each use lease
+reads.
 
-Outcomes are told honestly: a reply is `ok`; an error that the documentation calls
-definite is `refused`; everything else (an UNKNOWN reply, silence longer than the
-client's patience, a connection that ended after the command was given to it) is
-`unknown`. Any other error fails the run.
+A reply is recorded as `ok`, and a definite error as `refused`. An UNKNOWN reply, a client timeout
+or a connection lost after sending is `unknown`. Any other error fails the run.
 
-The clients run in a thread with an event loop of their own. A planted lie, for
-`--plant`, is told by the client and not by the cluster: it shows that the checker sees.
+The clients run on an event loop in their own thread. With `--plant` they record wrong results on
+purpose, to test the checker.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
 #!/usr/bin/env python3
-"""A process that holds a lock again and again, and writes to a resource while it does.
+"""A process that repeatedly takes a lock and writes to a resource while holding it.
 
     python tests/support/chaos/lock_holder.py NODES LOCK TTL_S RESOURCE LOG
 
-Between looking at its lock and writing it waits a little, so that it is often suspended
-just there: then it writes with the token of a holder that is over. What it believed and
-when goes into LOG, a line of JSON each, on the clock that all processes of a host share.
-SIGTERM lets it end behind the period in which it is.
+It waits briefly between checking the lock and writing, so a pause often hits it there and makes it
+write with a stale token. LOG gets one JSON line per observation, timed by the host's shared clock.
+On SIGTERM it finishes the current hold and exits.
 """
 
 from __future__ import annotations

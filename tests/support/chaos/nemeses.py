@@ -1,7 +1,6 @@
-"""What is done to links, processes, clocks and ports of a cluster under load.
+"""Faults of links, processes, clocks and ports, one context manager each; see `context`.
 
-One context manager each, see `tests.support.chaos.context`. What is done to disks has a module of
-its own, `tests.support.chaos.disk_nemeses`; `NEMESES` here has all of them.
+`NEMESES` also includes the disk faults of `disk_nemeses`.
 """
 
 from __future__ import annotations

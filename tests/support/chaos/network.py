@@ -1,18 +1,16 @@
-"""A network of their own for the nodes, whose links can be cut, slowed and made lossy.
+"""A private network for the nodes, whose links can be cut, delayed and made lossy.
 
-`enter` moves the process into private network and mount namespaces, as root or in a
-user namespace: nothing it does there is seen by the machine, and all of it ends with
-the process, however that ends. There every node gets a namespace with one cable to a
-hub, which routes. The clients live in the hub, so they reach every node always.
+`enter` moves the process into private network and mount namespaces, as root or in a user namespace.
+The host sees none of it, and it disappears with the process. Each node gets a namespace with one
+link to a routing hub. Clients run in the hub, so they always reach every node.
 
-* A cut drops the packets of one direction, silently, as a broken switch does: a policy
-  rule of the hub (`from A to B blackhole`). Connections stay, and go on after the cut.
-* Delay and loss: a rule sends the packets of one direction to a tunnel device, where
-  `tests.support.chaos.shaper` holds them back or loses them. No netem is needed.
+* A cut silently drops the packets of one direction, by a policy rule of the hub (`from A to B
+  blackhole`). Connections stay open and resume afterwards.
+* For delay and loss, a rule routes one direction to a tunnel device that `shaper` serves, so netem
+  is not needed.
 
-Why namespaces and not proxies: what is dropped are packets, not bytes of a connection
-that a proxy has acknowledged, and the peers see each other's true addresses, which the
-first leader writes into the log.
+Proxies would not do: they acknowledge bytes instead of dropping packets, and they hide the peers'
+real addresses, which the first leader writes into the log.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Requests to a cluster that nobody hurts, in which a stall may still cause an election."""
+"""Retries requests across the elections that a stall can cause even without injected faults."""
 
 from __future__ import annotations
 

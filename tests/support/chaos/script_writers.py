@@ -1,7 +1,7 @@
 """Writers that send their writes as Lua scripts and functions.
 
-They make the promises of `tests.support.cluster.writers`. In addition, each script copies what it
-writes to database 3, so a script that took effect only in part leaves two different values.
+They check the same properties as `tests.support.cluster.writers`. Each script also copies its write
+to database 3, so a partly applied script leaves two different values.
 """
 
 from __future__ import annotations

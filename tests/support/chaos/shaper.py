@@ -1,9 +1,8 @@
-"""Holds back, loses, doubles and reorders the packets of a tunnel device.
+"""Delays, drops, duplicates and reorders the packets of a tunnel device.
 
-`tests.support.chaos.network` starts it, routes the packets of shaped links into the device and
-says on standard input how each link is to be: one JSON object a line, by `from>to` the
-least delay, the jitter, both in milliseconds, the share lost and the share doubled.
-The first line on standard output is the name of the device. Ends with its input.
+`network` starts it and configures it on standard input, one JSON object per line. Each maps
+`from>to` to the minimum delay and the jitter in milliseconds, and the shares of dropped and
+duplicated packets. It prints the device name first, and exits at the end of its input.
 """
 
 from __future__ import annotations

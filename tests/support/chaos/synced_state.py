@@ -1,16 +1,14 @@
-"""What would be left of a data directory if the power went now.
+"""Tracks what a power cut would leave of a data directory.
 
-`PlatterDisk` is a real disk that keeps beside it, in a second directory, only what has
-been synced: the platter. A write is remembered until the sync that saves it; a file is
-found by its name only after its directory was synced. `cut_power` then puts the platter
-in the place of the data directory of a killed node: every byte that was not synced is
-lost, or, torn, any sectors of it.
+`PlatterDisk` is a real disk that also keeps the synced state (the "platter") in a second directory.
+A write reaches it with the next sync of the file, and a name with the next sync of the directory.
+`cut_power` replaces a killed node's data directory with it: unsynced bytes are lost, either
+entirely or, for torn writes, in random sectors.
 
-Stricter than a real file system in two ways that POSIX allows: syncing a file does not
-save its name, and nothing is ever saved by itself. Files are known by inode number, so
-a name that is replaced, or a file that is written by one descriptor and synced by
-another, is treated as the kernel does it. After a plain kill and a restart the unsynced
-bytes can be read, but are still not on the platter.
+This is stricter than real file systems in two ways that POSIX allows: syncing a file does not
+persist its name, and nothing is written back in the background. Files are identified by inode, so
+renames and several descriptors behave as in the kernel. After a plain kill and restart, unsynced
+bytes are readable but still not durable.
 """
 
 from __future__ import annotations

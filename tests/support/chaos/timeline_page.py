@@ -1,8 +1,7 @@
-"""The course of a chaos run as one page: what was done when, and what the clients got.
+"""Renders a chaos run as a static HTML page.
 
-Time runs to the right. On top, acknowledged operations in each second, with every time
-of more than a second without an acknowledged write marked; below, a row for each nemesis
-with a bar from the blow to the healing. The page needs no server and no script.
+The top shows acknowledged operations per second, and marks every gap of more than a second without
+an acknowledged write. Below, each nemesis has a row with a bar from injection to recovery.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Writes files as Redis saves them, of values that tests have as bytes."""
+"""Writes RDB files from already encoded values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Click's runner, with standard output and standard error apart in every version of Click."""
+"""Click's test runner, with separate stdout and stderr in every version of Click."""
 
 from __future__ import annotations
 

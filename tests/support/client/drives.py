@@ -1,4 +1,4 @@
-"""Both clients behind one face, so that one scenario drives the two shells."""
+"""One interface for the blocking and the asyncio client, so that a scenario can test both."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""A scripted cluster of three ports on loopback, for tests of the client and the CLI.
+"""A scripted cluster on three loopback ports, for tests of the client and the CLI.
 
-All nodes share one dict of keys. The leader can be switched; each node can be
-told what to do with the next data command (`act`), can be stopped and started,
-and everything that was executed is in `executed`, so that a test can see that a
-write ran once, or not at all.
+All nodes share one dict. A test can switch the leader, stop and start nodes, and script a node's
+response to the next data command (`act`). `executed` lists the executed commands, so a test can
+check that a write ran once or not at all.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Use a blocking client while a signal interrupts it every few milliseconds.
+"""Uses a blocking client while a signal interrupts it every few milliseconds.
 
     python -m tests.support.client.interrupted ADDRESS calls|raises SECONDS
 
-The handler uses the same client, or raises. Ends with 0 if everything still works
-afterwards and no answer came to another question; whoever starts this ends it if it hangs.
+The handler either uses the same client or raises. Exits with 0 if the client still works and no
+reply was matched to the wrong request. The caller must kill it if it hangs.
 """
 
 from __future__ import annotations

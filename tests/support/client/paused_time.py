@@ -1,7 +1,7 @@
-"""Deadlines that only the pauses of a client use up, for tests in which every node answers.
+"""A clock that advances only while a client sleeps, for tests in which every node replies.
 
-On the real clock, the last try before a deadline may have less time left than its answer
-takes, and then the call ends with another error than all tries before it.
+On the real clock, the last attempt before a deadline may have too little time for its reply, and
+the call then fails with a different error than the earlier attempts.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Drives conversations of leases and recipes against a store, without clients and sockets.
+"""Runs the conversations of leases and recipes against a store, without clients or sockets.
 
-Time is fake and goes by in pauses and requests only. Any request may be lost on the way
-there or back: the client then does not know whether it was executed. Several
-conversations take turns, one step each, as their clock says.
+Simulated time advances only during pauses and requests. Any request or reply may be lost, which
+leaves its outcome unknown. Several conversations are interleaved step by step, in time order.
 """
 
 from __future__ import annotations

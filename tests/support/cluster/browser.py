@@ -1,4 +1,4 @@
-"""What tests in a real browser share; the fixtures `browser` and `page` are in conftest.py."""
+"""Helpers for browser tests; the fixtures `browser` and `page` are in conftest.py."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Bit rot in the files of a stopped node: where it must be noticed, and how it is made.
+"""Flips bits in a stopped node's files, at positions where the node must detect it.
 
-A position counts as covered when a completed sync had covered it, by what the WAL
-says itself: the highest synced end in any frame. Behind it, damage cannot be told
-from a torn write and may be dropped.
+A WAL position is covered if it lies before the highest synced offset recorded in any frame. Damage
+after that looks like a torn write and may be dropped.
 """
 
 from __future__ import annotations

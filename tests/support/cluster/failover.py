@@ -1,14 +1,13 @@
-"""Clients that count while their cluster loses its leader, and what each of them met.
+"""Runs third-party clients through failovers, and records the errors that they raise.
 
-Every client has one counter, which nobody else touches. All of them live through the same
-run: the leader is killed, it returns, the next leader hands over, and where a client knows
-one node only, that node is killed, too. After each the run waits until every client has been
-answered anew by itself.
+Each client increments its own counter. The leader is killed and restarted, and the next leader
+transfers leadership. If a client knows only one node, that node is killed too. After each step the
+run waits until every client has recovered by itself.
 
-What must hold of every client: no acknowledged call is lost and none is counted twice, and
-what it was told of the others is one of the errors that its users know.
+No acknowledged call may be lost or counted twice, and all other calls must fail with an error that
+the library's users know.
 
-    python -m tests.support.cluster.failover      # how long and which errors, for the page
+    python -m tests.support.cluster.failover      # prints gaps and errors for the docs
 """
 
 from __future__ import annotations

@@ -1,13 +1,12 @@
-"""Nodes are born here: a process that has imported the product and forks on demand.
+"""Starts nodes by forking a process that has already imported raftkv.
 
-A start costs more than half a second of processor time, nearly all of it imports, and
-the tests start nodes hundreds of times. So each node has a nursery: a process with
-everything imported and a hash seed of its own, which forks whenever the node is to
-start. The child then runs `raftkv` as if it had just been started.
+Imports cost over half a second of CPU time per start, and the tests start nodes hundreds of times.
+So each node has a fork server ("nursery") with its own hash seed. The child runs `raftkv` as if
+freshly started.
 
-Whoever starts a node talks to its nursery by JSON lines: `start` gives a pid, `poll` the
-exit code of a pid or null. Only `poll` reaps, so a pid means one process until its end is
-known. A nursery ends with its input, and its children with it. Linux only.
+The protocol is JSON lines: `start` returns a pid, and `poll` its exit code or null. Only `poll`
+reaps, so a pid is not reused before its exit is known. A fork server exits at the end of its input,
+and its children with it. Linux only.
 """
 
 from __future__ import annotations

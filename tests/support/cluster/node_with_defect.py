@@ -1,13 +1,13 @@
-"""`raftkv` with one defect that makes its state differ; the rest is the product.
+"""Runs `raftkv` with one defect that makes its state diverge.
 
     DEFECT=NAME python -m tests.support.cluster.node_with_defect start ...
 
-* `set-order`: APPEND stores what it is given behind the members of a set, in the
-  order in which this process iterates it, which follows from PYTHONHASHSEED.
-* `local-clock`: APPEND stores the time of this process too.
-* `swallowed-exception`: APPEND fails, and says that it has not.
-* `flip`: at SIGUSR1 one bit of the value of `key` changes in memory.
-* `none`: the same process without a defect.
+* `set-order`: APPEND also stores the members of a set in iteration order, which depends on
+  PYTHONHASHSEED.
+* `local-clock`: APPEND also stores the local time.
+* `swallowed-exception`: APPEND fails but reports success.
+* `flip`: SIGUSR1 flips one bit of the value of `key` in memory.
+* `none`: no defect.
 """
 
 from __future__ import annotations

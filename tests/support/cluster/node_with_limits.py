@@ -1,4 +1,4 @@
-"""`raftkv` in a process that the system gives less than usual.
+"""Runs `raftkv` with lowered resource limits, or as another user.
 
 [DESCRIPTORS=N] [DATA_BYTES=N] [ADDRESS_BYTES=N] [USER_ID=N]
     python -m tests.support.cluster.node_with_limits start ...

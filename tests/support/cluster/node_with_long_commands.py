@@ -1,9 +1,9 @@
-"""`raftkv` in which a command takes as long as its key says; the rest is the product.
+"""Runs `raftkv` with commands that take as long as their key specifies.
 
     python -m tests.support.cluster.node_with_long_commands start ...
 
-STRLEN (a read) and GETDEL (a write) of the key `spin:MS` compute for that many milliseconds
-first. `BUSY_BOUND_MS` in the environment replaces both bounds on announcing a stall.
+STRLEN (a read) and GETDEL (a write) of the key `spin:MS` first spin for MS milliseconds. The
+environment variable `BUSY_BOUND_MS` overrides both limits on announcing a stall.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""A cluster of real processes on this machine, for tests and chaos scripts.
+"""A local cluster of real processes, for tests and chaos scripts.
 
-Owns the ports, the config files, the data in a directory of its own, and the
-processes: each is known by its handle, and every one of them is ended when the
-cluster is closed, whatever happened before. Waits are for conditions, with
-deadlines; what did not come true is told with the last lines of every log.
+Owns the ports, config files, data directories and processes. Closing the cluster always ends every
+process. All waits are for a condition with a deadline, and a timeout reports the last lines of
+every log.
 """
 
 from __future__ import annotations

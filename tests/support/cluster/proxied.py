@@ -1,4 +1,4 @@
-"""Connections to any node that works for them: what it may not answer, it has answered."""
+"""Connections with proxy routing: any node accepts their commands and forwards as needed."""
 
 from __future__ import annotations
 

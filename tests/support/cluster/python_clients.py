@@ -1,17 +1,16 @@
-"""Python's clients of Redis as one kind of thing: connect, use each type, count.
+"""One interface for redis-py, valkey-py and coredis: connect, use each data type, count.
 
-redis-py, valkey-py and coredis, each plain, over a cluster and through Sentinel, with the
-settings that docs/howto/connect-clients.md names. Repetitions by the library are switched
-off, so that a call is one request and counting tells what became of it. One coroutine
-drives all of them: what a synchronous client returns is taken as it is.
+Each library runs in plain, cluster and Sentinel mode, with the settings of
+docs/howto/connect-clients.md. Library retries are off, so one call is one request and the counter
+shows whether it was applied. One coroutine drives synchronous and asynchronous clients alike.
 
-Run as a program, one client uses each type, then counts until standard input ends:
+As a program, it uses each data type and then counts until standard input ends:
 
     python -m tests.support.cluster.python_clients KIND KEY host:port host:port ...
 
-With the file of a CA in CLIENT_CACERT it connects over TLS, and logs in with the user and the
-password in CLIENT_LOGIN, with a colon between them. It prints `types`, then for each call
-`ok NUMBER` or `error NAME: TEXT`; last `read VALUE`. node_clients.js does the same.
+CLIENT_CACERT names a CA file for TLS, and CLIENT_LOGIN holds `user:password`. It prints `types`,
+then `ok NUMBER` or `error NAME: TEXT` per call, and finally `read VALUE`. node_clients.js does the
+same for Node.js.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What tests with TLS share: certificates for all, and where the nodes listen for them."""
+"""Certificates and TLS listen addresses for test clusters."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""A client that hides nothing: sends what it is told, returns what came back.
+"""A raw RESP client that never reconnects, retries or follows redirects.
 
-Real client libraries reconnect, retry and follow redirects, which is what a test
-of the server must not do behind its own back. Replies are those of hiredis;
-an error is returned as `hiredis.ReplyError`, not raised.
+Client libraries do all three, which would hide the server's behaviour from a test. Replies are
+parsed by hiredis; errors are returned as `hiredis.ReplyError`, not raised.
 """
 
 from __future__ import annotations

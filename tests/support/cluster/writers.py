@@ -1,20 +1,19 @@
-"""Clients that write while a cluster is being hurt, and know what must be left afterwards.
+"""Clients that write during faults, and check what must be stored afterwards.
 
-Every key has one writer, which numbers its writes. A writer sends pipelines of
-random length to the node it takes for the leader: half of its writes go again and
-again to a few hot keys, half to new ones, some count with INCR, and now and then it
-reads one of its keys alone. Nothing is ever sent again.
+Each key has one writer, which numbers its writes. A writer sends pipelines of random length to the
+presumed leader: half of its writes go to a few hot keys and half to new ones, some are INCRs, and
+it occasionally reads one of its keys. It never retries.
 
-What must hold, during the run and at the end on every node:
+During the run, and on every node at the end:
 
 * a key holds its last acknowledged write, or a later one of unknown outcome;
-* a write that was refused definitely (MOVED, CLUSTERDOWN, NOTAPPLIED) is nowhere;
-* a counter is at least the number of acknowledged INCRs and at most that plus the
-  unknown ones, and its replies only grow;
-* a read that was begun after an acknowledgement sees it.
+* a write that failed definitely (MOVED, CLUSTERDOWN, NOTAPPLIED) is not visible;
+* a counter is at least the number of acknowledged INCRs and at most that plus the unknown ones, and
+  its replies only increase;
+* a read that starts after an acknowledgement sees that write.
 
-The writers never wait less for a reply than the server may take. So a write whose
-connection ended can only take effect before the next one that is acknowledged.
+Writers wait for a reply at least as long as the server may take. So a write whose connection was
+lost can only take effect before the next acknowledged one.
 """
 
 from __future__ import annotations

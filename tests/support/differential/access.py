@@ -1,10 +1,9 @@
-"""Random rules of access, and random requests under them, in Redis and here.
+"""Compares random ACL rules, and random requests under them, with Redis.
 
     python -m tests.support.differential.access --rules 5000 [--seed 1]
 
-Each change of a user has the same reply on both sides, and the same user comes of it, apart from
-how passwords are kept and in which words the rules about commands are shown. Then requests of all
-kinds are allowed or refused alike, for the same reason.
+Each ACL SETUSER must give the same reply and the same user, apart from password hashes and the
+display of command rules. Requests must then be allowed or denied alike, for the same reason.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Draws a request of a command from nothing but its syntax in the catalogue.
+"""Generates a random request from a command's syntax in the catalogue.
 
-So a new command is compared with Redis from its first day on. `catalog` has those whose
-arguments depend on each other.
+So new commands are compared with Redis automatically. `catalog` covers the commands whose arguments
+depend on each other.
 """
 
 from __future__ import annotations

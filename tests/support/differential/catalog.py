@@ -1,6 +1,7 @@
-"""How to draw each command of the store: by its syntax, or as said here.
+"""Request generators for all store commands.
 
-Here are those whose arguments depend on each other, or mean nothing if drawn at random.
+Commands whose arguments depend on each other, or are meaningless if random, have their own
+generator here; the others use `by_syntax`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Whether two replies to one request are the same, as far as Redis promises them.
+"""Compares two replies to one request, as far as Redis specifies them.
 
-Redis leaves open the order of what is not ordered; two servers read the clock at
-two moments; random choices are checked by membership, in `side_by_side`.
+Unordered results may differ in order, and times by the delay between the two servers.
+`side_by_side` checks random choices by membership.
 """
 
 from __future__ import annotations

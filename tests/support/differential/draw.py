@@ -1,8 +1,7 @@
-"""Draws the words of random requests: keys of the right type, elements, options.
+"""Generates random arguments: keys of the right type, elements and options.
 
-Everything follows from the seed and from the types of the keys, so that a seed
-replays. Counts how often each option of each command was drawn, and how often a
-key held the type that its command is for.
+The result depends only on the seed and the types of the keys, so a seed can be replayed. Counts how
+often each option was used, and how often a key had the type that its command expects.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""A real redis-server to compare with, and the replies as both sides give them.
-
-Starts the server on a socket file in a fresh directory, so that no port is
-needed, and ends it by its process id.
-"""
+"""Runs a real redis-server for comparison, on a Unix socket in a fresh directory."""
 
 from __future__ import annotations
 

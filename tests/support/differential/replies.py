@@ -1,7 +1,7 @@
-"""Replies of RESP2 and RESP3 as values that keep apart what a client could tell apart.
+"""RESP2 and RESP3 replies as values that preserve every difference a client can see.
 
-A bulk string is bytes, a number an int, an array a list, and a null of any kind
-of RESP3 None. The classes here stand for the rest.
+A bulk string is `bytes`, an integer `int`, an array `list`, and a RESP3 null `None`. The classes
+here represent the other types.
 """
 
 from __future__ import annotations

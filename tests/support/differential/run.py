@@ -1,12 +1,13 @@
-"""Long random comparison with Redis, as one command.
+"""Compares many random requests with Redis.
 
     python -m tests.support.differential.run --commands 200000 [--seed 1]
 
-Draws requests over eight keys from `catalog`, some with an odd argument of `tests.sweep`. Sends
-them in RESP2 and RESP3, in databases 0 and 3, alone, in KV ONCE, in pipelines, inside MULTI and
-from scripts. Compares every reply and, every thousand requests, the whole content.
-Ends with 1 at a difference, and prints the seed and how far it came; ends with 2
-when too few requests met a key of their type or an option was drawn too seldom.
+Generates requests on eight keys from `catalog`, some with an odd argument of `tests.support.sweep`.
+Sends them in RESP2 and RESP3, in databases 0 and 3: alone, in KV ONCE, in pipelines, in MULTI and
+from scripts. Compares every reply, and all data every thousand requests.
+
+Exit code 1: a difference; prints the seed and the position. 2: too few requests hit a key of their
+type, or an option was used too rarely.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""A Redis server and a store of ours, which get the same random requests.
+"""Sends the same random requests to a Redis server and to a `KvStore`.
 
-Compares every reply, in RESP2 and RESP3, alone and in pipelines, and the whole
-content when asked. A random choice of a write is made here; Redis is told to
-take the same elements, and makes one of its own on a copy of the key, for the
-shape of the reply.
+Compares every reply, in RESP2 and RESP3, alone and in pipelines, and all data on demand. For a
+write with a random choice, the store chooses and Redis is made to take the same elements. Redis
+also runs the command on a copy of the key, to compare the shape of the reply.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Scenarios of what PySyncObj spends, as it is installed; see `bare_library`.
+"""Scenarios that measure the costs of unmodified PySyncObj; see `bare_library`.
 
-What is spent is counted, in pieces, bytes, messages and simulated time; nothing is timed.
+They count chunks, bytes, messages and simulated time, never real time.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""PySyncObj as it is installed, without raftkv: a program that plays one scenario.
+"""Runs one scenario on unmodified PySyncObj, without raftkv, and prints the result as JSON.
 
     python -m tests.support.engine.bare_library deaf_leader
 
-It prints what it saw as JSON. It runs in a process of its own, because raftkv takes the
-name `pickle` away from the library wherever both are loaded. Used by `test_bare_library`.
+It needs its own process, because importing raftkv removes `pickle` from the library.
 """
 
 from __future__ import annotations

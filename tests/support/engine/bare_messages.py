@@ -1,7 +1,7 @@
-"""Scenarios of single messages on PySyncObj as it is installed; see `bare_library`.
+"""Scenarios of single messages on unmodified PySyncObj; see `bare_library`.
 
-Every message that is delivered here was sent by a node of the library. What a scenario
-chooses is when it arrives, or whether it arrives at all, within what TCP allows.
+Every message was sent by a real node of the library. A scenario only chooses when and whether it
+arrives, within what TCP allows.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Scenarios on PySyncObj's own TCP transport, on loopback; see `bare_library`.
 
-The nodes read a clock that moves where a scenario moves it, so nothing of theirs expires
-by itself. Real time bounds only how long a scenario waits for what has to come.
+The scenario controls the nodes' clock, so no timeout fires by itself. Real time only bounds how
+long it waits for an expected event.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""Nodes of PySyncObj as it is installed, their links and their time, without raftkv.
+"""Nodes of unmodified PySyncObj with in-memory links and simulated time; see `bare_library`.
 
-Links are queues in memory, and time is a number. Messages travel as pickles, as they do
-between processes, so no two nodes share an object. Used by `bare_library`.
+Messages are pickled, as between processes, so nodes never share an object.
 """
 
 from __future__ import annotations

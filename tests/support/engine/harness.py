@@ -1,8 +1,7 @@
-"""A few Raft cores in memory: every link, write and sync moves only when told to.
+"""Raft cores in memory; the test controls every delivery, write, sync and clock tick.
 
-`Node` is one core with what its disk would hold; `Cluster` has the links. Time
-stands still unless a test moves it. A message leaves its node when the write
-that it depends on is synced, as the outbox of the replica does it.
+`Node` is one core with the contents of its disk; `Cluster` owns the links. As with the replica's
+outbox, a message leaves only after the write that it depends on is synced.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Fuzz target for the Raft core: well-formed messages at the wrong moment, and others.
+"""Fuzz target for the Raft core: malformed messages, and valid ones at the wrong moment.
 
-The sender is a member, so what it says may break Raft's promises; then the core
-stops by name (`SafetyViolationError`). Anything else it must take or report.
+The sender is a member, so its messages may violate Raft's safety; the core must then raise
+`SafetyViolationError`. It must accept or report everything else.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Fuzz targets for what is read from files: WAL, snapshots, identity, config, files of Redis."""
+"""Fuzz targets for files: WAL, snapshots, identity, config and Redis' files."""
 
 from __future__ import annotations
 

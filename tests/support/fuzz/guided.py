@@ -1,11 +1,12 @@
-"""Fuzz one target with coverage guidance: `python -m tests.support.fuzz.guided TARGET --seconds N`.
+"""Runs coverage-guided fuzzing on one target.
 
-Needs atheris (`pip install atheris`), which is not part of the test extra: it is
-not built for every platform and Python. Inputs that break a promise are kept in
-the directory that `--output` names; put them, made small and as `.bin`, into
-tests/fuzz/found once they are understood.
+    python -m tests.support.fuzz.guided TARGET --seconds N
 
-Exit codes: 0 nothing found, 1 something found, 2 wrong usage, 77 no atheris.
+Needs `pip install atheris`, which is not in the test extra because it lacks wheels for some
+platforms. Failing inputs are saved in the `--output` directory. Minimize them, and add them to
+tests/fuzz/found as `.bin` files.
+
+Exit codes: 0 nothing found, 1 a failure found, 2 usage error, 77 atheris is missing.
 """
 
 from __future__ import annotations

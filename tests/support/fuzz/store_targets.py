@@ -1,4 +1,4 @@
-"""Fuzz targets for what the store reads: batches of the log and images."""
+"""Fuzz targets for the store's inputs: log batches and snapshot data."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""What every fuzz target is made of, and how bytes become awkward input.
+"""The definition of a fuzz target, and helpers that turn bytes into structured input.
 
-A target is a function of bytes that feeds one reader of foreign or stored bytes
-and asserts what that reader promises: only its documented errors, nothing kept
-beyond its limits, and that what it accepted comes back. The same function runs
-under hypothesis (test_targets) and under coverage guidance (guided).
+A target is a function of bytes that feeds one parser. It asserts that only documented errors are
+raised, that limits hold, and that accepted input survives a round trip. It runs both under
+Hypothesis (test_targets) and under coverage guidance (`guided`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Fuzz targets for what arrives on sockets: clients, links, consensus, forwards."""
+"""Fuzz targets for network input: client requests, links, Raft messages and forwards."""
 
 from __future__ import annotations
 

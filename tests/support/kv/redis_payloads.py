@@ -1,6 +1,6 @@
-"""Values in every encoding that Redis has had, as bytes: what is in front of version and checksum.
+"""DUMP payloads in every encoding that Redis has used, without version and checksum.
 
-A redis-server 7.0 reads those up to 0x13 alike, which tests/differential/test_dumps.py checks.
+tests/differential/test_dumps.py checks that Redis 7.0 reads the types up to 0x13 the same way.
 """
 
 from __future__ import annotations

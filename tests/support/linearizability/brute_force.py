@@ -1,8 +1,8 @@
-"""A checker that cannot be wrong, for histories of a handful of operations.
+"""A brute-force checker for very small histories, to test the real checker against.
 
-It tries every order of every choice of the unknown operations on the reference store:
-no memory, no shortcut, no model. With deadlines it also tries every moment on a grid;
-so it finds an explanation or it may have missed one between two points of the grid.
+It tries every order and every subset of the unknown operations on the reference store, without
+memoization or models. With deadlines it tries the times on a grid, so it can miss a linearization
+between two grid points.
 """
 
 from __future__ import annotations

@@ -1,11 +1,8 @@
-"""What a model knows of a key, and what every rule of a model is made of.
+"""A model's state of one key (a cell), and the building blocks of rules.
 
-A rule is pure: from the cell of a key, the arguments of a command and the window in
-which it takes effect to the cell behind it and the result. Where the client cannot
-know what happened, as with SPOP, it gives several of these; where any of many results
-would do and nothing is changed, the result is a `range` or a `Sample`.
-
-Owners: models and the `*_rules` beside it.
+A rule is a pure function from a cell, a command's arguments and its time window to the next cell
+and the result. If the client cannot know what happened, as with SPOP, it returns several such
+pairs. If many results are valid and nothing changes, the result is a `range` or a `Sample`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Judge a recorded history from the command line.
+"""Checks a recorded history for linearizability.
 
     python -m tests.support.linearizability.check HISTORY.jsonl [--html OUT.html]
 
-Ends with 0 if the history is linearizable, 1 if it is not, 2 if it cannot be read,
-and 3 if that was not decided in time, which shows nothing and so is a failure.
+Exit codes: 0 linearizable, 1 not linearizable, 2 unreadable, 3 not decided in time.
 """
 
 from __future__ import annotations

@@ -1,30 +1,26 @@
-"""Judge of a history: is there one order of its operations that explains every result?
+"""Linearizability checker: finds an order of the operations that explains every result.
 
-The algorithm is Wing and Gong's search with Lowe's memory: take an operation that no
-other one precedes in time, let the model make its step, go on; where nothing fits, go
-back. What was tried is remembered as (operations taken, states), and never tried
-again. Operations of unknown outcome never return, so they may be taken at any later
-place or left out; refused ones are not here. The search is exponential in what is
-open at once, so four arguments make it smaller, none of which changes the answer:
+The algorithm is Wing and Gong's search with Lowe's memoization: pick an operation that no other
+precedes, step the model, and backtrack if nothing fits. Each pair of (operations taken, states) is
+tried once. Operations of unknown outcome never return, so they may be taken at any later point or
+left out; refused ones are omitted. The search is exponential in the number of concurrent
+operations. Four reductions shrink it without changing the answer:
 
-* Left out is never worse. If the same required operations led to the same states with
-  fewer optional ones taken, this attempt is dropped: whatever it could still explain,
-  that one could.
-* A result that shows no change, and fits, is taken at once: later it could only fit
-  less. Where keys expire that holds only if it does not move time forward.
-* Of unknown operations that are alike the one called first is taken first.
-* A blind write of a value that no result shows can only be followed by another write.
-  So it is taken together with the next one, just before it; and if its outcome is
-  unknown it is left out.
+* An attempt is dropped if the same required operations reached the same states with fewer optional
+  ones, because that attempt explains everything this one could.
+* An operation whose result fits and shows no change is taken at once, since it cannot fit better
+  later. With expiring keys, this holds only if it does not advance time.
+* Among identical unknown operations, the one called first is taken first.
+* A blind write whose value appears in no result can only be followed by another write. It is taken
+  just before the next write, or left out if its outcome is unknown.
 
-Three answers: ok, illegal, or unknown when time or memory ran out; and unknown is a
-failure, because nothing was shown. Of an illegal history the smallest part is told:
-cut behind the first result that nothing explains, without the reads that do not
-matter, with the longest order that explains everything before.
+The verdict is ok, illegal, or unknown if time or memory ran out; unknown counts as a failure. An
+illegal history is minimized: cut after the first unexplained result, without irrelevant reads, and
+with the longest order that explains everything before it.
 
-Sources: J. Wing, C. Gong, "Testing and verifying concurrent objects" (1993); G. Lowe,
-"Testing for linearizability" (2017); A. Horn, D. Kroening, "Faster linearizability
-checking via P-compositionality" (2015).
+Sources: J. Wing, C. Gong, "Testing and verifying concurrent objects" (1993); G. Lowe, "Testing for
+linearizability" (2017); A. Horn, D. Kroening, "Faster linearizability checking via
+P-compositionality" (2015).
 """
 
 from __future__ import annotations

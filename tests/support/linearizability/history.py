@@ -1,17 +1,15 @@
-"""What clients asked of a cluster and what they were told, with times.
+"""Histories: the operations of all clients, with their times and results.
 
-A history is a list of operations. An operation spans the closed interval from its
-call to its return: two operations that touch in one microsecond are concurrent,
-because clocks cannot tell which came first. Three outcomes are possible:
+An operation spans the closed interval from its call to its return, so operations that touch in one
+microsecond are concurrent. It has one of three outcomes:
 
-* `ok`: it took effect once, at a moment within its interval, with this result;
-* `refused`: it certainly never took effect;
-* `unknown`: it took effect once at any moment after its call, or never. The moment
-  at which the client gave up limits nothing and is kept for the reader only.
+* `ok`: it took effect once within its interval, with this result;
+* `refused`: it definitely did not take effect;
+* `unknown`: it took effect once at any time after its call, or never. The time at which the client
+  gave up is informational only.
 
-All times of one history come from one clock, in microseconds. Values are JSON's
-strings, integers, null and lists (as tuples, which have a hash). The file is JSON
-lines: a header, then one operation a line. Nothing here judges.
+All times come from one clock, in microseconds. Values are JSON strings, integers, null and lists
+(as tuples, to be hashable). The file format is JSON lines: a header, then one operation per line.
 """
 
 from __future__ import annotations

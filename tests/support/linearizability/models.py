@@ -1,9 +1,9 @@
-"""What a correct store would answer: the sequential meaning of every kind of operation.
+"""Sequential models: the results that a correct store returns for each kind of operation.
 
 A model is pure. `initial` gives the first state, `step` the states that may follow
 when one operation takes effect, `partition` the groups of operations that can be
-judged apart. A step that gives no state says: this result is impossible here. A step
-that gives several says: the client cannot know which; the checker carries the whole
+checked independently. A step returns no state if the result is impossible, and several
+if the client cannot know which one holds; the checker then tracks the whole
 set. That is needed for deadlines, which the leaders' clocks decide: around its deadline a
 key may be there or not; and for SPOP of unknown outcome, which took any of the members.
 
@@ -42,8 +42,8 @@ Kinds are named after Redis commands; arguments without the key, and results:
 | delall, existsall | all keys | how many there were; only as such a step |
 | flush | - | "OK"; what FLUSHALL does to a key |
 
-Hashes, lists, sets, sorted sets, bits and leases have their kinds in `hash_rules` and the modules
-beside it: named after the commands, with the arguments of these, elements that have no
+Hashes, lists, sets, sorted sets, bits and leases have their kinds in the modules
+of `rules/`: named after the commands, with the arguments of these, elements that have no
 order sorted by name, pairs as lists of two, and errors as their text. Kinds on several
 keys are steps of a transaction, and name the other keys first.
 

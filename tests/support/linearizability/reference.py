@@ -1,12 +1,10 @@
-"""A store that is right, and clients that use it at once: histories known to be linearizable.
+"""A reference store with concurrent clients, which produces linearizable histories.
 
-Every operation takes effect at one drawn moment between its call and its return, on a
-plain dictionary; so the order of these moments is a linearization. An unknown one
-takes effect at any moment after its call, also long after the client gave up, or
-never. The semantics are written down a second time here, without a look at
-models.py, so that a mistake there does not hide itself.
+Every operation takes effect on a plain dict at a random moment between its call and its return. An
+unknown one takes effect at any time after its call, or never. The semantics are implemented
+independently of `models`, so that a mistake there shows.
 
-Faults can be planted; then the history may be wrong, and mostly is.
+Planted faults make most of the histories illegal.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""Hashes, lists, sets, sorted sets and bits of the reference store.
+"""Hashes, lists, sets, sorted sets and bitmaps of the reference store.
 
-Written down a second time, without a look at the `*_rules`: here values are Python's own
-dictionaries, lists and sets, and never changed in place.
+Implemented independently of `rules/`, on built-in containers that are never modified in place.
 """
 
 from __future__ import annotations

@@ -1,13 +1,10 @@
-"""When a workload leaves a key alone, so that its history stays decidable.
+"""Decides when a workload retires a key, so that its history stays checkable.
 
-To judge a history is exponential in what is open at once, and an operation of
-unknown outcome stays open for ever. So no key gets more than 200 operations or
-goes on after 8 unknown ones: the slot it filled gets a fresh key. Operations in
-flight at that moment still end on the old key, so a key may end with as many
-unknowns more as the workload has clients.
+Checking is exponential in the number of open operations, and one of unknown outcome stays open
+forever. So a key is replaced by a fresh one after 200 operations or 8 unknown outcomes. Operations
+in flight still finish on the old key, which can add one unknown outcome per client.
 
-Pure: no clock, no dice. The generators of the simulator and of the chaos scripts
-ask it for every key.
+Uses no clock and no randomness. Shared by the simulator and the chaos scripts.
 """
 
 from __future__ import annotations

@@ -1,13 +1,10 @@
-"""A picture of one part of a history, as one HTML file without a server or a network.
+"""Renders part of a history as a self-contained HTML file.
 
-One lane a client, one bar an operation from its call to its return; an unknown one is
-dashed and never ends. The numbered dots are the order that the checker found, each at
-a moment within its bar; the track at the bottom shows what the keys held after it.
-The operation that nothing explains is red. Below the picture the same as a list.
+Each client has a lane, and each operation a bar from call to return; unknown operations are dashed
+and open-ended. Numbered dots show the order that the checker found, and the bottom track shows the
+keys' values after each. The unexplained operation is red. A list below repeats the picture as text.
 
-The time axis keeps the order of all calls and returns and stretches the distances, so
-that every bar is wide enough to be read. Only drawing: what is wrong was decided by
-the checker.
+The time axis preserves the order of events, but is stretched to keep every bar readable.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Nodes that ask each other over links which the test cuts, on a clock that it moves."""
+"""Nodes that exchange reports over links and on a clock that the test controls."""
 
 from __future__ import annotations
 

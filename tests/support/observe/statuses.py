@@ -1,4 +1,4 @@
-"""A status to show, for the tests of what operators see."""
+"""A sample node status, for tests of metrics and the admin port."""
 
 from __future__ import annotations
 

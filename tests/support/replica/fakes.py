@@ -1,4 +1,4 @@
-"""Slots, clocks, networks and workers that do what a test says."""
+"""Fake completions, clocks, networks and workers for tests of the replica."""
 
 from __future__ import annotations
 

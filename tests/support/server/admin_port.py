@@ -1,4 +1,4 @@
-"""The admin port in front of a node without consensus, and the three ways through it."""
+"""An admin port on a node without consensus, and three kinds of clients for it."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""A replica without consensus: the server's port on one store in memory.
+"""A fake replica: implements the server's port on one in-memory store, without consensus.
 
-Runs wait until `turn()`, as in a real node; in `automatic` mode a turn is
-scheduled on the event loop by the first run. Tests choose who leads, make runs
-fail, and look at what was asked. Also a clock, a network and an observer that
-remember.
+Runs wait until `turn()`, as in a real node; in `automatic` mode the first run schedules a turn on
+the event loop. Tests choose the leader, make runs fail, and inspect the requests. Also has a fake
+clock, network and observer.
 """
 
 from __future__ import annotations

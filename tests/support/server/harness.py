@@ -1,8 +1,7 @@
 """Client connections without sockets: bytes in, replies and flow control out.
 
-`Node` is a front-end on a fake replica whose turns the test takes; `Client` is
-a `ClientConnection` on a transport that remembers. Several nodes share a store
-and hand forwards to each other.
+`Node` is a server on a fake replica whose turns the test triggers. `Client` is a `ClientConnection`
+on a recording transport. The nodes of a `Cluster` share a store and forward to each other.
 """
 
 from __future__ import annotations

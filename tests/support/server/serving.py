@@ -1,4 +1,4 @@
-"""Runs `tests.support.server.serve` in a process of its own, for clients with sockets."""
+"""Runs `tests.support.server.serve` in a subprocess, for clients that need sockets."""
 
 from __future__ import annotations
 

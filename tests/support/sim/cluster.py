@@ -1,7 +1,7 @@
 """A whole cluster in one process: the production replica on simulated seams.
 
-`Cluster` owns nodes, network and time, knows who is a member, and asks
-`Invariants` after every turn. `SimNode` is in `tests.support.sim.node`.
+`Cluster` owns the nodes, network and time, tracks membership, and checks `Invariants` after every
+turn.
 """
 
 from __future__ import annotations

@@ -1,20 +1,16 @@
-"""Simulated disks: what a crash of the process keeps, and what a power cut keeps.
+"""Simulated disks, with the semantics of process crashes, power cuts and failed syncs.
 
-A write is visible at once and durable after a `sync` that began later than it.
-A power cut keeps, of everything that is not durable, a random selection: whole
-writes, torn writes (a beginning, or any of its sectors), or none; of directory
-operations a prefix.
+A write is visible at once, and durable after a `sync` that began after it. A power cut keeps each
+non-durable write whole, torn (a prefix or random sectors) or not at all, and a prefix of the
+directory operations.
 
-A sync or a write may be made to fail. What a failed sync was to save is then
-partly durable; of the rest the page cache forgets that it is dirty: it can
-still be read, or has fallen back to what is on the disk, and no later sync
-saves it unless it is written again. That is what Linux does. When the sync of
-a directory fails, a prefix of what was done to it is durable; the rest stays to
-be saved, or the file system refuses to go on and is mounted again when the
-process has ended, which loses what a power cut would lose.
+A write or sync can be made to fail. As on Linux, a failed sync persists part of its data and marks
+the rest clean: that data is still readable or reverts to the disk's contents, and no later sync
+saves it unless it is rewritten. A failed directory sync persists a prefix of the operations. The
+rest stays pending, or the file system fails until it is remounted after the process ends, which
+acts like a power cut.
 
-The disk knows what is durable, and so holds those to account who only believe
-it (`wal_durable_to`, `is_all_durable`).
+`wal_durable_to` and `is_all_durable` let the invariants verify the nodes' claims of durability.
 """
 
 from __future__ import annotations

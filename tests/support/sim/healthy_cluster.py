@@ -1,4 +1,4 @@
-"""Where a scenario begins: a cluster without faults, its leader, and a write to it."""
+"""Helpers for simulated clusters without faults: start one, find its leader, write to it."""
 
 from __future__ import annotations
 

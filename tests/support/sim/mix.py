@@ -1,13 +1,8 @@
-"""What one seed's world is like: its size, its limits, its network, its faults.
+"""The parameters that a seed selects: cluster size, limits, network and faults.
 
-The default mix is not one distribution but many: each seed draws how many nodes
-there are, how much fits into an append, a batch, a segment and a snapshot's worth
-of log, how fast and how faithful links are, how often faults come and with which
-weights. So some runs compact after thirty entries and some never, some see one
-fault again and again and some see all of them.
-
-Owner: tests.support.sim.run, which makes the cluster of it; tests.support.sim.faults.nemesis, which
-takes the weights.
+Each seed chooses the number of nodes, the sizes of appends, batches, segments and the log between
+snapshots, the speed and reliability of links, and the frequency and weights of faults. So some runs
+compact after thirty entries and some never; some repeat one fault and some see all.
 """
 
 from __future__ import annotations

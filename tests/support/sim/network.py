@@ -1,15 +1,14 @@
-"""Simulated links: FIFO, delayed, lost only with the connection, as TCP is, and a bit worse.
+"""Simulated links: ordered and delayed like TCP, with some extra faults.
 
-A pair of nodes has at most one link. A partition stalls one or both directions
-of it; what is queued arrives when it heals, or is lost if the link breaks
-first. When a link comes up both sides exchange hellos taken at that moment.
+Two nodes share at most one link. A partition stalls one or both directions; queued frames arrive
+when it ends, or are lost if the link breaks first. A new link starts with an exchange of current
+hellos.
 
-Worse than TCP: when a link breaks between two living processes, what was on it
-may arrive late, behind what a newer link brings, and what had arrived may
-arrive again (`late_share`, `copied_share`). Of a process that died, what it had
-sent may still arrive, but never on a newer link than its own.
+Unlike TCP, when a link between two live processes breaks, its frames may arrive after those of a
+newer link, or arrive twice (`late_share`, `copied_share`). Frames of a dead process may still
+arrive, but never on a newer link.
 
-Busy frames go beside the link: they overtake other frames and each other, and may be lost.
+Busy frames bypass the link: they can overtake any frame, and may be lost.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One seed, from the command line: `python -m tests.support.sim.run --seed 7 --verbose`."""
+"""Simulates one seed: `python -m tests.support.sim.run --seed 7 --verbose`."""
 
 from __future__ import annotations
 

@@ -1,11 +1,8 @@
-"""Workers of a simulated node: jobs that take time, and syncs that hold up the loop.
+"""Workers of a simulated node: background jobs, and syncs that block the loop.
 
-`SimWorker` is a thread: its job is done at the end of a delay, and the world goes on
-meanwhile. `SimSyncer` is the production's worker for syncs: while the disk is fast it
-syncs on the loop, inside the call that asks for it, and its process may end right
-before, between two of its effects, and right behind.
-
-Owner: tests.support.sim.node.
+`SimWorker` models a thread: its job completes after a delay, while the simulation continues.
+`SimSyncer` models the production sync worker: while the disk is fast it syncs inline on the loop,
+and the process can crash before, during or right after that.
 """
 
 from __future__ import annotations

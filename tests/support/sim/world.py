@@ -1,7 +1,7 @@
 """Simulated time: an event queue, and clocks that read it.
 
-One seed is one run: every random choice of the simulated world comes from one
-generator, and events at the same time happen in the order they were scheduled.
+A seed determines a run: random choices come from one generator, and simultaneous events run in the
+order in which they were scheduled.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""A disk in memory that loses what was not synced, runs full, and fails on demand.
+"""An in-memory disk that loses unsynced data, fills up, and fails on demand.
 
-Keeps two views: what a running process sees, and what is durable. Directory
-changes and file contents become durable separately, as on a real file system.
-`crash` returns the disk as the next process finds it; a chooser decides how much
-of the unsynced part survived, down to single bytes.
+It keeps the running process's view apart from the durable state. Directory changes and file
+contents become durable separately, as on a real file system. `crash` returns the disk as the next
+process finds it; a callback chooses how many unsynced bytes survive.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Short words for driving a WAL in tests."""
+"""Shorthands for driving a WAL in tests."""
 
 from __future__ import annotations
 

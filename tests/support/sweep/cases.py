@@ -1,4 +1,4 @@
-"""The requests of the sweep: every example, with each word in turn replaced by odd ones."""
+"""The sweep's requests: every example, with each argument in turn replaced by odd values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What must be true of the replies to one case."""
+"""Checks the replies to one case of the sweep."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ways in which the sweep sends a request, and how a reply comes back from each."""
+"""The contexts in which the sweep sends a request, and how each returns the reply."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Which cases are sent in which context.
+"""Selects which cases are sent in which context.
 
-Every case in every context is about 400,000 requests with their keys, too many for a test. The
-plan of the long test deals the odd cases out to the contexts in turn.
+All cases in all contexts are about 400,000 requests, too many for a test. The long test distributes
+the odd cases round-robin over the contexts.
 """
 
 from __future__ import annotations

@@ -1,13 +1,12 @@
 """Sends every command, with odd arguments and in every context, to real nodes and to Redis.
 
-    python -m tests.support.sweep.run                       as the long test
-    python -m tests.support.sweep.run --all --only 'X.*'    every case in every context, for some
-    commands
+    python -m tests.support.sweep.run                       # as the long test
+    python -m tests.support.sweep.run --all --only 'X.*'    # all cases of some commands
 
-No node may stop, no reply may be an internal error or unreadable, and no connection may close
-unless the manual says so. Replies, and the keys afterwards, must be those of Redis, except as
-`differences` lists. For a command that Redis lacks, they must be those of the plain request in
-database 0. In the end, a restart must give the same state hash.
+No node may stop, no reply may be an internal error or invalid RESP, and no connection may close
+unless documented. Replies and resulting keys must match Redis, except as listed in `differences`.
+For a command that Redis lacks, they must match the plain request in database 0. Finally, a restart
+must give the same state hash.
 """
 
 from __future__ import annotations

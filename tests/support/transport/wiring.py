@@ -1,4 +1,4 @@
-"""Meshes on loopback and raw peers that misbehave, for the tests of links."""
+"""Meshes on loopback, and misbehaving raw peers, for tests of the transport."""
 
 from __future__ import annotations
 

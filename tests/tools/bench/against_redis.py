@@ -1,14 +1,10 @@
-"""Throughput and latency beside one unreplicated Redis that syncs every write.
-
-Starts three raftkv nodes and one `redis-server --appendonly yes --appendfsync
-always` on loopback, and lets redis-benchmark load the raftkv leader and Redis
-in turn, several rounds of each workload. Machines are noisy, so what counts is
-the ratio within a round; the median of the rounds is printed with its spread.
+"""Compares throughput and latency with one unreplicated Redis that syncs every write.
 
     python -m tests.tools.bench.against_redis [--rounds 5] [--json FILE]
 
-About half a minute a round. Everything shares the machine: three nodes, Redis
-and the load generator.
+Starts three raftkv nodes and one `redis-server --appendonly yes --appendfsync always` on loopback,
+and runs redis-benchmark against each in turn. All of them share the machine. To cancel noise, it
+prints the median and spread of the ratio within each round. A round takes about half a minute.
 """
 
 from __future__ import annotations

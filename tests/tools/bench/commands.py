@@ -1,11 +1,10 @@
-"""What a command costs by stage, without sockets, syncs and consensus.
-
-Fifty connections send sixteen commands each, which become one batch as in a turn of
-a leader; a second store applies the batch as a follower does. Each stage is timed in
-processor time of the thread; what counts is the fastest fifth of the batches, so
-that other work on the machine shows less. Compare only what one machine measured side by side.
+"""Measures the CPU time of each stage of a command, without sockets, syncs or consensus.
 
     python -m tests.tools.bench.commands [set get mset incr] [--keys 100000] [--batches 100]
+
+Fifty connections send sixteen commands each, which form one batch as on a leader; a second store
+applies it as a follower. Only the fastest fifth of the batches counts, to reduce noise. Compare
+only results measured side by side on one machine.
 """
 
 from __future__ import annotations

@@ -1,14 +1,12 @@
-"""What encrypted data costs: SETs with and without, by turns.
+"""Measures the cost of encryption at rest for SET.
 
     python -m tests.tools.bench.encryption [--rounds 40] [--requests 2000] [--clients 50]
 
-Two clusters stand side by side, one with keys for its data and one without. In each round
-redis-benchmark writes to the leader of the one and then of the other, and the next round
-begins with the other. So a slow minute hits both, and the ratio of a round says more than
-its rates. Where the machine does other work, processor time says more than the clock: how
-many SETs all nodes together carry out in a second of it.
+Two clusters run side by side, one encrypted and one not. Each round runs redis-benchmark against
+both, in alternating order, so that noise affects both alike. On a busy machine, use the SETs per
+CPU second of all nodes instead of the rate.
 
-Then the same without sockets and syncs, as `tests.tools.bench.turns` measures a batch.
+It then measures the same without sockets and syncs, as `tests.tools.bench.turns` does.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Whether an acknowledged write was synced: system calls counted from outside.
+"""Verifies that acknowledged writes are synced, by counting system calls with strace.
 
-strace counts the fdatasync and fsync calls of every process of a contender while writes
-are acknowledged, in a run of its own, since tracing slows everything. With one client,
-each write is a batch of its own: each must cost one sync on a majority of the nodes.
-With many clients, the number tells how many writes share a sync.
+Counts the fdatasync and fsync calls of every server process, in a separate run because tracing is
+slow. With one client, each write must cost one sync on a majority of the nodes. With many clients,
+the count shows how many writes share a sync.
 """
 
 from __future__ import annotations

@@ -1,17 +1,14 @@
-"""The goals for speed, measured in one interleaved run and judged line by line.
+"""Measures performance in one interleaved run, and checks it against the goals.
 
     python -m tests.tools.bench.goals --out DIR [--rounds 5] [--seconds 3] [--quick]
 
-Every round has: raftkv (3 nodes, sync = always), Redis (one node, appendfsync always),
-etcd (3 nodes) and raw PySyncObj (its best setting) at every workload of the table; the
-price of a sync and of a round trip; an open loop at half of the peak just measured, with
-a snapshot of every node inside, beside an echo server under the same load. Then the
-leader is killed again and again, and the memory of the nodes of a fresh cluster is
-compared with what it was when they were empty.
+Each round runs every workload on raftkv (3 nodes, sync = always), Redis (one node, appendfsync
+always), etcd (3 nodes) and tuned PySyncObj. It measures the cost of a sync and a round trip. It
+also runs an open loop at half the peak rate, during which every node takes a snapshot, with an echo
+server as the control. Finally it measures failover time and the memory growth of a fresh cluster.
 
-Writes goals.json, goals.md and plots to DIR; the exit code is 1 when a goal is not met
-or cannot be measured. About four minutes a round, of which the open loops take two.
---quick tries everything in a minute and judges nothing.
+Writes goals.json, goals.md and plots to DIR. Exits with 1 if a goal is missed or cannot be
+measured. A round takes about four minutes. --quick is a one-minute smoke test that checks no goals.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""What grows with what: cost against keys, sizes, clients, depth, nodes and log length.
+"""Measures how cost scales with keys, value size, clients, pipeline depth, nodes and log length.
 
     python -m tests.tools.bench.growth --out DIR [--only keys,values,...] [--seconds 2] [--quick]
 
-Each part has a fresh cluster of its own: keys, values, clients, pipeline, nodes, log.
-Writes growth.json, growth.md and growth.png to DIR. About eight minutes, most of them
-for a million keys; --quick takes the smallest two sizes of everything. Nothing is judged:
-the plots show lines that should be straight and no steeper than the dashed ones.
+Each part (keys, values, clients, pipeline, nodes, log) uses a fresh cluster. Writes growth.json,
+growth.md and growth.png to DIR. Takes about eight minutes; --quick uses only the two smallest
+sizes. Nothing is asserted: the plotted lines should be straight, and no steeper than the dashed
+ones.
 """
 
 from __future__ import annotations

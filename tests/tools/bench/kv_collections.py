@@ -1,7 +1,8 @@
-"""Prints what collections cost: one change, and the longest slices at a million elements.
+"""Prints the CPU time of one change to a collection, and of its longest incremental slices.
 
-Run as `python -m tests.tools.bench.kv_collections [elements]`. Processor time, garbage
-collection off. Nothing is asserted.
+    python -m tests.tools.bench.kv_collections [elements]
+
+The default is a million elements. Garbage collection is off. Nothing is asserted.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Prints what the store costs: a SET at apply, and the longest slices at a million keys.
+"""Prints the CPU time of applying a SET, and of the store's longest incremental slices.
 
-Run as `python -m tests.tools.bench.kv_slices [keys]`. Processor time, garbage
-collection off. Nothing is asserted: `tests/unit/kv/test_incremental_costs.py` guards
-the ratios.
+    python -m tests.tools.bench.kv_slices [keys]
+
+The default is a million keys. Garbage collection is off. Nothing is asserted;
+tests/unit/kv/test_incremental_costs.py checks the ratios.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
-"""Large requests: at least one for every command that takes a collection or many arguments.
+"""Large requests for `large_commands`: at least one per command on a collection or many arguments.
 
-A case is a line of words. `{n}` stands for the number of elements. A word that begins with `*`
-stands for the arguments of one element after the other, as `REPEATED` says; `#` before it counts
-them. `k` is a fresh copy of the first key of the case's data set.
-
-User: `large_commands`. A test compares the cases with the catalog.
+A case is a line of arguments. `{n}` is the number of elements. An argument that begins with `*`
+expands once per element, as `REPEATED` defines; a leading `#` gives their count. `k` is a fresh
+copy of the first key of the case's data set. A test compares the cases with the catalogue.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
-"""What every command costs on a large collection, and whether the leader keeps its term.
+"""Times every command on a large collection, and checks that the leader keeps its term.
 
     python -m tests.tools.bench.large_commands [--size 100000] [--only PATTERN] [--store]
 
-Sends each case of `large_cases` once to the leader of three nodes with the default settings, and
-prints the time to the reply and any change of term. The exit code is 1 if there was an election,
-or a request got neither its answer nor a quick refusal.
+Sends each case of `large_cases` to the leader of three nodes with default settings, and prints the
+latency and any change of term. Exits with 1 after an election, or if a request got neither a result
+nor a quick rejection.
 
-With `--store` there are no nodes. It prints the processor time of parsing, executing and hashing
-in this process, and the longest stretch of it in which Python could handle no signal: for so long
-a node could not tell its peers that it is busy.
+With `--store` it runs in process, without nodes. It prints the CPU time of parsing, executing and
+hashing, and the longest stretch in which Python could not handle a signal, during which a node
+could not send busy frames.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""What the live page costs a node, how soon it tells of an election, and what it looks like.
+"""Measures the live page's load on a node, and how quickly it shows an election.
 
     python -m tests.tools.bench.page --out DIR
 
-Writes a picture of every view before, during and after the death of a leader to DIR. Needs
-chromium on PATH and `pip install '.[browser]'`.
+Writes screenshots of every view before, during and after a failover to DIR. Needs chromium on PATH
+and `pip install '.[browser]'`.
 """
 
 from __future__ import annotations

@@ -1,15 +1,13 @@
-"""Flame graphs of a leader and of a follower under load.
+"""Records flame graphs of a leader and a follower under load.
 
     python -m tests.tools.bench.profiles --out DIR [--seconds 8] [--only set,get-16,...]
 
-Starts a cluster of three nodes with 100,000 keys, loads it by redis-benchmark, and lets
-py-spy look at the leader, and then at a follower, 250 times a second while each works. A
-follower is left out where only the leader has work. Writes an SVG for each to DIR: every
-box is a function, as wide as its share of the samples; a browser shows names and shares,
-and lets one zoom. Only samples in which a thread has the interpreter count, so that idle
-threads do not; the loop's own system calls hold it, a sync lets go of it.
+Starts three nodes with 100,000 keys, loads them with redis-benchmark, and samples with py-spy at
+250 Hz. The follower is skipped for workloads that only involve the leader. Writes SVG files to DIR.
+Only threads that hold the GIL are sampled: that includes the loop's system calls, but not syncs or
+idle threads.
 
-Needs py-spy (extra `bench`) and redis-benchmark; on Linux mostly root, too.
+Needs py-spy (extra `bench`) and redis-benchmark; on Linux usually also root.
 """
 
 from __future__ import annotations

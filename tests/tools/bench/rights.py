@@ -1,10 +1,8 @@
-"""What rights cost: rates of a user with rules, and of one who may do everything, in turns.
+"""Measures the cost of ACL checks: a user with rules against an unrestricted user.
 
     python -m tests.tools.bench.rights [--rounds 7] [--share 1.0]
 
-One cluster, at which both ask for the same. The ratios are those of `tests.tools.bench.tls`: of
-requests a second, and of requests for a second of processor time of the nodes and the load
-together.
+Both send the same load to one cluster, in turns. The ratios are those of `tests.tools.bench.tls`.
 """
 
 from __future__ import annotations

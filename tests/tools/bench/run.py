@@ -1,13 +1,12 @@
-"""Measures raftkv beside Redis, etcd and raw PySyncObj, in interleaved rounds.
+"""Compares raftkv with Redis, etcd and unmodified PySyncObj, in interleaved rounds.
 
     python -m tests.tools.bench.run --out DIR [--rounds 5] [--seconds 3] [--only NAME,...] [--quick]
 
-Starts every contender that can run here, lets each have a turn at every workload in
-every round, counts the syncs of each in a run of its own, and writes results.json,
-results.md and plots to DIR. --only takes names of contenders: raftkv-3, raftkv-1,
-raftkv-5, redis-always, redis-everysec, redis-none, redis-wait, etcd, pysyncobj,
-pysyncobj-tuned, echo. About three minutes a round with all of them; --quick takes one
-short round of the closed loops and one open loop.
+Runs every workload on every available server in each round, counts their syncs in a separate run,
+and writes results.json, results.md and plots to DIR. --only accepts raftkv-3, raftkv-1, raftkv-5,
+redis-always, redis-everysec, redis-none, redis-wait, etcd, pysyncobj, pysyncobj-tuned and echo. A
+full round takes about three minutes; --quick runs one short round of the closed loops and one open
+loop.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""What scripts cost: a rate limiter against INCR, and SETs with scripts among them.
+"""Measures the cost of scripts: a rate limiter against INCR, and SETs mixed with scripts.
 
     python -m tests.tools.bench.scripts [--rounds 21] [--seconds 1]
 
-Fifty clients without pipelines ask the leader of three nodes. The loads of a row take turns.
+Fifty clients without pipelining load the leader of three nodes. The compared loads alternate.
 """
 
 from __future__ import annotations

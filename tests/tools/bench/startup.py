@@ -1,12 +1,10 @@
-"""How long commands and nodes take to start.
+"""Measures the start-up time of CLI commands and nodes.
 
     python -m tests.tools.bench.startup --out DIR [--rounds 10] [--keys 100000,1000000] [--quick]
 
-Commands: from the start of the process to its end, against a live cluster. Nodes: a
-follower of a live cluster is killed (kill -9) and started again; the time runs from the
-start of the process to its answer to a linearizable read, which it hands to the leader
-(`RAFT ROUTING proxy`). Writes startup.json and startup.md to DIR; the exit code is 1 when
-a limit is not kept.
+A command is timed from process start to exit, against a live cluster. A follower is killed (kill
+-9) and timed from its restart to its first reply to a linearizable read with `RAFT ROUTING proxy`.
+Writes startup.json and startup.md to DIR, and exits with 1 if a limit is exceeded.
 """
 
 from __future__ import annotations

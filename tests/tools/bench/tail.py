@@ -1,19 +1,18 @@
-"""The long tail: what long-running work does to those who ask something small meanwhile.
+"""Measures how long-running tasks affect the tail latency of small requests.
 
     python -m tests.tools.bench.tail --out DIR [--rounds 3] [--keys 1000000] [--works a,b] [--quick]
 
-Three nodes hold a million keys, and a client asks the leader at fixed times. Each work -
-a snapshot, the sending of one to a wiped node, a node that catches up, the expiry of
-100,000 keys at one moment, KEYS and SCAN, 1,000 clients idle and busy, clients that guess
-passwords, FLUSHALL - comes after a control run in which nothing else is done, again and
-again. Judged:
+Three nodes hold a million keys, and a client sends requests to the leader at a fixed rate. Each
+task follows an idle control run. The tasks are a snapshot, a snapshot transfer, a node catching up,
+100,000 keys expiring at once, KEYS and SCAN, 1,000 idle or busy clients, failing logins, and
+FLUSHALL. Limits apply to:
 
-* the longest piece of work on a loop, in processor time of its thread, of any node;
-* p99.9 of the lateness of the loop, of the node where it is worst, over the control's;
-* p99.9 of the client's latency, over the control's.
+* the longest event loop callback on any node, in thread CPU time;
+* p99.9 of the loop lag on the worst node, above the control;
+* p99.9 of the client's latency, above the control.
 
-Writes tail.json, tail.md and tail.png to DIR; the exit code is 1 when a limit is not
-kept. About five minutes for three rounds. --quick tries everything with few keys.
+Writes tail.json, tail.md and tail.png to DIR, and exits with 1 if a limit is exceeded. Three rounds
+take about five minutes. --quick uses few keys.
 """
 
 from __future__ import annotations

@@ -1,16 +1,14 @@
-"""What TLS costs: rates with and without it, in turns.
+"""Measures the cost of TLS.
 
     python -m tests.tools.bench.tls [--rounds 7] [--share 1.0]
 
-Two clusters are up all the time, whose nodes talk to each other without and with TLS. In each
-round every workload runs three times, in an order that moves on: without TLS, with TLS for the
-clients, and with TLS for the nodes, too. What counts is the ratio within a round, since
-whatever else the machine does slows all three; shown are its median and its range.
+Two clusters run side by side, one with TLS between its nodes. Each round runs every workload in
+rotating order without TLS, with TLS for clients, and with TLS for clients and nodes. It prints the
+median and range of the per-round ratios, which cancel noise.
 
-There are two ratios: of requests a second, and of requests for a second of processor time of the
-nodes and the load together. The second is the one to look at on a machine that does other work,
-and the first where some processors are idle. The load pays for its own end of TLS. Connections
-are made before a measurement begins, and measured by themselves.
+There are two ratios: requests per second, which suits a machine with idle cores, and requests per
+CPU second of the nodes and the load generator together, which suits a busy one. The load
+generator's share of TLS is included. Connection setup is measured separately.
 """
 
 from __future__ import annotations

@@ -1,15 +1,14 @@
-"""What the turns of a batch cost in processor time, without sockets, syncs and clients.
-
-Three replicas in one process, each with its real engine, WAL and store, hand their
-messages to each other in memory, and a sync job counts as done at once. What remains
-is the work for a batch and for its commands, free of the noise of scheduling: good for
-telling whether a change of the turn helps, and for a profile of it.
+"""Measures the CPU time of replicating a batch, without sockets, syncs or clients.
 
     python -m tests.tools.bench.turns [--commands 25] [--reads] [--rounds 7] [--profile]
     python -m tests.tools.bench.turns --against CHECKOUT
 
-The second form measures 1, 25 and 100 commands a batch here and in another tree in turns, so
-that whatever else the machine does slows both, and prints the ratio.
+Three replicas with real engines, WALs and stores exchange messages in one process, and syncs
+complete at once. The result is free of scheduling noise, so it suits profiling and small
+optimizations.
+
+The second form alternates between this tree and another at 1, 25 and 100 commands per batch, and
+prints the ratio.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""One side of `turns --against`: a round of batches for each line of standard input.
+"""One side of `turns --against`: runs a round of batches per line of standard input.
 
-Run by its path with PYTHONPATH set to a tree, it measures that tree with that tree's own
-`tests.tools.bench.turns`. So it may use only what every released version of that module has.
+It runs by path, with PYTHONPATH set to the tree to measure, and imports that tree's `turns`. So it
+may use only what every released version of that module has.
 """
 
 from __future__ import annotations

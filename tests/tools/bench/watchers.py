@@ -1,18 +1,15 @@
-"""What a thousand watchers and a thousand idle connections cost the other clients.
+"""Measures how a thousand watchers and a thousand idle connections affect other clients.
 
-    python -m tests.tools.bench.watchers [--watchers 1000] [--idle 1000] [--rounds 5] [--tellings
-    20]
+    python -m tests.tools.bench.watchers [--watchers N] [--idle N] [--rounds N] [--tellings N]
 
-One cluster, and in each round three spans by turns, in which a client asks the leader at
-fixed times (`latency_probe`) while three times a second another one changes a key:
-`alone`, the control, where nobody watches it; `crowd`, with all these connections on the
-leader, whose watchers look for other keys; and `told`, where all of them watch it.
+`latency_probe` measures the leader while another client changes a key three times per second. Each
+round has three phases: `alone`, the control without watchers; `crowd`, where all connections are
+open but watch other keys; and `told`, where they all watch that key.
 
-What counts is the longest wait in the moments behind a change: the median of a span is
-hardly moved by what else the machine does, and the difference to the control of the same
-round is what the crowd costs. Processor time a command is that of the leader's process.
+The result is the longest latency just after a change: its median per phase, minus that of the
+round's control. CPU time per command is that of the leader's process.
 
-Exit code 1 when the median of the differences is 10 ms or more.
+Exits with 1 if the median difference is 10 ms or more.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
 """Writes logs that use every opcode of a release, with the state hashes that it computed.
 
-The logs of `write_logs` hold what the simulator happens to send. These are built on purpose:
-every command in two databases, scripts, users, sessions, leases, a full store, a history that is
-trimmed, and large collections. Run it in a checkout of the release:
+Unlike the simulated logs of `write_logs`, these are built deliberately: every command in two
+databases, scripts, users, sessions, leases, a full store, a trimmed history and large collections.
+Run it in a checkout of the release:
 
     PYTHONPATH=. python write_command_logs.py log-3-commands.bin
 
-Layout of the file: zlib over a MessagePack map from the name of a log to
-`[[[payload, state hash], ...], hash of the final snapshot, [index, snapshot at that index]]`.
+File format: a zlib-compressed MessagePack map from the name of a log to `[[[payload, state hash],
+...], hash of the final snapshot, [index, snapshot at that index]]`.
 """
 
 import shlex

@@ -1,6 +1,8 @@
 """Prints the INFO fields and metric names of the release in a checkout.
 
-python -m tests.tools.golden.write_fields CHECKOUT > tests/golden/fields-VERSION.json
+    python -m tests.tools.golden.write_fields CHECKOUT > tests/golden/fields-VERSION.json
+
+Run it at each release; later versions must keep all of these names.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""Writes a log with the state hashes that a version found, to be replayed by later ones.
+"""Writes a simulated log with its state hashes, for later versions to replay.
 
-Results are a part of the log format: a node that answers an old entry in another way than
-the version that wrote it has another state hash than its peers, and stops. So each
-released version leaves a log behind, made by its own simulator with all kinds of
-commands. To be run in a checkout of that version, with its own packages:
+Results are part of the log format: a node that computes another result for an old entry gets
+another state hash than its peers, and stops. So each release records a log from its own simulator.
+Run it in a checkout of the release, with that release's dependencies:
 
     PYTHONPATH=. python write_logs.py log.bin 1 2 3
 
-Layout of the file: zlib over a MessagePack array of `[[payload or nil, state hash], ...]`
-and the hash of the image behind the last entry, for each seed.
+File format: a zlib-compressed MessagePack array with, for each seed, `[[payload or nil, state
+hash], ...]` and the hash of the final snapshot.
 """
 
 import sys

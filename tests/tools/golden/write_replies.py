@@ -1,13 +1,11 @@
-"""Writes what a release replied to many requests, to be compared with later ones.
+"""Records a release's replies, so that later versions can be checked for compatibility.
 
-A program goes on working when its commands still take what they took and still mean the
-same. So each release leaves a transcript: a few thousand requests with all options of all
-commands on data, wrong ones among them, and the bytes of the replies. To be run in a
-checkout of that release:
+The transcript has a few thousand valid and invalid requests, which cover all options of all data
+commands. Run it in a checkout of the release:
 
     PYTHONPATH=. python write_replies.py replies.bin
 
-Layout of the file: zlib over a MessagePack array of `[protocol, [word, ...], reply]`.
+File format: a zlib-compressed MessagePack array of `[protocol, [argument, ...], reply]`.
 """
 
 import shlex

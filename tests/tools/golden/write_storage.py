@@ -1,12 +1,11 @@
-"""Write the golden files of the formats on disk.
+"""Writes the golden files of the on-disk formats.
 
     python -m tests.tools.golden.write_storage DIRECTORY               version 1
     python -m tests.tools.golden.write_storage DIRECTORY encrypted     version 2
 
-The identity is kept as `identity.bin`, so that tools take it for what it is.
-A file of a released version is never written again: later code must read it as
-it is. Change the layout, and the version number, and add files beside it.
-`tests/unit/storage/test_golden.py` says what each file holds.
+The identity is stored as `identity.bin`, so that tools treat it as binary. Never rewrite the files
+of a released version: a new format gets a new version number and new files.
+tests/unit/storage/test_golden.py describes each file.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
-"""Does `python -m pytest`, without the long tests, fail for every planted bug?
+"""Checks that each planted bug fails a test of the default run.
 
     python -m tests.tools.sim.short_hunt --jobs 2 [--write]
     python -m pytest -p tests.tools.sim.short_hunt --plant N1 tests/unit/engine    # one, by hand
 
-`short_hunt.json` names a test that fails for each bug. Where that one does not, the others are
-tried, which takes minutes; `--write` keeps the one that is found.
+`short_hunt.json` names a failing test for each bug. If that test passes, the others are tried,
+which takes minutes; `--write` records the one that fails.
 
-The module is also the pytest plugin that plants a bug for a whole run. The bug is in that
-process alone, so tests of real nodes are not asked.
+This module is also the pytest plugin that plants a bug for a whole run. The bug affects only that
+process, so tests of real nodes are left out.
 """
 
 from __future__ import annotations

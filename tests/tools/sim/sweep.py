@@ -1,14 +1,12 @@
-"""Many seeds in several processes, what they did, and whether that was enough.
+"""Simulates many seeds in parallel, and checks that they exercised enough.
 
     python -m tests.tools.sim.sweep --seeds 2000 --jobs 2
     python -m tests.tools.sim.sweep --seeds 200 --first 5000 --report sweep.md
 
-Each seed is a run of at least 60 simulated seconds and 300 client operations under
-the default mix of faults. Ends with 0 if no promise was broken and the runs were
-worth something: every kind of fault fired, every command was asked, leaders changed,
-snapshots and membership changes happened and most operations were acknowledged, each at
-least as often as `Goals` says for so many seeds. Else with 1, and the command that replays each
-violation.
+Each seed runs at least 60 simulated seconds and 300 client operations under the default mix of
+faults. Exits with 0 if no invariant failed and the thresholds of `Goals` were met: every fault and
+command occurred, as did leader changes, snapshots and membership changes, and most operations were
+acknowledged. Otherwise it exits with 1, and prints the command that replays each violation.
 """
 
 from __future__ import annotations

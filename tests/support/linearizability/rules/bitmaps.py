@@ -1,7 +1,4 @@
-"""What a correct store would answer about the bits of strings. See `models` for the kinds.
-
-A string is written as a text of zeros and ones, so that nothing has to be masked.
-"""
+"""Model rules for bitmaps; see `models`. Strings are represented as text of zeros and ones."""
 
 from __future__ import annotations
 

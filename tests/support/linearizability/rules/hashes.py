@@ -1,7 +1,7 @@
-"""What a correct store would answer about hashes. See `models` for the table of kinds.
+"""Model rules for hashes. See `models` for the table of kinds.
 
-An element is a field and its value, and behind them the range of its deadline, if it has one.
-Before a rule looks at a cell, `surviving` has taken away what time may have taken.
+An element is a field and its value, followed by the range of its deadline, if it has one.
+`surviving` removes the fields that may have expired before a rule sees the cell.
 
 | kind | arguments | result |
 |---|---|---|

@@ -1,8 +1,7 @@
-"""What a correct store would answer about a key that is held by a lease, as a lock is.
+"""Model rules for a key that is attached to a lease, as a lock is; see `models`.
 
-Each take of the key has a lease of its own, whose id nobody uses again. So while the key
-is bound, its lease lives exactly as long as the key; of other leases a client cannot know
-whether they still live without a key. See `models` for the table of kinds.
+Each acquisition uses a new lease id, so an attached key lives exactly as long as its lease. A
+client cannot know whether the leases without a key still exist.
 """
 
 from __future__ import annotations

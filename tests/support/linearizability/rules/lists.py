@@ -1,4 +1,4 @@
-"""What a correct store would answer about lists. See `models` for the table of kinds."""
+"""Model rules for lists; see `models`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a correct store would answer about sets. See `models` for the table of kinds."""
+"""Model rules for sets; see `models`."""
 
 from __future__ import annotations
 

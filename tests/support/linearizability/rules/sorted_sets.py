@@ -1,7 +1,4 @@
-"""What a correct store would answer about sorted sets. See `models` for the table of kinds.
-
-Scores are integers here: sums of them are exact.
-"""
+"""Model rules for sorted sets; see `models`. Scores are integers, so sums are exact."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What a correct store would answer about streams with one group, and about approximate counts.
+"""Model rules for streams with one consumer group, and for HyperLogLog; see `models`.
 
-See `models` for the table of kinds. Ids are their first numbers; errors are their code words. An
-approximate count of a few elements is exact, if no two of them belong to one register.
+Stream ids are reduced to their first number, and errors to their code. A HyperLogLog of a few
+elements is exact if no two share a register.
 """
 
 from __future__ import annotations

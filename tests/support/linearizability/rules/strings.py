@@ -1,7 +1,4 @@
-"""What a correct store would answer about strings, deadlines and keys of any type.
-
-See `models` for the table of kinds.
-"""
+"""Model rules for strings, TTLs and generic key commands; see `models`."""
 
 from __future__ import annotations
 

@@ -1,20 +1,18 @@
-"""What a run is about to break, seen before it needs one more unlucky event.
+"""Invariants that catch an unsafe state before it causes visible harm.
 
-A broken rule of consensus seldom does harm by itself: an acknowledgement too many
-loses a write only if just the right nodes then fail in just the right order. So
-these rules are about what *could* happen next, which is wrong already:
+A broken Raft rule rarely does harm by itself: a premature acknowledgement loses a write only if the
+right nodes then fail in the right order. These checks report that:
 
-* a committed entry could be lost: some node without it would win an election;
-* a leader believes that a follower holds what it does not hold, or has answered a round;
-* a node votes twice in a term, also with another disk; a leader lacks votes;
-* a node goes by another configuration than the last one in its log;
-* two changes of the membership are under way at once;
-* a leader that is well and heard by all is deposed, also by a long command that was announced;
-  one that hears no quorum stays;
-* a follower that is well does not catch up.
+* a node without a committed entry could win an election;
+* a leader wrongly believes that a follower holds an entry or has answered a round;
+* a node votes twice in a term, even with a new disk, or a leader lacks votes;
+* a node uses a configuration other than the last one in its log;
+* two membership changes are in progress at once;
+* a healthy, connected leader is deposed, even during an announced long command, or a leader without
+  a quorum stays;
+* a healthy follower does not catch up.
 
-As in `tests.support.sim.checks.invariants`, which keeps what is on each disk, no node is believed
-about its own durability. Owner: tests.support.sim.cluster.
+As in `invariants`, durability is read from the simulated disk, never from the node.
 """
 
 from __future__ import annotations

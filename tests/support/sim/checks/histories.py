@@ -1,8 +1,8 @@
-"""All nodes hold the same history: every change, and from the same revision on.
+"""Checks that all nodes hold the same revision history, from the same oldest revision.
 
-What a revision changed is kept from the first node that applied it, and compared with
-what every other node says of it, whether that node applied it or has it from an image.
-What is held and what is gone is compared after each entry.
+The changes of a revision are recorded from the first node that applies it, and compared with every
+other node, whether it applied them or loaded a snapshot. The history bounds are compared after each
+entry.
 """
 
 from __future__ import annotations

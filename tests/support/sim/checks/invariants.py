@@ -1,12 +1,11 @@
-"""What must hold at every moment, judged by what the simulator alone can see.
+"""Safety invariants that the simulator checks after every step.
 
-Each rule is a method with the name under which it is reported. They look only at
-what a step has changed: the records that it wrote, the messages that leave, the
-entries that it applied. Nothing here believes a node: what is durable is asked of
-the disk, and what a message promises is read from the message.
+Each is a method, and is reported under its name. They inspect only what the step changed: written
+records, sent messages and applied entries. Durability is read from the simulated disk and claims
+from the messages, never from a node's own state.
 
-`DiskRecord` is the history of one data directory, kept by its disk id, so that a
-copy on a wiped disk is not mistaken for one on its successor.
+`DiskRecord` tracks one data directory by its disk id, so a wiped disk is not mistaken for its
+successor.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Whether lease time keeps what is promised of leases, at every batch that was committed.
+"""Checks the lease time of every committed batch against true time.
 
-Each stamp that a leader makes is remembered with the true time; looked at is what became
-of those that were applied. Then no lease ends early if lease time never gains on true
-time by more than clocks drift, and it ends late by the gaps between leaders only, if
-between two stamps of one leader it never loses more than that and its long commands.
+Lease time must never gain on true time by more than the clock drift, so no lease ends early.
+Between two stamps of one leader it may lose only the drift and that leader's long commands, so
+otherwise only gaps between leaders extend a lease.
 """
 
 from __future__ import annotations

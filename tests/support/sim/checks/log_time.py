@@ -1,14 +1,12 @@
-"""How far the times of a run strayed from true time: how exact expiry can be judged.
+"""Measures how far log time deviated from true time, which bounds the accuracy of expiry.
 
-Deadlines are kept in log time, which the leaders stamp from clocks that drift and
-jump, and which stands still between batches. The clients' history has true time. A
-key whose time to live was `ttl` may die as much sooner as log time ever gained on
-true time, and as much later as it ever fell behind. A deadline that was given as a
-time comes when log time shows it, however far that is from true time. So it is with lease
-time and leases.
+Deadlines are in log time, which leaders stamp from drifting and jumping clocks and which stands
+still between batches. The clients' history is in true time. So a key may expire early by as much as
+log time ever gained, and late by as much as it ever lagged. An absolute deadline applies when log
+time reaches it. The same holds for leases and lease time.
 
-What a leader stamps moves on with its clock all the same, and is judged here: else a
-time that stands still would excuse every key that does not die.
+A leader's stamps must still advance with its clock; otherwise a frozen log time would excuse every
+key that fails to expire.
 """
 
 from __future__ import annotations

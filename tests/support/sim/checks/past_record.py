@@ -1,8 +1,7 @@
-"""What every key had at every revision, noted when the first node has applied an entry.
+"""Records every key at every revision, as the reference for reads of past revisions.
 
-Contents are copied at that moment, so that nothing which becomes of the entries of a
-node later changes what is known. That all nodes agree is judged elsewhere
-(`tests.support.sim.checks.histories`); this is what clients of any of them are held to.
+Values are copied when the first node applies an entry, so later changes on that node cannot affect
+them. `histories` checks that all nodes agree.
 """
 
 from __future__ import annotations

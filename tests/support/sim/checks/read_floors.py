@@ -1,8 +1,7 @@
-"""What has been shown to clients: how far a store has to be to answer them later.
+"""Tracks what clients have seen, which is the minimum that later reads must see.
 
-Whoever is answered has seen what was applied then; all of it was committed. So a
-linearizable read that begins later needs at least as much, and a read that may miss
-so many milliseconds needs what had been shown so long before.
+A reply exposes everything that was applied at that time. A later linearizable read must see at
+least that, and a bounded read at least what was exposed longer ago than its bound.
 """
 
 from __future__ import annotations

@@ -1,13 +1,11 @@
-"""A user whose rights come and go, and who writes whenever a node lets him.
+"""A user who keeps writing while their permissions are granted and revoked.
 
-Each node has the part of the production front-end that judges requests: `Situation`, which says
-when a new leader knows enough, and `Accounts`. An owner gives the user all keys and takes them
-away again. From the moment at which the owner is told that they are taken away, until he gives
-them back, no write of the user may take effect, on whichever node it arrives. The user tries it
-again and again, and also in the first turn in which a new leader takes writes: then requests are
-carried out that have waited for it.
+Each node runs the production ACL check: `Situation`, which says when a new leader is up to date,
+and `Accounts`. From the acknowledgement of a revocation until the next grant, no write of the user
+may take effect through any node. The user also writes in the first turn in which a new leader
+accepts writes, when held requests are executed.
 
-He is there in one run of five: what is proposed changes all that comes after it.
+Active in one run of five, because its proposals change the rest of the run.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""A client that sends the odd requests of `tests.sweep` to a simulated cluster under faults.
+"""A client that sends the command sweep's odd requests to a simulated cluster under faults.
 
-It sends them plain, in transactions, from scripts and in KV ONCE. No model knows their results, so
-it keeps to databases of its own. No result may be an internal error, and the invariants of every
-run say the rest: no node stops, and all have the same state hash after crashes and snapshots.
+It sends them plain, in transactions, from scripts and in KV ONCE. No model predicts their results,
+so it uses its own databases. No result may be an internal error; the usual invariants check that no
+node stops and that state hashes agree.
 
-It takes part in one run of seven, because what it proposes changes everything that follows.
+Active in one run of seven, because its proposals change the rest of the run.
 """
 
 from __future__ import annotations

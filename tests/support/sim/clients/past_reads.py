@@ -1,16 +1,16 @@
-"""Clients that read keys as they were, and ranges of keys page by page, from any node.
+"""Clients that read past revisions and paginated key ranges from any node.
 
-KV GET with REV and KV RANGE, asked of whoever leads or of any node's own store; one page
-follows another at the revision which the first one named, whatever has been written
-and whoever leads meanwhile. Answers are held against `tests.support.sim.checks.past_record`:
+They send KV GET with REV and KV RANGE to the leader or to any node's local store. Later pages use
+the revision of the first, across writes and leader changes. Replies are checked against
+`tests.support.sim.checks.past_record`:
 
-* an answer at a revision is what was committed then, with revisions and versions, and
-  nothing is left out between two pages;
-* a range of the present names a revision that is as new as all that was shown before it
-  was asked for, or, on a node's own store, as what that had applied;
-* a revision is refused as compacted, or as one of the future, where it is just that.
+* a reply at a revision matches what was committed then, including revisions and versions, and no
+  key is lost between pages;
+* a range of the present is as new as everything exposed before the request, or, on a local store,
+  as what that store had applied;
+* a revision is rejected as compacted or as future only if it is.
 
-Dice of their own, so that no other choice of a run depends on them.
+Uses its own random generator, so the rest of a run does not depend on it.
 """
 
 from __future__ import annotations

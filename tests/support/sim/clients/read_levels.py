@@ -1,13 +1,13 @@
-"""Reads at every level from every node, each judged by what its level promises.
+"""Reads at every level from every node, each checked against its level's promise.
 
-* `lease`, and the read index that a follower asks for, are linearizable: they see all
-  that was shown to anybody before they began (`tests.support.sim.checks.read_floors`).
-* `bounded`, and the staleness that a node states, may miss what was shown later than so
-  long ago, on a clock that drifts.
-* a token makes reads from any nodes see one's own writes, and never less than before;
-  judged by values that one client alone writes, each greater than the one before.
+* `lease` reads and follower read indexes are linearizable: they see everything exposed before they
+  began (`tests.support.sim.checks.read_floors`).
+* `bounded` reads, and a node's reported staleness, may miss only what was exposed within the bound,
+  allowing for clock drift.
+* With a token, reads from any node see the client's own writes and never go back. Each client
+  writes increasing values to check that.
 
-Dice of their own, so that no other choice of a run depends on them.
+Uses its own random generator, so the rest of a run does not depend on it.
 """
 
 from __future__ import annotations

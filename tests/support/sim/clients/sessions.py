@@ -1,17 +1,16 @@
-"""Clients with sessions: they send the same number until they know, and judge every copy.
+"""Clients with sessions, which resend a numbered write until they know its outcome.
 
-What they ask is what the other clients ask, one write at a time, wrapped in `ONCE`, up
-to three under way. No answer, or one that says nothing, makes them send another copy,
-to whatever node; sometimes they send one for no reason, also long after the write was
-finished; in the end they ask for the outcome. The first to the last copy is one
-operation of the history, so a second execution shows in what everybody reads. Besides:
+They send the usual workload's writes wrapped in `ONCE`, up to three at a time. After a timeout or
+an indefinite error they resend to any node, and sometimes do so without cause, even long
+afterwards. Finally they ask for the outcome. All copies form one operation of the history, so a
+second execution shows in the reads. They also check that:
 
-* all copies of a number are answered alike, until its result is freed;
-* what was fenced is never executed, and what was executed never fenced;
-* a session lives for its time after anything that was acknowledged in it;
-* an id is given once.
+* all copies of a write get the same result, until it is freed;
+* no write is both fenced and executed;
+* a session lives for its TTL after each acknowledged request;
+* session ids are unique.
 
-Dice of their own, so that no other choice of a run depends on them.
+Uses its own random generator, so the rest of a run does not depend on it.
 """
 
 from __future__ import annotations

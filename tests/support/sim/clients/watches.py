@@ -1,15 +1,14 @@
-"""Clients that watch keys on all nodes while these crash, lag and install snapshots.
+"""Clients that watch keys while nodes crash, lag and install snapshots.
 
-Each is told by the production hub of the node that it is connected to, and goes to another
-one behind what it has received when that node is gone, when it likes, or when it has
-missed too much. What was on its way is lost with the connection. Some read slowly.
+Each client is served by the production watch hub of its node. It resumes on another node after its
+last received revision when the node fails, when it has missed too much, or at random. Events in
+flight are lost with the connection. Some clients read slowly.
 
-They are judged by what the nodes have applied, of which the invariant
-`histories_are_equal` says that it is one thing: every client must have been told all of it
-that it watches, once and in order. It is noted entry by entry, since a turn applies
-several, and what the first of them changed may be gone behind the last: a flush ends the
-history. A node that has applied fewer of them by then tells it none the less. Choices come
-from a source of their own, so that they change nothing else about a run.
+Every client must receive all watched changes once and in order. The reference is what the nodes
+applied, which `histories_are_equal` keeps consistent. It is recorded per entry, because a later
+entry of the same turn may flush the history while a slower node still sends the earlier changes.
+
+Uses its own random generator, so the rest of a run does not depend on it.
 """
 
 from __future__ import annotations

@@ -1,16 +1,12 @@
-"""Clients of a simulated cluster, what they were told, and the judgement of it.
+"""The main clients of a simulated cluster, their history, and its linearizability check.
 
-Several clients ask one thing after the other, sometimes in bursts or a few commands
-at once, of the node that they believe to lead. Requests and replies take time; a
-client may give up, and a process that ends takes its connections with it. What then
-came of a request is unknown. Everything goes into one history, which the checker of
-`tests.linearizability` judges at the end, together with a last read of every key: a
-write that was acknowledged and is not there is found by it.
+Clients send commands to the presumed leader: singly, in bursts, or a few at once. Requests and
+replies take time. If a client gives up or the node's process ends, the outcome is unknown. The
+history ends with a read of every key, so the checker finds any lost write.
 
-KEYS, SCAN and FLUSHALL concern every key. To judge them as one operation would join
-all histories into one; they are judged as an observation, or a removal, of each key.
-So is RANDOMKEY, of the key that it chose; DBSIZE is held against a SCAN of the same
-moment.
+KEYS, SCAN and FLUSHALL touch every key. Checking them as one operation would join all per-key
+histories, so they count as one read or removal per key. RANDOMKEY counts as a read of the chosen
+key, and DBSIZE is compared with a SCAN at the same moment.
 """
 
 from __future__ import annotations

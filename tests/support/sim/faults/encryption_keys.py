@@ -1,12 +1,10 @@
-"""Operators who encrypt the disks of their nodes, and what they do with the keys.
+"""Simulated operators who manage each node's encryption keys.
 
-From one start of a node to the next they add a key, end encryption or begin it again, take
-keys away that no file needs, or mix up the files of keys: then the node has to end and to
-leave everything as it is. Each node has keys of its own.
+Between restarts they add a key, turn encryption off or on, remove unused keys, or mix up key files.
+With the wrong file, the node must exit and modify nothing.
 
-Whatever is encrypted is seen here: a nonce that comes twice under one key gives away both
-texts. And whatever a process has left is looked at before the next one starts: all its files
-have to be encrypted as it was told.
+Every encryption is observed, because reusing a nonce under one key reveals both plaintexts. Before
+each restart, all files of the previous process must be encrypted as configured.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Faults of machines: disks that fail, rot, fill up or hang; clocks; frozen processes.
+"""Hardware faults: failing, corrupt, full and hanging disks; wrong clocks; frozen processes.
 
-Works beside the other nemeses, with a generator of times of its own, and undoes what
-it did after a while. A disk that rots is lost, like one that is wiped: so no disk rots
-unless every other one counts.
+Runs alongside the other nemeses on its own schedule, and reverts each fault after a while. A
+corrupt disk counts as lost, so one is corrupted only while all others are admitted.
 """
 
 from __future__ import annotations

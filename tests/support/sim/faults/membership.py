@@ -1,10 +1,9 @@
-"""Membership changes as a nemesis: spare nodes join, vote, leave and come back wiped.
+"""Membership changes as a nemesis: spare nodes join, vote, leave and return wiped.
 
-Works beside the other faults and asks whoever leads, as an operator would: a
-change may be refused, lost, or committed and never answered. It keeps three
-voters, because two cannot survive what the other faults do to disks; and it
-plays the operator's part around a change: it starts a node that is to be added
-on an empty directory, and ends one that was removed and does not know it.
+Runs alongside the other faults and sends changes to the current leader, where they may be rejected,
+lost, or committed without a reply. It keeps at least three voters, because two cannot survive the
+disk faults. Like an operator, it starts new nodes on an empty directory and stops removed nodes
+that have not noticed.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Faults, chosen by the seed: crashes, power cuts, partitions, slow disks, clocks.
+"""Random faults: crashes, power cuts, partitions, slow disks and clocks.
 
-A fault is a method, named in `_faults`: it acts at once and undoes itself later,
-or it is a scheme (`tests.support.sim.faults.scenarios`), a sequence of steps aimed at one weak
-moment. Which faults come, how often, and in which world is drawn by the seed
-(`tests.support.sim.mix`), so that runs differ.
+Each fault is a method listed in `_faults`. It either acts at once and reverts later, or is a
+multi-step scheme of `scenarios`. The seed determines the kinds and frequency of faults
+(`tests.support.sim.mix`).
 """
 
 from __future__ import annotations

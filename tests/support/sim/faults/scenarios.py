@@ -1,15 +1,14 @@
-"""Faults in several steps, each aimed at one weak moment of consensus.
+"""Multi-step faults ("schemes"), each aimed at one weak moment of Raft.
 
-Chance alone seldom brings together what a real bug needs: a follower with a
-divergent tail *and* a leader more than one batch ahead, an answer that is late by
-two terms, a leader that has just taken office *and* a read. A scheme waits for the
-first part and supplies the second; times, nodes and the way it ends are drawn.
+Random faults rarely combine what a real bug needs: a follower with a divergent tail *and* a leader
+several batches ahead, a reply that is two terms late, a new leader *and* a read. A scheme waits for
+the first condition and supplies the second, with random times, nodes and endings.
 
-A scheme is a generator: it yields how long to wait until its next step, in ms. One
-that ends before its first yield found nothing to do and is not counted. What it
-holds it releases, whether it comes to its end or is closed before.
+A scheme is a generator that yields the milliseconds until its next step. One that returns before
+its first yield found no opportunity and is not counted. It releases what it holds even if it is
+closed early.
 
-Owner: tests.support.sim.faults.nemesis. What each is for: docs/internals/simulation.md.
+docs/internals/simulation.md explains each scheme.
 """
 
 from __future__ import annotations

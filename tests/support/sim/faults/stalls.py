@@ -1,10 +1,10 @@
-"""Long commands: a node takes no turn for a while, and its timer ticks meanwhile.
+"""Long commands: a node takes no turn for a while, but its stall timer keeps ticking.
 
-Simulated time cannot pass inside a turn, so a stall lies between two turns. The engine sees the
-same, because no step happens during a command. A stall is announced, silent (one long call into
-C), or announced by frames of which some are lost, fail or come late.
+Simulated time cannot pass inside a turn, so a stall lies between two turns. The engine cannot tell
+the difference, because it takes no step during a command. A stall is announced, silent (one long
+call into C), or announced by frames that may be lost, fail or arrive late.
 
-Dice of their own, so that no other choice of a run depends on them.
+Uses its own random generator, so the rest of a run does not depend on it.
 """
 
 from __future__ import annotations

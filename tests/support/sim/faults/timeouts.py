@@ -1,7 +1,7 @@
-"""Nodes whose election timeouts differ, and change when one starts again.
+"""Gives nodes different election timeouts, which change at restarts.
 
-A lease counts on what others promised; who promises less, and who promised more
-before it was started anew, is what it can be wrong about.
+A read lease relies on the other nodes' timeouts, so it could be wrong about a node with a shorter
+one, or one that restarted with a shorter one.
 """
 
 from __future__ import annotations

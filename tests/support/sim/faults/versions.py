@@ -1,10 +1,8 @@
-"""Nodes of an older version in some clusters, upgraded one after the other.
+"""Rolling upgrades: some clusters start with nodes of an older version.
 
-An older node says of itself no more than versions before 0.2.0 did, writes what they wrote,
-and is broken by anything that they could not read. Each restart may upgrade it. One that is
-upgraded may be taken back until a leader has proposed to use what the new version knows.
-
-Owner: tests.support.sim.cluster. Users: tests.support.sim.node, tests.support.sim.network.
+An old node announces and writes only what versions before 0.2.0 did, and fails on anything that
+they could not read. Each restart may upgrade it. It may be rolled back until a leader proposes the
+new cluster version.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Planted bugs of rights: each takes one rule out of how the leader judges requests.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs in the leader's ACL check; see `consensus`."""
 
 from __future__ import annotations
 

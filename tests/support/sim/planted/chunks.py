@@ -1,7 +1,4 @@
-"""Planted bugs of commands that come in parts.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs in chunked commands; see `consensus`."""
 
 from __future__ import annotations
 

@@ -1,11 +1,9 @@
-"""Planted bugs: each takes one rule out of the engine or the replica.
+"""Planted bugs in the engine and the replica, and the registry of all planted bugs.
 
-A mutant is a subclass, or a function in another's place, that brings back what
-PySyncObj 0.3.17 does, as far as it had the rule's place at all; the letters are
-those of docs/internals/engine.md. The product knows nothing of them and has no
-switch for any: they are put in place from here, for as long as a context lasts.
-
-Owner: tests.tools.sim.mutants, which hunts them.
+A mutant is a subclass or a replaced function that removes one rule, restoring the behaviour of
+PySyncObj 0.3.17 where that applies. The letters refer to docs/internals/engine.md. The product has
+no switches for them: a context manager installs each from here. `tests.tools.sim.mutants` runs
+them.
 """
 
 from __future__ import annotations

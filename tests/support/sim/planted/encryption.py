@@ -1,7 +1,4 @@
-"""Planted bugs of encryption: each takes one rule out of how data is kept on the disk.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs in encryption at rest; see `consensus`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Planted bugs of the history: nodes that keep, or tell, other changes than the others.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs that make the nodes' revision histories differ; see `consensus`."""
 
 from __future__ import annotations
 

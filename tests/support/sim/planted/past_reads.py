@@ -1,7 +1,4 @@
-"""Planted bugs in reads of past revisions and of key ranges.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs in reads of past revisions and key ranges; see `consensus`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Planted bugs of the read levels: each takes one rule out of the proofs.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs in the read levels; see `consensus`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Planted bugs of scripts: each takes one rule out of how the leader runs them.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs in how the leader runs scripts; see `consensus`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Planted bugs of sessions: each takes one rule out of what executes a write once.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs in exactly-once sessions; see `consensus`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Planted bugs of long commands: each lets a stall or a busy frame do more than move a timer.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs that let a stall or a busy frame do more than move a timer; see `consensus`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Planted bugs of upgrades: each takes one rule out of the switch to newer formats.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs in the switch to a new cluster version; see `consensus`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Planted bugs of watches: each takes one rule out of the hub.
-
-Beside `tests.support.sim.planted.consensus`, which explains what a mutant is and collects them all.
-"""
+"""Planted bugs in the watch hub; see `consensus`."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""What the makers of commands share: a step, its parts, and its reply as a value.
+"""Shared types and helpers of the command generators.
 
-A `Step` is one command with its operation in the words of
-`tests.support.linearizability.models`. Each family of commands has a module of its own
-beside this one; `tests.support.sim.steps.commands` puts them together.
+A `Step` is one command with its operation for `tests.support.linearizability.models`. Each command
+family has a module in this package; `commands` combines them.
 """
 
 from __future__ import annotations

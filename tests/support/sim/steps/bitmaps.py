@@ -1,4 +1,4 @@
-"""What simulated clients ask about the bits of strings: one key, and groups of them."""
+"""Generates bitmap commands on single keys and groups of keys."""
 
 from __future__ import annotations
 

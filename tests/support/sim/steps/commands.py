@@ -1,8 +1,7 @@
-"""What simulated clients ask: strings and keys themselves, and all other families together.
+"""Generates string and generic commands, and combines them with the other families.
 
-Each family of keys has its own mix, because a model decides much faster what only
-counters, or only registers, were asked. The families of the other types are in modules
-of their own, `hash_steps` and those beside it.
+Each family of keys has its own mix, because the checker is much faster on keys that are only
+counters or only registers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What simulated clients ask about hashes."""
+"""Generates hash commands."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What simulated clients ask about leases: a key that one of them holds at a time.
+"""Generates lease commands on a key that one client holds at a time.
 
-Each take has a lease of its own. Clients renew, revoke and ask for the leases of the
-last few takes, their own and those of others, alive or not.
+Each acquisition uses a new lease. Clients renew, revoke and query the last few leases, including
+expired ones and those of other clients.
 """
 
 from __future__ import annotations

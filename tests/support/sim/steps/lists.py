@@ -1,4 +1,4 @@
-"""What simulated clients ask about lists: one key, and groups of them."""
+"""Generates list commands on single keys and groups of keys."""
 
 from __future__ import annotations
 

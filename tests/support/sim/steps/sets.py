@@ -1,4 +1,4 @@
-"""What simulated clients ask about sets: one key, and groups of them."""
+"""Generates set commands on single keys and groups of keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What simulated clients ask about sorted sets: one key, equal scores, and groups of keys."""
+"""Generates sorted set commands on single keys, equal scores and groups of keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What simulated clients ask about streams and their groups, and about approximate counts."""
+"""Generates stream, consumer group and HyperLogLog commands."""
 
 from __future__ import annotations
 

@@ -1,12 +1,8 @@
-"""What simulated clients ask in transactions: MULTI with and without WATCH, scripts, KV TXN, IFEQ.
+"""Generates transactions: MULTI with and without WATCH, scripts, KV TXN and IFEQ.
 
-A watch is a value and a modify revision that some client once saw of a key. Values
-are never written twice, so a key has the revision that was seen exactly while it
-holds the value that was seen: to the checker a watch is a check of the value. That
-it may be of long ago, or of before a change of the leader, is what is tried here.
-
-The `Asker` of `tests.support.sim.steps.commands` has one `TransactionAsker` for its family `watched
-group`.
+A watch is a value and modify revision that some client once read. No value is written twice, so the
+revision is unchanged exactly if the value is, and the checker treats a watch as a comparison of the
+value. Watches may be old, or predate a leader change.
 """
 
 from __future__ import annotations

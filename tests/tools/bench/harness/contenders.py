@@ -1,10 +1,7 @@
-"""The servers under measurement: how each is started, asked for its leader, and ended.
+"""Starts and stops the servers under measurement, and finds their leaders.
 
-Owns processes, data directories and ports. Every contender says by `missing` why it
-cannot run here - a program or a compiler is absent - so that it is left out with that
-message. Each has the settings it ships with, but for what its name says.
-
-Users: run, goals, growth, startup. The load is made by tests.tools.bench.harness.loads.
+Owns their processes, data directories and ports. `missing` says why a server cannot run on this
+machine, in which case it is skipped. Each uses its default settings, except as its name indicates.
 """
 
 from __future__ import annotations

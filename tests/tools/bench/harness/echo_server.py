@@ -1,9 +1,8 @@
-"""A server that answers every request with +OK and does nothing else.
+"""A server that replies +OK to every request; the control for stalls of the machine.
 
     python -m tests.tools.bench.harness.echo_server PORT
 
-One process on uvloop with the parser that the product uses. What a client waits for
-here, it waits for because of the machine: the control for stalls.
+One process on uvloop, with the same parser as raftkv.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""A client that asks at fixed times, and remembers how long each answer took from then on.
+"""An open-loop client that measures latency from the time each request was due.
 
     python -m tests.tools.bench.harness.latency_probe HOST:PORT [--rate 250]
 
-SET and GET of one key by turns, over connections which take turns too, until its standard
-input ends. It prints a line when it begins, and at the end JSON: `samples`, each [due in
-seconds of the monotonic clock, latency in ms], and `errors`. Nothing waits for the answer
-before it (an open loop), and a latency counts from the time at which the request was due.
+Alternates SET and GET of one key over several connections until standard input ends. Prints one
+line when it starts, and finally JSON with `errors` and `samples`; each sample is [due time in
+monotonic seconds, latency in ms].
 """
 
 from __future__ import annotations

@@ -1,11 +1,9 @@
-"""What is asked of the contenders, and how each is made to answer.
+"""Workloads, and the load generator for each kind of server.
 
-Owns the workloads and the way to a number for each kind of contender: redis-benchmark
-for closed loops over RESP (a C program that costs little), `raftkv bench` in a process of
-its own for mixes and open loops over RESP, the Go program for etcd, the library itself
-for PySyncObj. A measurement ends after a given time, not count, so that fast and slow
-contenders have equal turns; redis-benchmark, which counts, is given what the contender did
-in its last turn.
+RESP servers get redis-benchmark for closed loops, and `raftkv bench` for mixes and open loops. etcd
+gets a Go program, and PySyncObj is driven in process. Measurements last a fixed time, so fast and
+slow servers get equal turns; the request count for redis-benchmark is derived from the previous
+turn.
 """
 
 from __future__ import annotations

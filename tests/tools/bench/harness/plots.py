@@ -1,8 +1,7 @@
-"""The pictures of the benchmarks, by matplotlib where it is installed.
+"""Plots benchmark results, if matplotlib is installed.
 
-Owns colours and shapes: raftkv is always the same strong blue, the others are muted, so
-that a reader finds it without the legend. Bars show the median with the spread of the
-rounds; axes begin at zero unless they are logarithmic.
+raftkv is always blue and the others are muted. Bars show the median and the spread of the rounds.
+Linear axes start at zero.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""Ports for the servers under measurement, on loopback, apart from those of the tests.
+"""Loopback ports for benchmarks, outside the ranges of the tests and of ephemeral ports.
 
-They lie below those that Linux gives to outgoing connections, of which a benchmark makes
-thousands. BENCH_BASE_PORT moves all of them.
+BENCH_BASE_PORT moves all of them.
 """
 
 from __future__ import annotations

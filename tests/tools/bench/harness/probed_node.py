@@ -1,13 +1,12 @@
-"""A node of which every piece of work on the loop is timed.
+"""Runs a node that times every callback of its event loop.
 
     BENCH_PROBE_FILE=FILE python -m tests.tools.bench.harness.probed_node start --config ...
 
-It is the product with a watch on it: the callbacks that do the work on the owning thread
-are measured in processor time of that thread, so that a busy machine does not count, and
-a timer of a millisecond notes how late it is called, which is what a client would wait.
+Callbacks are measured in thread CPU time, so a busy machine does not count. A 1 ms timer records
+the loop's lag, which is what a client would wait.
 
-FILE gets records of three doubles: seconds on the monotonic clock of the system, the
-place of a name in `NAMES`, milliseconds. `read_probes` reads them.
+FILE gets records of three doubles: monotonic seconds, an index into `NAMES`, and milliseconds.
+`read_probes` reads them.
 """
 
 from __future__ import annotations

@@ -1,12 +1,10 @@
-"""What the machine itself takes: a synced write, and a round trip on loopback.
+"""Measures the machine's own cost of a synced write and of a loopback round trip.
 
     python -m tests.tools.bench.harness.probes [--seconds 2] [--directory DIR]
 
-Three processes write and fdatasync at the same time, since three nodes share the disk
-of the machine under measurement as well. Each overwrites a file whose space was taken
-before, as a write-ahead log with preallocated segments does, so that this is the least
-a synced write can take here. A round trip is a message of 200 B and its answer between
-two processes with blocking sockets.
+Three processes write and fdatasync concurrently, because three nodes also share one disk. Each
+overwrites a preallocated file, as the WAL does, so the result is a lower bound. A round trip is a
+200-byte message and its reply between two processes with blocking sockets.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""What the benchmarks write: one JSON file, one Markdown page, and where they were run.
+"""Writes benchmark results as JSON and Markdown, with a description of the machine.
 
-Owns medians and spreads. Every claim is a ratio of two contenders in the same round,
-since the machine is different every minute: `ratio` gives the median of the ratios of
-the rounds, with the smallest and the largest.
+Machine speed varies, so servers are compared within a round: `ratio` returns the median, minimum
+and maximum of the per-round ratios.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Raw PySyncObj under load: three processes with a ReplDict each, as its users run it.
+"""Measures unmodified PySyncObj: three processes with one ReplDict each.
 
     python -m tests.tools.bench.harness.syncobj_load --base-port 34500 --seconds 3 [--tuned]
 
-Nothing of raftkv is in the way: no fsync, no TCP clients, no mends. The leader sets keys
-from its own process with a number of calls in flight, which is the fastest way to use it.
-Prints one line of JSON. `--setting name=value` changes one setting of its SyncObjConf.
+There is no fsync, no TCP client and no code of raftkv. The leader sets keys in process with several
+calls in flight, which is the fastest way to use the library. Prints one line of JSON. `--setting
+name=value` changes a setting of SyncObjConf.
 """
 
 from __future__ import annotations

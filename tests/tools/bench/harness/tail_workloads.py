@@ -1,7 +1,4 @@
-"""The works of the long tail: what a node has to do now and then, and takes long.
-
-Owns what is done and what has to be there before; `tail` runs, watches and judges them.
-"""
+"""Long-running tasks of a node, with their setup; `tail` measures their effect on latency."""
 
 from __future__ import annotations
 

@@ -1,11 +1,9 @@
-"""Loads a replicated Redis with SETs and a WAIT 1 behind each batch of them.
+"""Loads a replicated Redis with batches of SETs, each followed by WAIT 1.
 
-    python -m tests.tools.bench.harness.wait_load --address 127.0.0.1:6379 [--clients 50]
-    [--pipeline 1] ...
+    python -m tests.tools.bench.harness.wait_load --address HOST:PORT [--clients 50] [--pipeline 1]
 
-So a write counts once a replica has received it (not synced it). The pipeline is the
-number of SETs before each WAIT. Prints one line of JSON, as `raftkv bench --json` does,
-in which the rate is that of the SETs.
+A write counts once a replica has received it, not synced it. --pipeline is the number of SETs per
+WAIT. Prints the rate of SETs in the format of `raftkv bench --json`.
 """
 
 from __future__ import annotations
