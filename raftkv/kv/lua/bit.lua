@@ -1,7 +1,7 @@
--- Operations on the bits of numbers for scripts, as in Redis 7.0.
+-- The `bit` library for scripts, compatible with Redis 7.0.
 --
--- Numbers are taken modulo 2^32, rounded when they have a fraction; results are
--- from -2^31 up to 2^31 - 1.
+-- Numbers are rounded to integers and taken modulo 2^32. Results range
+-- from -2^31 to 2^31 - 1.
 
 local format, sub, upper = string.format, string.sub, string.upper
 local frexp, huge = math.frexp, math.huge
@@ -11,7 +11,7 @@ local TWO_31 = 2 ^ 31
 local TWO_32 = 2 ^ 32
 local TWO_52 = 2 ^ 52
 
--- Return an argument of a function that the script calls as a whole number from 0 up to 2^32.
+-- Check an argument and convert it to an unsigned 32-bit integer.
 local function check(value, position, name, count)
   local number = value
   if type(value) == "string" then
@@ -22,10 +22,10 @@ local function check(value, position, name, count)
     local problem = "number expected, got " .. kind
     error("bad argument #" .. position .. " to '" .. name .. "' (" .. problem .. ")", 3)
   end
-  -- The sum has no bits for a fraction, and ends in those of the number.
+  -- The addition rounds off the fraction and leaves the integer in the low bits.
   local sum = number + 1.5 * TWO_52
   if not (sum >= TWO_52 and sum < 2 * TWO_52) then
-    -- Out of that range, the bits are those that the sum is stored with.
+    -- Out of range: use the bits of the sum's floating-point representation.
     if sum ~= sum or sum == huge or sum == -huge then
       return 0
     end
@@ -38,7 +38,7 @@ local function signed(value)
   return value < TWO_31 and value or value - TWO_32
 end
 
--- The bits that two numbers below 16 have in common, by 16 times the one plus the other.
+-- The bitwise AND of two 4-bit numbers a and b, indexed by 16 * a + b.
 local COMMON = {}
 for one = 0, 15 do
   for other = 0, 15 do
@@ -62,7 +62,7 @@ local function common_bits(one, other)
   return result
 end
 
--- Make a function that joins the bits of all its arguments, two at a time.
+-- Make a function that folds all its arguments with a binary bit operation.
 local function joining(name, join)
   return function(...)
     local count = select("#", ...)
@@ -74,7 +74,7 @@ local function joining(name, join)
   end
 end
 
--- Make a function that moves the bits of a number by less than 32 places.
+-- Make a function that shifts or rotates a number by fewer than 32 bits.
 local function moving(name, move)
   return function(...)
     local value, places = ...
@@ -84,10 +84,10 @@ local function moving(name, move)
   end
 end
 
--- These take the power of two of the number of places.
+-- These take the shift count n as the power 2^n.
 
 local function shift_left(value, power)
-  -- Without the bits that fall out, so that the product is exact.
+  -- Drop the bits that are shifted out first, so that the product is exact.
   return value % (TWO_32 / power) * power
 end
 

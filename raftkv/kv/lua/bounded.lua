@@ -1,11 +1,11 @@
--- Functions of Lua's own libraries, changed so that the time limit of a script holds.
+-- Wrappers for Lua's standard library that enforce the time limit of a script.
 --
--- The hook that ends a script runs after a number of instructions, and a native function
--- counts as one however long it takes. So none may take longer than a pass over the memory
--- of a script, and after a call that may have been long, the hook is called at once.
+-- The hook that stops a script runs after a number of instructions, and a native function
+-- counts as one however long it takes. So no native call may take longer than one pass over
+-- the script's memory, and the hook is called right after any call that may have been slow.
 --
--- Takes the most bytes that a script may hold. Returns replacements by the names of their
--- libraries, `check_time` and `int_of`. The pattern functions are in patterns.lua.
+-- Takes the memory limit of a script in bytes. Returns the replacement functions by library
+-- name, plus `check_time` and `int_of`. The pattern functions are in patterns.lua.
 
 local MEMORY_BYTES_MAX = ...
 
@@ -14,9 +14,9 @@ local ceil, floor, min = math.ceil, math.floor, math.min
 local error, gcinfo, pcall, rawget, rawset = error, gcinfo, pcall, rawget, rawset
 local select, tonumber, type = select, tonumber, type
 
--- While Lua holds no more than this, no string or table is long.
+-- While Lua uses at most this much memory, no string or table can be large.
 local LITTLE_KB = 1024
--- What one native call may take on.
+-- Work limits for one native call.
 local MOVED_UNCHECKED = 1000
 local MOVED_AT_ONCE = 1000000
 local JOINED_AT_ONCE = 10000
@@ -25,7 +25,7 @@ local COMPARED_BYTES_MAX = 1000
 local REPEATED_AT_ONCE = 10000
 local NO_MEMORY = "not enough memory"
 
--- End the script if its time is over.
+-- Stop the script if its time limit has passed.
 local function check_time()
   local hook = gethook()
   if hook then
@@ -33,8 +33,8 @@ local function check_time()
   end
 end
 
--- Return what a native function gave to pcall, or raise its error in the line of the script.
--- To be called as the last thing that a replacement does.
+-- Return the results of pcall on a native function, or raise its error at the script's line.
+-- Must be the last call in a wrapper.
 local function finished(name, ok, ...)
   if gcinfo() > LITTLE_KB then
     check_time()
@@ -47,14 +47,14 @@ local function finished(name, ok, ...)
   error((gsub(..., "to '%?'", "to '" .. name .. "'")), 3)
 end
 
--- Replace a function that goes through its argument once.
+-- Wrap a function that makes one pass over its argument.
 local function linear(name, native)
   return function(...)
     return finished(name, pcall(native, ...))
   end
 end
 
--- Replace a function that may be given the same long string thousands of times.
+-- Wrap a function that may be passed the same long string thousands of times.
 local function variadic(name, native)
   return function(...)
     local count = select("#", ...)
@@ -71,7 +71,7 @@ local function variadic(name, native)
   end
 end
 
--- Return an argument as the int of C that Lua makes of it; nil if it is no number.
+-- Convert an argument to a C int as Lua does; nil if it is not a number.
 local function int_of(value)
   local number = (type(value) == "number" or type(value) == "string") and tonumber(value)
   if not number then
@@ -94,7 +94,7 @@ local strings = {
 }
 local rep = string.rep
 
--- Lua adds the copies byte by byte, also empty ones and those for which there is no memory.
+-- Native rep copies byte by byte, even if the string is empty or the result cannot fit.
 local function repeated(text, count)
   if count < 2 or #text * count <= REPEATED_AT_ONCE then
     return count == 1 and text or rep(text, count)
@@ -181,7 +181,7 @@ function tables.concat(...)
   return concat(parts, separator)
 end
 
--- Return a function whose calls count as instructions, also if it is a native one.
+-- Wrap a function so that its calls count as instructions, even if it is native.
 local function counted(f)
   return function(one, other)
     return (f(one, other))

@@ -1,11 +1,11 @@
--- JSON for scripts: the functions, settings, limits and error texts of cjson in Redis 7.0.
+-- The `cjson` library for scripts, with the settings, limits and error texts of Redis 7.0.
 --
--- Takes the value that stands for null and `check_time` of bounded.lua, returns the library.
--- Settings last as long as the library does; cjson.new() returns one with settings of its own.
+-- Takes the JSON null value and `check_time` of bounded.lua; returns the library.
+-- Settings persist with the library; cjson.new() returns a copy with its own settings.
 --
--- Nested values are read and written by functions that call themselves once for
--- each level, so that the level of nesting also says how far up the caller is
--- whose line an error names.
+-- The encoder and decoder recurse exactly once per nesting level, so the depth
+-- also gives the stack level of the caller, whose line number an error message
+-- must report.
 
 local null, check_time = ...
 
@@ -18,7 +18,7 @@ local tonumber, type = tonumber, type
 local INT_MAX = 2147483647
 local NAMES_MAX = 1000
 local NAME_BYTES_MAX = 100
--- Between two looks at the clock.
+-- Bytes processed between clock checks.
 local PIECE_BYTES = 65536
 
 -- ------------------------------------------------------------------ encoding
@@ -33,7 +33,7 @@ for code = 0, 31 do
   ESCAPES[one] = ESCAPES[one] or format("\\u%04x", code)
 end
 
--- Return a string as it is written between quotes.
+-- Escape a string for use between quotes.
 local function escaped(text)
   if #text <= PIECE_BYTES then
     return find(text, ESCAPED) and gsub(text, ESCAPED, ESCAPES) or text
@@ -46,7 +46,7 @@ local function escaped(text)
   return concat(pieces)
 end
 
--- The length as an array; 0 or less for a table that is written as an object.
+-- Return a table's length as an array; 0 or less if it is encoded as an object.
 local function array_length(value, settings, level)
   local most, count = 0, 0
   for key in next, value do
@@ -69,7 +69,7 @@ local function array_length(value, settings, level)
   return most
 end
 
--- What is written for a value that is neither a string, nor a table, nor an ordinary number.
+-- Encode a value that has no fast path: a boolean, null or a special case of number.
 local function other_text(value, settings, level)
   if value == true then
     return "true"
@@ -89,7 +89,7 @@ local function other_text(value, settings, level)
   return value ~= value and "nan" or value > 0 and "inf" or "-inf"
 end
 
--- Names of fields as they are written, with quotes and colon. The same few come again and again.
+-- Cache of encoded field names with quotes and colon, because the same few recur.
 local names, name_count = {}, 0
 
 local function quote_name(name)
@@ -104,7 +104,7 @@ local function quote_name(name)
   return quoted
 end
 
--- Write a table behind the first `size` parts of `out`; return how many there are then.
+-- Append a table after the first `size` parts of `out`; return the new number of parts.
 local function write(value, out, size, depth, settings)
   local level = depth + 2
   if depth > settings.encode_depth then
@@ -169,7 +169,7 @@ local function write(value, out, size, depth, settings)
 end
 
 -- ------------------------------------------------------------------ decoding
--- The text that is read ends at its first zero byte.
+-- The input ends at its first zero byte.
 
 local BLANK = { [9] = true, [10] = true, [13] = true, [32] = true }
 local NOT_BLANK = "[^ \t\n\r]"
@@ -181,9 +181,9 @@ local TOKENS = {
   [":"] = "T_COLON", [","] = "T_COMMA", [""] = "T_END",
 }
 
--- What nearly all keys with their colons look like.
+-- Fast path: matches almost every key with its colon.
 local PLAIN_KEY = '^"([^"\\]*)": ?()'
--- What nearly all numbers look like, and the letters behind which one would go on.
+-- Fast path: matches almost every number; and the characters that would continue one.
 local PLAIN_NUMBER = "^(%-?%d+%.?%d*)()"
 local PLAIN_VALID_NUMBER = "^(%-?[1-9]%d*%.?%d*)()"
 local MORE_OF_NUMBER = { [69] = true, [88] = true, [101] = true, [120] = true }
@@ -204,7 +204,7 @@ local function utf8(code)
   )
 end
 
--- Read \uXXXX, or two that stand for one character; return it and the place behind.
+-- Decode \uXXXX or a surrogate pair; return the character and the next position.
 local function read_unicode(text, at)
   local digits = match(text, "^\\u(%x%x%x%x)", at)
   local code = digits and tonumber(digits, 16)
@@ -220,8 +220,8 @@ local function read_unicode(text, at)
   return utf8(0x10000 + (code - 0xD800) * 1024 + tonumber(digits, 16) - 0xDC00), at + 12
 end
 
--- Read a string that may hold escapes, from its opening quote on. Return it and
--- the place behind its closing quote, or nil, the place and what is wrong there.
+-- Decode a string that may contain escapes, starting at its opening quote. Return it and
+-- the position after its closing quote, or nil, a position and the error.
 local function read_string(text, at)
   at = at + 1
   local parts, size = {}, 0
@@ -255,8 +255,8 @@ local function read_string(text, at)
   end
 end
 
--- Read a number of any form that strtod takes. Return it and the place behind
--- it, or nil, the place and what is there instead.
+-- Decode a number in any form that strtod accepts. Return it and the next
+-- position, or nil, the position and what was found instead.
 local function read_number(text, at, settings)
   local first = byte(text, at)
   local start = (first == 43 or first == 45) and at + 1 or at
@@ -285,8 +285,8 @@ local function read_number(text, at, settings)
   return tonumber(sub(text, at, stop - 1)), stop, "T_NUMBER"
 end
 
--- Read one token. Return its value, the place behind it and its name; for one
--- without a value nil, its place and its name, or what is wrong there.
+-- Read one token. Return its value, the next position and its name; for a token
+-- without a value, return nil, its position, and its name or an error.
 local function read_token(text, at, settings)
   local first = sub(text, at, at)
   if first == '"' then
@@ -303,7 +303,7 @@ local function read_token(text, at, settings)
   return read_number(text, at, settings)
 end
 
--- Raise the error for what stands at a place where something else is expected.
+-- Raise the error for an unexpected token at a position.
 local function fail(text, at, expected, settings, level)
   local value, place, found = read_token(text, at, settings)
   if value == nil then
@@ -312,10 +312,10 @@ local function fail(text, at, expected, settings, level)
   error("Expected " .. expected .. " but found " .. found .. " at character " .. at, level + 1)
 end
 
--- Where the first backslash is behind what has been read; huge when there is none.
+-- Position of the next backslash in the unread input; huge if there is none.
 local escape = huge
 
--- Read an array or an object from behind its bracket; return it and the place behind it.
+-- Decode an array or object from after its opening bracket; return it and the next position.
 local function read(text, at, depth, settings, is_object)
   local level = depth + 2
   if depth > settings.decode_depth then
@@ -419,14 +419,14 @@ local function bad_argument(position, name, problem, level)
   error("bad argument #" .. position .. " to '" .. name .. "' (" .. problem .. ")", level + 1)
 end
 
--- Check how many arguments a setting is given, of which there may be `most`.
+-- Check that a setting function has at most `most` arguments.
 local function check_count(count, most, name)
   if count > most then
     bad_argument(most + 1, name, "found too many arguments", 3)
   end
 end
 
--- Return a setting that is a number, changed if there is a value for it.
+-- Return a numeric setting, updated if a value is given.
 local function number_setting(value, now, low, high, position, name)
   if value == nil then
     return now
@@ -442,7 +442,7 @@ local function number_setting(value, now, low, high, position, name)
   return number
 end
 
--- Return a setting that is on or off (or null), changed if there is a value for it.
+-- Return an on/off (or null) setting, updated if a value is given.
 local function choice_setting(value, now, name, may_be_null)
   if value == nil then
     return now

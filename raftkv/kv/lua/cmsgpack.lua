@@ -1,13 +1,13 @@
--- MessagePack for scripts: the functions, limits and error texts of cmsgpack in Redis 7.0.
+-- The `cmsgpack` library for scripts, with the functions, limits and error texts of Redis 7.0.
 --
--- Reads and writes what that does, which is the format without binary data,
--- extensions and timestamps. Numbers without a fraction are written as integers,
--- others in four bytes where those hold them exactly. What cannot be written,
--- and tables that are nested too deeply, become nil.
+-- Like Redis, it supports MessagePack without binary data, extensions and
+-- timestamps. Whole numbers are written as integers, and other numbers as 4-byte
+-- floats if that is exact. Unsupported values, and tables that are nested too
+-- deeply, become nil.
 --
--- Nested values are read by a function that calls itself once for each level, so
--- that the level of nesting also says how far up the caller is whose line an
--- error names.
+-- The decoder recurses exactly once per nesting level, so the depth also gives
+-- the stack level of the caller, whose line number an error message
+-- must report.
 
 local byte, char, sub = string.byte, string.char, string.sub
 local concat = table.concat
@@ -17,7 +17,7 @@ local error, next, rawget, select = error, next, rawget, select
 local tonumber, tostring, type, unpack = tonumber, tostring, type, unpack
 
 local PACK_DEPTH_MAX = 16
--- About what fits on the stack of Lua in Redis.
+-- Roughly the capacity of the Lua stack in Redis.
 local PACK_ARGUMENTS_MAX = 4000
 local UNPACK_DEPTH_MAX = 3999
 local UNPACK_VALUES_MAX = 7996
@@ -27,13 +27,13 @@ local TWO_63 = 2 ^ 63
 
 -- ------------------------------------------------------------------- packing
 
--- The integers that take one byte.
+-- The integers that are encoded in one byte.
 local SHORT = {}
 for value = -32, 127 do
   SHORT[value] = char(value % 256)
 end
 
--- The four bytes of a whole number from 0 up to 2^32.
+-- Encode an unsigned 32-bit integer in four bytes.
 local function four_bytes(value)
   local fourth = value % 256
   value = (value - fourth) / 256
@@ -74,7 +74,7 @@ local function pack_float(value)
   end
   local fraction, exponent = frexp(value < 0 and -value or value)
   if exponent <= 128 then
-    -- Numbers below 2^-126 have fewer digits.
+    -- Numbers below 2^-126 are subnormal and have fewer mantissa bits.
     local digits = exponent > -126 and fraction * 2 ^ 24 or ldexp(fraction, exponent + 149)
     if digits % 1 == 0 then
       local biased = exponent > -126 and (exponent + 125) * 2 ^ 23 or 0
@@ -87,8 +87,8 @@ local function pack_float(value)
   return "\203" .. four_bytes(sign + biased + (digits - low) / TWO_32) .. four_bytes(low)
 end
 
--- What comes before so many bytes or elements: the code for few of them has the
--- number in it, the next ones are followed by it in one, two or four bytes.
+-- Encode the header of a string, array or map. A small size is part of the type
+-- code; a larger one follows the code in one, two or four bytes.
 local function pack_size(size, few, few_max, one, two, four)
   if size <= few_max then
     return char(few + size)
@@ -100,7 +100,7 @@ local function pack_size(size, few, few_max, one, two, four)
   return char(four) .. four_bytes(size)
 end
 
--- Write a value behind the first `size` parts of `out`; return how many there are then.
+-- Append a value after the first `size` parts of `out`; return the new number of parts.
 local function write(value, out, size, depth)
   local kind = type(value)
   size = size + 1
@@ -167,8 +167,8 @@ end
 
 local NAN = tonumber("nan") or 0 / 0
 
--- The number that an IEEE float is, from its sign, the exponent above that of the
--- least one, the greatest such exponent, and its digits as a whole number.
+-- Decode an IEEE float from its sign, its biased exponent, the maximum of that
+-- exponent, and its mantissa as an integer.
 local function float(is_negative, exponent, exponent_max, digits, digits_max, least)
   local value
   if exponent == exponent_max then
@@ -178,18 +178,18 @@ local function float(is_negative, exponent, exponent_max, digits, digits_max, le
   else
     value = ldexp(digits + digits_max, exponent - 1 + least)
   end
-  -- Not a product, which would leave the sign of NaN as it is.
+  -- Negate instead of multiplying, which would not change the sign of NaN.
   return is_negative and -value or value
 end
 
--- How many bytes follow the codes from 202 to 223, before those of a string.
+-- Number of bytes after the type codes 202 to 223, not counting a string's content.
 local FOLLOWING = {
   [202] = 4, [203] = 8, [204] = 1, [205] = 2, [206] = 4, [207] = 8,
   [208] = 1, [209] = 2, [210] = 4, [211] = 8,
   [217] = 1, [218] = 2, [219] = 4, [220] = 2, [221] = 4, [222] = 2, [223] = 4,
 }
 
--- Read the value at a place that is in the text; return it and the place behind it.
+-- Decode the value at a position inside the text; return it and the next position.
 local function read(text, at, depth)
   local code = byte(text, at)
   local size, is_map
@@ -238,7 +238,7 @@ local function read(text, at, depth)
           local exponent = floor(high / 2 ^ 20) % 2048
           return float(first > 127, exponent, 2047, digits, 2 ^ 52, -1074), at
         end
-        -- Redis takes unsigned integers of eight bytes for signed ones.
+        -- Redis reads unsigned 8-byte integers as signed.
         return (high < TWO_32 / 2 and high or high - TWO_32) * TWO_32 + low, at
       elseif code == 202 then
         local exponent = floor(size / 2 ^ 23) % 256
@@ -284,7 +284,7 @@ local function read(text, at, depth)
   return result, at
 end
 
--- Raise the error for an argument of the wrong type, out of a function that the library calls.
+-- Raise the error for an argument of the wrong type, from a helper of a library function.
 local function bad_argument(position, name, expected, value, count)
   local kind = position > count and "no value" or type(value)
   local problem = expected .. " expected, got " .. kind
@@ -300,7 +300,7 @@ local function check_text(text, name, count)
   return text
 end
 
--- Return an argument as a C int holds it.
+-- Check an argument and convert it to a C int.
 local function check_int(value, position, name, count)
   local kind = type(value)
   local number = (kind == "number" or kind == "string") and tonumber(value)
@@ -311,8 +311,8 @@ local function check_int(value, position, name, count)
   return (number + 2 ^ 31) % TWO_32 - 2 ^ 31
 end
 
--- Read the values behind `offset` bytes, at most `limit` of them if there is one. Return
--- a list of them behind its first element, how long that is and the place behind them.
+-- Decode the values after `offset` bytes, at most `limit` if given. Return a list with
+-- the values from its second element on, its length, and the next position.
 local function read_values(text, offset, limit)
   local size = #text
   if offset < 0 or limit and limit < 0 then
@@ -334,7 +334,7 @@ local function read_values(text, offset, limit)
     count = count + 1
     values[count], at = read(text, at, 1)
   end
-  -- The number of bytes that are read, unless that is all of them.
+  -- The number of bytes consumed, or -1 if the text is exhausted.
   values[1] = at <= size and at - 1 or -1
   return values, count
 end
@@ -361,7 +361,7 @@ local function unpack_limit(...)
   limit = check_int(limit, 2, "unpack_limit", count)
   offset = offset == nil and 0 or check_int(offset, 3, "unpack_limit", count)
   text = check_text(text, "unpack_limit", count)
-  -- Without a limit and an offset, everything is read and no place returned.
+  -- Without a limit and an offset, decode everything and return no position.
   local is_all = limit == 0 and offset == 0
   local values
   values, count = read_values(text, offset, not is_all and limit or nil)

@@ -1,12 +1,12 @@
--- The pattern functions of Lua 5.1, in which a script can always be stopped.
+-- Interruptible versions of the pattern functions of Lua 5.1.
 --
--- Returns find, match, gmatch, gfind and gsub, which give what the native ones
--- give, and raise what they raise. No hook runs in a native function, and going
--- back behind several quantifiers can keep one busy for years. So the native
--- ones are called where they are certainly done soon, and elsewhere a matcher
--- that is made of Lua functions.
+-- Returns find, match, gmatch, gfind and gsub, with the same results and errors as
+-- the native ones. No hook runs inside a native function, and backtracking over
+-- several quantifiers can keep one busy for years. So the native functions are
+-- used only when they are certain to finish quickly; otherwise a matcher built
+-- from Lua functions runs.
 --
--- Takes the value that stands for null, and `check_time` of bounded.lua.
+-- Takes the JSON null value and `check_time` of bounded.lua.
 
 local _, check_time = ...
 
@@ -16,9 +16,9 @@ local concat, ceil, floor = table.concat, math.ceil, math.floor
 local max, min = math.max, math.min
 local error, next, select, tonumber, type, unpack = error, next, select, tonumber, type, unpack
 
--- Steps of one native call: a tenth of a second at most.
+-- Maximum steps of one native call: a tenth of a second at most.
 local NATIVE_STEPS_MAX = 4e6
--- Steps of a call that is too short to be worth a look at the clock.
+-- Maximum steps of a call that is too short to need a clock check.
 local QUICK_STEPS_MAX = 1e5
 local NATIVE_POWER_MAX = 20
 -- Bytes are compared much faster than patterns are matched.
@@ -30,12 +30,12 @@ local CAPTURES_MAX = 32
 
 -- ------------------------------------------------------------------- parsing
 
--- A character as a pattern that matches it.
+-- Escape a character for use in a pattern.
 local function quoted(one)
   return find(one, "^%p") and "%" .. one or one
 end
 
--- Return the place behind the class that begins at a place, or nil and what is wrong with it.
+-- Return the position after the character class that starts at `at`, or nil and an error.
 local function class_end(pattern, at)
   local first = sub(pattern, at, at)
   at = at + 1
@@ -60,13 +60,13 @@ local function class_end(pattern, at)
   return at + 1
 end
 
--- Split a pattern into what it matches one after the other. A pattern is only
--- wrong when a match comes to the mistake, which is therefore the last item.
+-- Split a pattern into a sequence of items. A malformed pattern fails only when
+-- a match reaches the mistake, which therefore becomes the last item.
 --
--- Items are of the kinds "run" (of `size` single characters), "*", "+", "-" and
--- "?" (of one class), "open", "close", "place" (of capture `index`), "again",
--- "balance", "frontier", "end" and "wrong". The second result tells for each
--- capture whether it is a "text", a "place" or never closed (false).
+-- The kinds of item are "run" (of `size` single characters), "*", "+", "-" and "?" (of one
+-- class), "open", "close", "place" (position capture `index`), "again" (back reference),
+-- "balance", "frontier", "end" and "wrong". The second result gives the kind of each
+-- capture: "text", "place", or false if it is never closed.
 local function parse(pattern, at)
   local items, count, captures = {}, 0, {}
   local function add(item)
@@ -154,11 +154,11 @@ local function parse(pattern, at)
   return items, captures
 end
 
--- Return how long a text may be, so that a native function takes at most some steps.
+-- Return the longest subject for which a native function takes at most `steps_max` steps.
 --
--- With k quantifiers that something follows, n bytes can be split among them in
--- as many ways as n + k things can be ordered of which n and k are alike; the
--- place where a match begins counts as another one. That is less than
+-- With k quantifiers that are followed by another item, n bytes can be split
+-- among them in (n + k choose k) ways. An unanchored start position counts as
+-- one more quantifier. That number is less than
 -- (n + (k + 1) / 2)^k / k!.
 local function bytes_max(items, is_anchored, steps_max)
   local power, steps, longest_run = is_anchored and 0 or 1, 1, 1
@@ -167,7 +167,7 @@ local function bytes_max(items, is_anchored, steps_max)
     local item = items[index]
     local kind = item.kind
     if kind == "wrong" then
-      -- The native functions would name a line of this file.
+      -- The native functions would report a line of this file.
       return -1
     elseif kind == "balance" or kind == "again" then
       power = power + 1
@@ -176,12 +176,12 @@ local function bytes_max(items, is_anchored, steps_max)
     elseif is_followed and kind == "?" then
       steps = steps * 2
     end
-    -- A step goes through about this many bytes of a set.
+    -- One step scans about this many bytes of a set.
     local class_steps = #(item.class or kind == "run" and concat(item.classes) or "") / 16
     longest_run = max(longest_run, item.size or 1, class_steps)
     is_followed = is_followed or kind ~= "open" and kind ~= "close" and kind ~= "place"
   end
-  -- Each of these ways may go through a run of single characters up to its end.
+  -- Each split may have to match a whole run of single characters.
   local most = steps_max / steps / longest_run
   if most < 1 or power > NATIVE_POWER_MAX then
     return -1
@@ -196,15 +196,15 @@ end
 
 -- ------------------------------------------------------------------ matching
 
--- The text that is searched, and a number that changes when it does.
+-- The current subject, and a counter that changes whenever the subject does.
 local text, size, round = nil, 0, 0
--- Where the captures begin, and the places behind them.
+-- The start of each capture, and the position after its end.
 local starts, stops = {}, {}
--- What is wrong with the pattern, after a match has ended at place -1.
+-- The pattern's error, set when a match returns position -1.
 local problem
 
--- Call `look(window, offset)` on ever longer parts of a text from a place on, until it returns
--- something. Each place costs some steps, and a match may need some bytes behind its place.
+-- Call `look(window, offset)` on growing windows of the subject, starting at `from`, until it
+-- returns a value. Each position costs `steps`; a match may need `overlap` further bytes.
 local function in_windows(subject, from, steps, overlap, look)
   local places_max = ceil(QUICK_STEPS_MAX * 10 / steps)
   local places = min(FIRST_WINDOW_BYTES, places_max)
@@ -221,7 +221,7 @@ local function in_windows(subject, from, steps, overlap, look)
   return nil
 end
 
--- Return the first place, from one on, at which `length` bytes match what is wanted.
+-- Return the first position at or after `from` at which `length` bytes match `wanted`.
 local function first_place(subject, wanted, from, length, is_plain)
   local steps = 1 + #wanted / (is_plain and PLAIN_BYTES_A_STEP or 16)
   if (#subject - from) * steps <= QUICK_STEPS_MAX or length == 0 then
@@ -233,7 +233,7 @@ local function first_place(subject, wanted, from, length, is_plain)
   end)
 end
 
--- Return a function that gives the last place of the run of a class that begins at a place.
+-- Return a function that maps a position to the end of the run of `class` that starts there.
 local function run_of(class)
   local source = "^" .. class .. "*"
   local steps = 1 + #class / 16
@@ -244,7 +244,7 @@ local function run_of(class)
   local known_round, from, to = 0, 0, 0
   return function(at)
     if known_round ~= round or at < from or at > to + 1 then
-      -- In this order, as a hook may end the script at any time.
+      -- Keep this order: a hook may stop the script at any point.
       known_round = 0
       if (size - at) * steps <= QUICK_STEPS_MAX then
         to = select(2, find(text, source, at))
@@ -258,9 +258,9 @@ local function run_of(class)
   end
 end
 
--- Each of these makes a function for an item that takes a place in the text and
--- returns the place behind the match of that item and all that follow, if there
--- is one. `follow` is such a function for the items that follow.
+-- Each factory builds the matcher of one item. A matcher takes a position and returns
+-- the position after the match of this item and all later ones, or nil if there is
+-- none. `follow` is the matcher of the later items.
 local matchers = {
   ["end"] = function(_, follow)
     return function(at)
@@ -306,7 +306,7 @@ local matchers = {
   ["-"] = function(item, follow)
     local run = run_of(item.class)
     return function(at)
-      -- Mostly the first try will do, and the run may be long.
+      -- The first attempt usually succeeds, and the run may be long.
       local found = follow(at)
       if found then
         return found
@@ -342,7 +342,7 @@ local matchers = {
   again = function(item, follow)
     local index = item.index
     return function(at)
-      -- A place is no text that could come again.
+      -- A back reference to a position capture never matches.
       if not item.is_place then
         local length = stops[index] - starts[index]
         if sub(text, at, at + length - 1) == sub(text, starts[index], stops[index] - 1) then
@@ -372,7 +372,7 @@ local matchers = {
   frontier = function(item, follow)
     local class = item.class
     return function(at)
-      -- There is a zero byte on both sides of the text.
+      -- The subject is treated as having a zero byte at both ends.
       local before, here = sub(text, at - 1, at - 1), sub(text, at, at)
       before, here = at > 1 and before or "\0", at <= size and here or "\0"
       if not find(before, class) and find(here, class) then
@@ -383,7 +383,7 @@ local matchers = {
 }
 matchers.place = matchers.open
 
--- Return what is known about a pattern before it is needed as Lua functions.
+-- Analyze a pattern; its Lua matcher is built later, and only if needed.
 local function study(pattern, may_be_anchored)
   local zero = find(pattern, "\0", 1, true)
   if zero then
@@ -405,7 +405,7 @@ local function study(pattern, may_be_anchored)
   }
 end
 
--- Make the Lua functions for a pattern.
+-- Build the Lua matcher of a pattern.
 local function build(known)
   local items = known.items
   local follow = function(at)
@@ -415,7 +415,7 @@ local function build(known)
     follow = matchers[items[index].kind](items[index], follow)
   end
   known.first = follow
-  -- Every match begins with this, which is quickly found. It is short, as no hook runs meanwhile.
+  -- Find a prefix of every match to search for natively. It is short, as no hook runs meanwhile.
   local index = 1
   while items[index] and (items[index].kind == "open" or items[index].kind == "place") do
     index = index + 1
@@ -429,8 +429,8 @@ local function build(known)
   known.items = nil
 end
 
--- Search a text from a place on. Return nil or the first and the last place of
--- the match, followed by its captures, in a list. A capture without an end is false.
+-- Search the subject from a position. Return nil, or a list of the first and last
+-- position of the match and its captures. An unclosed capture is false.
 local function search(known, subject, from, level)
   if known.items then
     build(known)
@@ -464,9 +464,9 @@ end
 
 -- ----------------------------------------------------------------- functions
 
--- What is known about patterns: as find takes them, which looks for one without
--- special characters as it is; as gmatch does, for which none is anchored; and as
--- the others do.
+-- Caches of analyzed patterns: one for find, which treats a pattern without special
+-- characters as plain text; one for gmatch, which never anchors; and one for the
+-- other functions.
 local for_find, for_gmatch, for_match = {}, {}, {}
 local known_count = 0
 
@@ -496,8 +496,8 @@ local function look_up(patterns, pattern)
   return known
 end
 
--- These check an argument of a function that the script calls, and return it as
--- the type it is taken for. A nil that nothing follows is taken for no argument.
+-- These check an argument of a function that the script calls, and convert it to the
+-- expected type. A trailing nil counts as a missing argument.
 
 local function check_text(value, position, name, following)
   if type(value) ~= "string" and type(value) ~= "number" then
@@ -520,7 +520,7 @@ local function check_integer(value, position, name)
   return number < 0 and ceil(number) or floor(number)
 end
 
--- Return the place where a search begins.
+-- Return the position at which a search starts.
 local function start_of(init, length)
   init = init or 1
   if init < 0 then
@@ -529,7 +529,7 @@ local function start_of(init, length)
   return init < 1 and 1 or init > length and length + 1 or init
 end
 
--- Whether a native function may take so many bytes; looks at the clock if that is not quick.
+-- Whether a native function may process `length` bytes; checks the clock unless that is quick.
 local function is_native(known, length)
   if length > known.quick_max then
     check_time()
@@ -537,7 +537,7 @@ local function is_native(known, length)
   return length <= known.native_max
 end
 
--- What is known about any short text that is looked for as it is.
+-- The analysis shared by all short plain-text searches.
 local SHORT_PLAIN = { quick_max = QUICK_STEPS_MAX / 2 }
 
 local function lua_find(subject, pattern, init, is_plain)
@@ -630,7 +630,7 @@ local function lua_gmatch(subject, pattern)
   end
 end
 
--- Split what replaces a match into texts and numbers of captures.
+-- Split a replacement string into literal texts and capture indexes.
 local function parse_replacement(value)
   local pieces, count, at = {}, 0, 1
   while at <= #value do
@@ -639,7 +639,7 @@ local function parse_replacement(value)
     count = count + 1
     if escape <= #value then
       local one = sub(value, escape + 1, escape + 1)
-      -- Behind the last byte Lua finds a zero byte.
+      -- Lua reads a zero byte past the end of the string.
       pieces[count + 1] = find(one, "%d") and tonumber(one) or one == "" and "\0" or one
       count = count + 1
     end
@@ -648,7 +648,7 @@ local function parse_replacement(value)
   return pieces
 end
 
--- Return a capture of a match, which is the whole match where there is none.
+-- Return a capture of a match; the whole match if the pattern has no captures.
 local function capture_of(found, index, whole, level)
   local capture = found[index + 2]
   if index == 0 or index == 1 and #found == 2 then
@@ -661,7 +661,7 @@ local function capture_of(found, index, whole, level)
   return capture
 end
 
--- Return what replaces a match.
+-- Return the replacement for a match.
 local function replace(found, whole, value, pieces, level)
   local result
   if pieces then
@@ -692,9 +692,9 @@ local function replace(found, whole, value, pieces, level)
   return result
 end
 
--- The next two keep errors out of the native function, which would name a line of this file.
+-- The next two keep errors out of the native function, which would report a line of this file.
 
--- Whether a pattern has all captures that a replacement names.
+-- Whether the pattern has every capture that the replacement refers to.
 local function names_captures(value, known)
   if find(value, "%%[2-9]") then
     for one in gmatch(value, "%%(.)") do
@@ -706,7 +706,7 @@ local function names_captures(value, known)
   return true
 end
 
--- Make a function of a table or a function that replaces matches, which checks what they give.
+-- Wrap a replacement table or function in a function that validates its results.
 local function checked(value)
   local is_table = type(value) == "table"
   return function(...)
@@ -764,7 +764,7 @@ local function lua_gsub(subject, pattern, value, most)
     size = size + 2
     at = last + 1
     if last < first then
-      -- Behind an empty match goes on what it did not take.
+      -- After an empty match, copy one character and move on.
       size = size + 1
       parts[size] = sub(subject, first, first)
       at = first + 1

@@ -1,7 +1,7 @@
--- redis.register_function, by which a library says what functions it has.
+-- redis.register_function, with which a library declares its functions.
 --
--- Returns `register` for libraries, and for the store `take`, which hands over what was
--- registered since the last time: a list of tables. Error texts are those of Redis.
+-- Returns `register` for libraries and `take` for the store. `take` returns the functions
+-- registered since its last call, as a list of tables. Error texts are those of Redis.
 
 local match, lower = string.match, string.lower
 
@@ -12,7 +12,7 @@ local FLAGS = {
   ['no-cluster'] = true,
   ['allow-cross-slot-keys'] = true,
 }
--- Argument -> its type, and what Redis calls that.
+-- Argument name -> its Lua type, and how Redis' errors describe that type.
 local ARGUMENTS = {
   function_name = {'string', 'a string'},
   description = {'string', 'a string'},
@@ -24,10 +24,10 @@ local found, names = {}, {}
 
 local function refuse(text) error({err = 'ERR ' .. text}, 0) end
 
--- Numbers do as texts, as everywhere in Lua.
+-- Numbers are accepted as strings, as everywhere in Lua.
 local function is_text(value) return type(value) == 'string' or type(value) == 'number' end
 
--- Returns the arguments of a table as they were checked, whatever its metatable says.
+-- Validate named arguments and copy them, so that a metatable cannot alter them later.
 local function named(given)
   local plain = {}
   for name, value in next, given do

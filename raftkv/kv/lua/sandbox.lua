@@ -1,8 +1,8 @@
--- What a script finds around it: the globals of Redis, which it can read and not change.
+-- The script sandbox: Redis' globals, which a script can read but not change.
 --
--- Takes the functions of the store (a table) and the value that stands for JSON's null.
--- Returns the functions by which the store compiles and runs scripts. A script is ended by
--- `watch`, which Lua calls every so many instructions; what ended it cannot be caught.
+-- Takes a table of host functions, the JSON null value and the loaded libraries.
+-- Returns the functions with which the store compiles and runs scripts. Lua calls the hook
+-- `watch` at instruction intervals; it stops a script with an error that cannot be caught.
 
 local host, null, libraries = ...
 
@@ -20,14 +20,14 @@ local call, try, reason_to_end, message_of, random, seed, sha1hex, log, set_prot
 local bounded = libraries.bounded
 local check_time, int_of = bounded.check_time, bounded.int_of
 
--- Names of the code of clients, which errors show.
+-- Chunk names of client code, as shown in errors.
 local OURS = {['@user_script'] = true, ['@user_function'] = true}
 local READ_ONLY = 'Attempt to modify a readonly table'
 
--- ------------------------------------------------------------ the end of a script
+-- ------------------------------------------------------------ stopping a script
 
--- Instructions between two looks at the clock: fewer while there may be long strings, each
--- of which takes Lua as long as many instructions.
+-- Instructions between clock checks. The interval shrinks when memory use suggests long
+-- strings, because one instruction on a long string can be slow.
 local OFTEN, SOMETIMES, SELDOM = 50, 200, 1000
 local MUCH_KB, SOME_KB = 8192, 2048
 local interval = SELDOM
@@ -47,7 +47,7 @@ local function watch()
   end
 end
 
--- What pcall shows of an error: texts, and the tables that scripts throw.
+-- Convert an error to what pcall returns: host errors and {err = ...} tables become text.
 local function plain(thrown)
   if type(thrown) == 'userdata' then return message_of(thrown) end
   if type(thrown) == 'table' and type(rawget(thrown, 'err')) == 'string' then
@@ -76,9 +76,9 @@ local function guarded_xpcall(f, handler)
   end))
 end
 
--- ------------------------------------------------------------ tables that stay as they are
+-- ------------------------------------------------------------ read-only tables
 
-local contents = {}  -- of each of them: the table behind it
+local contents = {}  -- maps each read-only proxy to its real table
 
 local function refuse() error(READ_ONLY, 2) end
 
@@ -105,7 +105,7 @@ local environment
 
 local COMPILED_AT_ONCE = 2048
 
--- Compiling takes time in the square of the length of some expressions, and no hook runs meanwhile.
+-- Compile time is quadratic for some expressions and no hook runs, so check between pieces.
 local function compiled_in_pieces(text, name)
   local first = 1
   return load(function()
@@ -117,7 +117,7 @@ local function compiled_in_pieces(text, name)
 end
 
 local function compile(text, name)
-  -- Code that is compiled already is believed by Lua, and can do anything.
+  -- Reject precompiled bytecode: Lua does not verify it, so it could escape the sandbox.
   if string.byte(text, 1) == 27 then return nil, 'attempt to load chunk with wrong mode' end
   local is_long = type(text) == 'string' and #text > COMPILED_AT_ONCE
   local chunk, message = (is_long and compiled_in_pieces or loadstring)(text, name)
@@ -137,7 +137,7 @@ end
 local threads = copy(coroutine)
 
 function threads.create(f)
-  -- Each thread counts its own instructions, and all of them may end before their first look.
+  -- Each coroutine has its own instruction count and may finish before its first hook call.
   check_time()
   local thread = coroutine.create(f)
   sethook(thread, watch, '', interval)
@@ -185,7 +185,7 @@ local garbage = {count = true, collect = true, step = true}
 -- Lua refuses to unpack more values than this.
 local UNPACKED_MAX = 8000
 
--- Returns the length of all strings among some elements of a list.
+-- Return the total length of the strings at positions `first` to `last` of a list.
 local function string_bytes(list, first, last)
   local size = 0
   for position = first, last do
@@ -195,12 +195,12 @@ local function string_bytes(list, first, last)
   return size
 end
 
--- Lua holds a string once, however often a list has it, but redis.call copies each argument.
+-- Lua stores a repeated string only once, but redis.call copies every argument.
 local function bounded_unpack(list, first, last)
   if type(list) == 'table' then
     local from, to = first == nil and 1 or int_of(first), last == nil and #list or int_of(last)
     if from and to then
-      -- Lua's own check of this overflows, and it then writes behind the end of its stack.
+      -- Lua's own range check overflows, after which it writes past the end of its stack.
       if to - from >= UNPACKED_MAX then error('too many results to unpack', 2) end
       first, last = from, to
     end
@@ -274,7 +274,7 @@ function redis.acl_check_cmd(...)
   return known
 end
 
--- Effects are all that is replicated, whatever a script says about it.
+-- Only effects are replicated, whatever mode a script requests.
 function redis.replicate_commands() return true end
 function redis.set_repl() end
 function redis.breakpoint() return false end
@@ -350,12 +350,12 @@ setmetatable(globals, {
 environment = sealed(globals)
 globals._G = environment
 
--- Methods of strings: s:upper().
+-- String methods, as in s:upper().
 getmetatable('').__index = strings
 
 -- ------------------------------------------------------------ for the store
 
--- Adds to an error where in the script it happened.
+-- Error handler: pair the error with the script line on which it was raised.
 local function located(thrown)
   ended = ended or reason_to_end()
   if ended then return ended end
@@ -376,14 +376,14 @@ local function located(thrown)
     where = getinfo(level, 'Sl')
   end
   if where then return {thrown, where.currentline} end
-  -- A function that ends with another call has left no line behind.
+  -- After a tail call, the stack has no line of the script.
   return {from_library and string.gsub(thrown, '^ERR ', 'ERR user_script:1: ') or thrown, 1}
 end
 
--- Runs a function and returns whether it came to its end, and its value or the error. Scripts
--- find their keys and arguments around them, functions of libraries are given them.
+-- Run a function; return whether it succeeded, and its value or error. Scripts get their keys
+-- and arguments as the globals KEYS and ARGV; library functions get them as parameters.
 local function run(f, is_given, keys, arguments)
-  -- What earlier scripts have left behind counts for the memory that this one may take.
+  -- Garbage from earlier scripts counts against this script's memory limit.
   if collectgarbage('count') > MUCH_KB then collectgarbage('collect') end
   globals.KEYS, globals.ARGV = nil, nil
   local started = f
@@ -396,12 +396,12 @@ local function run(f, is_given, keys, arguments)
   sethook(watch, '', interval)
   local ok, value = xpcall(started, located)
   sethook()
-  -- Also where something has caught what was not to be caught.
+  -- Fail even if the script managed to catch the stop error.
   if ended then return false, ended end
   return ok, value
 end
 
--- The same with the words themselves, of which the first are keys.
+-- Like `run`, with the keys and arguments passed as varargs, keys first.
 local function run_with(f, is_given, key_count, ...)
   if select('#', ...) == 0 then return run(f, is_given, {}, {}) end
   if key_count == 0 then return run(f, is_given, {}, {...}) end
@@ -414,7 +414,7 @@ local function run_with(f, is_given, key_count, ...)
   return run(f, is_given, keys, arguments)
 end
 
--- Runs the code of a library, which may only register functions.
+-- Run the top-level code of a library, which may only register functions.
 local function run_library(f)
   local register = libraries.register
   register.take()
@@ -426,7 +426,7 @@ local function run_library(f)
   return ok, value
 end
 
--- Says what a table is as a reply: a name and what it holds, or 'list' and its length.
+-- Classify a table as a reply: return its type and content, plus the length of a collection.
 local function shape(value)
   local text = rawget(value, 'err')
   if type(text) == 'string' then return 'err', text end
@@ -460,7 +460,7 @@ local function shape(value)
   return 'list', value, length
 end
 
--- Returns the length of the strings among some elements, and the elements unless it is too much.
+-- Return the total string length of a list range, and its elements unless that exceeds `most`.
 local function unpack_within(list, first, last, most)
   local size = string_bytes(list, first, last)
   if size > most then return size, nil end

@@ -1,5 +1,5 @@
--- Packing of numbers and texts into bytes for scripts: the formats, limits and
--- error texts of struct in Redis 7.0, on a little-endian machine of 64 bits.
+-- The `struct` library for scripts, with the formats, limits and error texts
+-- of Redis 7.0 on a 64-bit little-endian machine.
 
 local byte, char, find, match = string.byte, string.char, string.find, string.match
 local rep, reverse, sub = string.rep, string.reverse, string.sub
@@ -12,7 +12,7 @@ local type, unpack = type, unpack
 local INT_MAX = 2147483647
 local INTEGER_BYTES_MAX = 32
 local ALIGNMENT_DEFAULT = 8
--- About what fits on the stack of Lua in Redis.
+-- Roughly the capacity of the Lua stack in Redis.
 local RESULTS_MAX = 7990
 
 local TWO_32 = 2 ^ 32
@@ -30,7 +30,7 @@ local function bad_argument(position, name, problem, level)
   error("bad argument #" .. position .. " to '" .. name .. "' (" .. problem .. ")", level + 1)
 end
 
--- Return the number in a format, or another one where there is none, and the place behind it.
+-- Parse an optional size in a format; return it or the default, and the next position.
 local function read_size(format, at, default, level)
   local digits, behind = match(format, "^(%d+)()", at)
   if not digits then
@@ -41,7 +41,7 @@ local function read_size(format, at, default, level)
   return tonumber(digits), behind
 end
 
--- Return the option at a place in a format, the size of what it stands for and the place behind.
+-- Parse the option at a position in a format; return it, its size and the next position.
 local function read_option(format, at, level)
   local option = sub(format, at, at)
   local size = SIZES[option] or 0
@@ -60,7 +60,7 @@ local function read_option(format, at, level)
   return option, size, at
 end
 
--- Follow an option that changes how the next ones are taken; return the place behind it.
+-- Apply an option that sets the mode for later ones; return the next position.
 local function set_mode(mode, option, format, at, name, level)
   if option == ">" or option == "<" then
     mode.is_big = option == ">"
@@ -76,7 +76,7 @@ local function set_mode(mode, option, format, at, name, level)
   return at
 end
 
--- The bits that two numbers have in common.
+-- The bitwise AND of two numbers.
 local function common_bits(one, other)
   local result, bit = 0, 1
   while bit <= one and bit <= other do
@@ -88,13 +88,13 @@ local function common_bits(one, other)
   return result
 end
 
--- Return how many bytes are left out before a value of some size.
+-- Return the number of padding bytes before a value of this size.
 local function padding(mode, option, size, position)
   size = min(size, mode.alignment)
   if size <= 1 or option == "c" then
     return 0
   end
-  -- Redis does this for sizes that are no powers of two as well.
+  -- Redis uses this formula even for sizes that are not powers of two.
   return common_bits(size - common_bits(position, size - 1), size - 1)
 end
 
@@ -108,7 +108,7 @@ end
 
 -- ------------------------------------------------------------------- packing
 
--- The eight bytes of a number below 2^64 given by its halves, the lowest first.
+-- Encode a 64-bit number, given as two halves, in eight little-endian bytes.
 local function eight_bytes(high, low)
   local parts = {}
   for index = 1, 4 do
@@ -120,7 +120,7 @@ end
 
 local function integer_bytes(value, size)
   value = value < 0 and ceil(value) or floor(value)
-  -- Numbers out of the range become what processors make of them.
+  -- Out-of-range numbers convert as they do in hardware.
   if value ~= value or value < -TWO_63 then
     value = TWO_63
   elseif value >= 2 * TWO_63 then
@@ -131,7 +131,7 @@ local function integer_bytes(value, size)
   return size < 8 and sub(bytes, 1, size) or bytes .. rep("\0", size - 8)
 end
 
--- The bytes of an IEEE float. With four of them, its digits are rounded to even.
+-- Encode an IEEE float. For four bytes, the mantissa is rounded to even.
 local function float_bytes(value, size)
   local is_negative = value < 0 or value == 0 and 1 / value < 0
   local high, low
@@ -147,7 +147,7 @@ local function float_bytes(value, size)
     elseif size == 4 then
       local digits = exponent > -126 and fraction * 2 ^ 24 or ldexp(fraction, exponent + 149)
       local biased = exponent > -126 and (exponent + 125) * 2 ^ 23 or 0
-      -- One digit more than there is room for adds one to the exponent.
+      -- A mantissa that overflows carries into the exponent.
       high, low = min(biased + (digits + TWO_52 - TWO_52), 0x7F800000), 0
     else
       local digits = exponent > -1022 and fraction * 2 ^ 53 or ldexp(fraction, exponent + 1074)
@@ -214,7 +214,7 @@ end
 
 -- ----------------------------------------------------------------- unpacking
 
--- Return the number in some bytes, the lowest first. Those behind the eighth do not count.
+-- Decode a little-endian integer. Bytes after the eighth are ignored.
 local function read_integer(bytes, is_signed)
   local low, high = 0, 0
   for index = min(#bytes, 8), 1, -1 do
@@ -224,7 +224,7 @@ local function read_integer(bytes, is_signed)
       low = low * 256 + byte(bytes, index)
     end
   end
-  -- Redis looks for the sign at the place that the size gives, modulo 64.
+  -- Redis takes the position of the sign bit from the size, modulo 64.
   local bits = (#bytes * 8 - 1) % 64
   if is_signed and bits >= 32 then
     local half = 2 ^ (bits - 32)
@@ -278,7 +278,7 @@ local function unpack_values(...)
   end
   local mode = { alignment = 1, is_big = false }
   local results, count, at = {}, 0, 1
-  -- The place behind what has been read.
+  -- The position after the bytes read so far.
   local place = offset or 1
   while at <= #format do
     local option, size
@@ -295,7 +295,7 @@ local function unpack_values(...)
         if not size then
           error("format 'c0' needs a previous size", 2)
         end
-        -- Numbers above all sizes become zero, as they do when they are packed.
+        -- Sizes of 2^64 and above become zero, as they do when packed.
         size = size >= 2 * TWO_63 and 0 or size < 0 and ceil(size) or floor(size)
         if not (size >= 0 and place - 1 <= #text - size) then
           bad_argument(2, "unpack", "data string too short", 2)
