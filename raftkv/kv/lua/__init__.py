@@ -1,1 +1,1 @@
-"""The libraries that scripts have in Redis and plain Lua 5.1 lacks, as Lua source."""
+"""Runs Lua scripts: the sandbox, the libraries that Redis adds to Lua 5.1, and dry runs."""

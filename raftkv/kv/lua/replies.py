@@ -1,8 +1,8 @@
-"""Results of commands as Lua values, and Lua values as replies: Redis' two tables of conversions.
+"""Converts command results to Lua values, and Lua values to replies, by Redis' rules.
 
-Scripts speak RESP2 until they call `redis.setresp(3)`: then maps, sets, doubles and nulls
-arrive as what they are. A reply that is too deep or too large is an error, found out while it
-is taken apart: a table may hold itself. Used by `scripting`.
+Scripts see RESP2 until they call `redis.setresp(3)`; from then on, maps, sets, doubles and nulls
+keep their types. Depth and size limits are enforced during the conversion of a reply, because a
+table may contain itself.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ TOO_DEEP: Final = "ERR reached lua stack limit"
 TOO_LARGE: Final = (
     "ERR reply of the script is too large (limits.output_buffer_bytes_max): nothing of it was done"
 )
-# Limit: tables inside one another in a reply.
+# Limit: nesting depth of tables in a reply.
 DEPTH_MAX: Final = 100
-# What an element of a reply counts for besides its bytes.
+# Accounted overhead per element of a reply.
 _ELEMENT_BYTES: Final = 16
-# Values that Lua hands over at once; its stack takes some thousands.
+# Values fetched from Lua per call; its stack holds a few thousand.
 _UNPACKED_MAX: Final = 200
 _MAPS: Final = (Pairs, Table)
 
 
 def format_number(number: float) -> bytes:
-    """Write a number as an argument of a command."""
+    """Format a Lua number as a command argument."""
     if type(number) is int and abs(number) < 10**17:
         return b"%d" % number
     return b"%.17g" % number
@@ -43,14 +43,14 @@ def format_number(number: float) -> bytes:
 
 
 def to_lua(value: Any, table_from: Callable[[Any], Any], protocol: int) -> Any:
-    """Return the result of a command as a script sees it."""
+    """Convert a command's result to the Lua value that a script sees."""
     kind = type(value)
     if kind is bytes or kind is int:
         return value
     if kind is str:
         return table_from({b"ok": value.encode("utf-8", "surrogateescape")})
     if value is None or kind is NoList:
-        # False stands for null since before RESP3 had one.
+        # In RESP2 mode, Redis represents null as false.
         return None if protocol == 3 else False
     if kind is bool:
         return value if protocol == 3 else int(value)
@@ -94,22 +94,22 @@ def _coupled(elements: list[Any], table_from: Callable[[Any], Any]) -> list[Any]
 
 
 class ReplyReader:
-    """Makes a reply of what a script returns.
+    """Converts a script's return value into a reply.
 
     Attributes:
-        used_bytes: What the reply counts for so far.
+        used_bytes: Accounted size of the reply so far.
     """
 
     def __init__(
         self, runtime: Runtime, protocol: int, bytes_max: int, check: Callable[[], None]
     ) -> None:
-        """Begin one reply.
+        """Prepare to convert one reply.
 
         Args:
-            runtime: Whose values they are.
-            protocol: What the script has chosen with `redis.setresp`.
-            bytes_max: What the reply may count for.
-            check: Raises where time is up.
+            runtime: The Lua runtime that owns the values.
+            protocol: The RESP version set by `redis.setresp`.
+            bytes_max: Maximum accounted size of the reply.
+            check: Raises if the script's time limit has passed.
         """
         self._runtime = runtime
         self._protocol = protocol
@@ -118,11 +118,11 @@ class ReplyReader:
         self._check = check
 
     def read(self, value: Any) -> Any:
-        """Return one value and all that is in it.
+        """Convert a value recursively.
 
         Raises:
-            CommandError: It is nested too deeply.
-            UndoneError: It is too large.
+            CommandError: The value is nested too deeply.
+            UndoneError: The value is too large.
         """
         self._charge(_ELEMENT_BYTES + (len(value) if type(value) is bytes else 0))
         return self._read(value, 0)
@@ -170,7 +170,7 @@ class ReplyReader:
         for first in range(1, length + 1, _UNPACKED_MAX):
             self._check()
             last = min(length, first + _UNPACKED_MAX - 1)
-            # Lua holds a string once, however often a table has it; unpacking copies each.
+            # Lua stores a repeated string only once, but unpacking copies every occurrence.
             room = self._bytes_max - self.used_bytes
             size, *values = self._runtime.unpack_within(content, first, last, room)
             self._charge(size + _ELEMENT_BYTES * len(values))
@@ -179,12 +179,12 @@ class ReplyReader:
 
 
 def _integer(number: float) -> int:
-    """Cut a number off as a C program does that makes a 64-bit integer of it."""
+    """Truncate a number as a C cast to a 64-bit integer does."""
     if number != number or abs(number) > INT64_MAX:
         return -INT64_MAX - 1
     return int(number)
 
 
 def _line(text: bytes) -> str:
-    """Return the text of a status or an error, which is one line."""
+    """Decode a status or error text, replacing line breaks with spaces."""
     return text.decode("utf-8", "surrogateescape").replace("\r", " ").replace("\n", " ")

@@ -1,11 +1,11 @@
-"""One Lua 5.1 in which scripts run, closed off from everything but the store.
+"""The sandboxed Lua 5.1 interpreter in which scripts run.
 
-Lua code reaches Python by the few functions of `Host` alone: attributes of Python objects are
-barred, and so is code that is compiled already. Time is up when the host says so, memory at
-`MEMORY_BYTES_MAX`; what a script leaves behind goes with its globals, which it cannot change.
+Lua code can reach Python only through the functions of `Host`: attribute access on Python objects
+and precompiled bytecode are blocked. The host enforces the time limit, and `MEMORY_BYTES_MAX`
+limits memory. Globals are read-only, so a script leaves no state behind.
 
-Values go over as bytes, int, float, bool and None; tables as replies, by `replies`. Made at the
-first script, because Lua takes some megabytes. Owner: `scripting`.
+Scalars cross the boundary as bytes, int, float, bool and None; `replies` converts tables. The
+runtime is created for the first script, because Lua needs several megabytes.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.interruptible import RUN_MAX
 
-# Limit: what a script may hold, and all that the ones before it have left to be collected.
+# Limit: memory of a script, including the uncollected garbage of earlier scripts.
 MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
 OUT_OF_MEMORY: Final = b"not enough memory"
-# More go over as tables: slower, but there is room for any number of them.
-_WORDS_AT_ONCE: Final = 50
-# Limit: libraries that are kept loaded. They are loaded again when they are needed.
+# More arguments than this are passed as tables, which is slower but has no size limit.
+_DIRECT_ARGS_MAX: Final = 50
+# Limit: libraries kept loaded. Evicted ones are reloaded on demand.
 _LOADED_MAX: Final = 100
 _SCRIPT: Final = b"@user_script"
 _FUNCTION: Final = b"@user_function"
@@ -32,18 +32,18 @@ _LIBRARIES: Final = ("bit", "cjson", "cmsgpack", "patterns", "register", "struct
 
 
 class Host(Protocol):
-    """What Lua code may call."""
+    """Provides the Python functions that Lua code may call."""
 
     def functions(self) -> dict[str, Any]:
-        """Return them by the names that `sandbox.lua` takes them under."""
+        """Return the functions, by the names that `sandbox.lua` expects."""
         ...
 
 
 class ScriptError(Exception):
-    """An error inside of a script, on its way through Lua.
+    """An error that a host function raises into a script.
 
     Attributes:
-        text: As a client sees it.
+        text: The error text for the client.
     """
 
     def __init__(self, text: bytes) -> None:
@@ -52,10 +52,10 @@ class ScriptError(Exception):
 
 
 class EndedError(Exception):
-    """A script was ended from outside, and nothing of it may stay.
+    """The sandbox stopped a script, and all its effects must be rolled back.
 
     Attributes:
-        reason: Why, for its client.
+        reason: The error text for the client.
     """
 
     def __init__(self, reason: str) -> None:
@@ -64,13 +64,13 @@ class EndedError(Exception):
 
 
 class Registered(NamedTuple):
-    """A function of a library.
+    """A function that a library has registered.
 
     Attributes:
-        function: What to give to `Runtime.run`.
-        name: As the library writes it.
-        description: Of the library, if any.
-        flags: What the library says of it.
+        function: The Lua function, for `Runtime.run`.
+        name: The name in its original case.
+        description: The description, if the library gave one.
+        flags: The flags that the library declared.
     """
 
     function: Any
@@ -80,7 +80,7 @@ class Registered(NamedTuple):
 
 
 class Null:
-    """Stands for JSON's null in Lua; one object, compared by identity."""
+    """The type of the singleton that represents JSON's null in Lua."""
 
     __slots__ = ()
 
@@ -92,13 +92,13 @@ class Runtime:
     """Compiles and runs scripts."""
 
     def __init__(self, host: Host, memory_bytes_max: int = MEMORY_BYTES_MAX) -> None:
-        """Start Lua and load what scripts find around them."""
+        """Start Lua, and load the libraries and the sandbox."""
         self._lua = LuaRuntime(
             encoding=None,
             unpack_returned_tuples=False,
             register_eval=False,
             register_builtins=False,
-            attribute_filter=_bar,
+            attribute_filter=_deny_attribute,
             max_memory=memory_bytes_max,
         )
         bounded = self._load("bounded")(memory_bytes_max)
@@ -120,9 +120,9 @@ class Runtime:
         self._libraries: dict[bytes, dict[bytes, Registered]] = {}
 
     def table_from(self, values: Any) -> Any:
-        """Return a list or dict as a table of Lua."""
+        """Convert a list or dict to a Lua table."""
         if len(values) > RUN_MAX and type(values) is list:
-            # Through a generator, so that it is not one long C call; see `interruptible`.
+            # Use a generator to avoid one long C call; see `interruptible`.
             values = (value for value in values)
         return self._lua.table_from(values)
 
@@ -132,10 +132,10 @@ class Runtime:
         return loaded
 
     def compile(self, text: bytes) -> Any:
-        """Return a script as a function.
+        """Compile a script into a Lua function.
 
         Raises:
-            CommandError: It is no Lua.
+            CommandError: The script has a syntax error.
         """
         function, message = self._compile_text(text, _SCRIPT)
         if function is None:
@@ -144,14 +144,14 @@ class Runtime:
         return function
 
     def load(self, text: bytes) -> dict[bytes, Registered]:
-        """Return the functions of a library by their names in small letters.
+        """Load a library and return its functions by lower-case name.
 
         Args:
-            text: The library, behind a line that is not for Lua.
+            text: The library's source, including its shebang line.
 
         Raises:
-            CommandError: It is no library.
-            EndedError: It was ended.
+            CommandError: The library fails to compile or to register its functions.
+            EndedError: The library exceeded a time or memory limit.
         """
         functions = self._libraries.get(text)
         if functions is None:
@@ -166,7 +166,7 @@ class Runtime:
             functions = {}
             room = MEMORY_BYTES_MAX
             for one in self._registered().values():
-                # Lua holds a description once, however many functions have it.
+                # Lua stores a shared description only once, but Python gets a copy per function.
                 room -= len(one[b"description"] or b"")
                 if room < 0:
                     raise EndedError(_NO_MEMORY)
@@ -180,33 +180,33 @@ class Runtime:
         return functions
 
     def run(
-        self, function: Any, key_count: int, words: list[bytes], *, is_given: bool = False
+        self, function: Any, key_count: int, args: list[bytes], *, is_given: bool = False
     ) -> Any:
-        """Run a compiled script and return its value, as Lua has it.
+        """Run a compiled script and return its unconverted Lua value.
 
         Args:
-            function: The script, or a function of a library.
-            key_count: How many of the words are keys that it may use.
-            words: These, and its arguments.
-            is_given: It takes them as its own arguments, as functions of libraries do.
+            function: A script or a library function.
+            key_count: The number of leading `args` that are keys.
+            args: The keys, followed by the other arguments.
+            is_given: Pass them as parameters, as for a library function, instead of KEYS and ARGV.
 
         Raises:
-            CommandError: It failed: a `LocatedError`.
-            EndedError: It was ended.
+            LocatedError: The script raised an error.
+            EndedError: The script was stopped.
         """
-        if len(words) > _WORDS_AT_ONCE:
-            keys, arguments = map(self.table_from, (words[:key_count], words[key_count:]))
+        if len(args) > _DIRECT_ARGS_MAX:
+            keys, arguments = map(self.table_from, (args[:key_count], args[key_count:]))
             return self._value_of(self._run, function, is_given, keys, arguments)
-        return self._value_of(self._run_with, function, is_given, key_count, *words)
+        return self._value_of(self._run_with, function, is_given, key_count, *args)
 
     def _value_of(self, run: Callable[..., Any], *given: Any) -> Any:
-        """Let Lua run something, and return its value or raise what has ended it."""
+        """Call a sandbox function; return its value, or raise the error that ended it."""
         try:
             outcome = run(*given)
         except LuaMemoryError:
             raise EndedError(_NO_MEMORY) from None
         except LuaError as error:
-            # Nothing that a script throws comes this way but what Lua cannot handle.
+            # The sandbox catches script errors, so this is a failure that Lua could not handle.
             raise EndedError(f"ERR script failed: {error}"[:200]) from None
         ok, value = outcome
         if ok:
@@ -224,10 +224,10 @@ _NO_MEMORY: Final = (
 
 
 class LocatedError(CommandError):
-    """An error with the line on which the script was.
+    """A script error and the line on which it was raised.
 
     Attributes:
-        line: From 1 on.
+        line: One-based line number.
     """
 
     def __init__(self, text: bytes, line: int) -> None:
@@ -235,6 +235,6 @@ class LocatedError(CommandError):
         self.line = line
 
 
-def _bar(_owner: object, _name: object, _is_setting: bool) -> object:
-    """Let Lua see no attribute of any Python object."""
+def _deny_attribute(_owner: object, _name: object, _is_setting: bool) -> object:
+    """Deny Lua access to every attribute of every Python object."""
     raise AttributeError("not for scripts")

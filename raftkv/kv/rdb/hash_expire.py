@@ -1,6 +1,6 @@
-"""Hashes of which some fields have a deadline, as Redis writes them from version 7.4 on.
+"""Reads hashes with field deadlines in the RDB format of Redis 7.4 and later.
 
-Believes nothing, as `redis_format`. Pure. The other direction is in `redis_writing`.
+The input is untrusted, as in `reader`. `writer` has the opposite direction.
 """
 
 from __future__ import annotations
@@ -17,22 +17,22 @@ from raftkv.kv.rdb.reader import Reader, read_length, read_string
 MORTAL_HASH: Final = 24
 PACKED_MORTAL_HASH: Final = 25
 MORTAL_HASHES: Final = frozenset((MORTAL_HASH, PACKED_MORTAL_HASH))
-# Of the first deadline, which is in front.
+# Size of the earliest deadline, which precedes the fields.
 TIME_BYTES: Final = 8
 
 
 def read_mortal_hash(code: int, reader: Reader) -> list[Any]:
-    """Read such a hash.
+    """Read a hash with field deadlines.
 
     Args:
-        code: Of its encoding; one of `MORTAL_HASHES`.
-        reader: Stands behind the code.
+        code: The value's type code, one of `MORTAL_HASHES`.
+        reader: Positioned after the code.
 
     Returns:
-        Fields, values and deadlines in turn, 0 for none.
+        A flat list of field, value and deadline (0 for none) for each field.
 
     Raises:
-        ProtocolError: It is not readable.
+        ProtocolError: The value is malformed.
     """
     first_ms = int.from_bytes(reader.take(TIME_BYTES), "little")
     items: list[Any] = []
@@ -40,15 +40,15 @@ def read_mortal_hash(code: int, reader: Reader) -> list[Any]:
         items += chain.from_iterable(listpack(read_string(reader)))
         reader.claim(len(items), 0)
         if len(items) % 3:
-            raise ProtocolError("the last field of a hash is not whole")
+            raise ProtocolError("the last hash field lacks its value or expire time")
         items[2::3] = map(parse_integer, items[2::3])
     else:
         for _ in range(read_length(reader)):
             reader.claim(3, 0)
-            # How much later than the first, and one more; 0 for none.
+            # The offset from the earliest deadline, plus one; 0 for none.
             later_ms = read_length(reader)
             deadline_ms = first_ms + later_ms - 1 if later_ms else 0
             items += (read_string(reader), read_string(reader), deadline_ms)
     if not all(one is not None and 0 <= one <= INT64_MAX for one in items[2::3]):
-        raise ProtocolError("a deadline of a field is no time")
+        raise ProtocolError("invalid expire time of a hash field")
     return items

@@ -1,10 +1,7 @@
-"""Small collections as Redis packs them into one string, and strings that it compresses.
+"""Redis' compact encodings: listpack, ziplist, zipmap, intset and LZF compression.
 
-Owns listpacks, ziplists, zipmaps, sets of integers and LZF; which value has which is known to
-`redis_format`. Believes nothing: a length that leads out of the bytes ends the reading. Numbers
-are returned as their text, which is what Redis returns for them.
-
-Pure functions.
+`reader` knows which value uses which encoding. The input is untrusted: a length that points outside
+the data raises `ProtocolError`. Integers are returned as decimal text, as Redis returns them.
 """
 
 from __future__ import annotations
@@ -17,39 +14,35 @@ from typing import Final
 
 from raftkv.errors import ProtocolError
 
-# Limit: items that are returned together.
-ITEMS_TOGETHER: Final = 1024
-# Three bytes stand for at most 264.
+# Limit: items per yielded group.
+GROUP_ITEMS_MAX: Final = 1024
+# Three compressed bytes expand to at most 264.
 _LZF_RATIO_MAX: Final = 88
 
 _LISTPACK_HEAD: Final = struct.Struct("<IH")
 _ZIPLIST_HEAD: Final = struct.Struct("<IIH")
 _INTSET_HEAD: Final = struct.Struct("<II")
 _END: Final = 255
-# Stands for a number of items that does not fit its field.
-_MANY: Final = 0xFFFF
+# Stored as the item count when the real count does not fit.
+_UNKNOWN_COUNT: Final = 0xFFFF
 
-# Source: lpEncodeBacklen() of Redis, which is one off seven bits a byte from the second on.
-_TAIL_SIZES: Final = (127, 16382, 2097150, 268435454)
+# Source: lpEncodeBacklen() of Redis, whose bounds after the first are one below 2^(7n) - 1.
+_BACKLEN_BOUNDS: Final = (127, 16382, 2097150, 268435454)
 
 _DIGITS: Final = tuple(b"%d" % number for number in range(128))
-# Sizes of the integers of a listpack from code 241 on, and of a ziplist by their code.
+# Integer sizes in bytes: for listpack codes from 241 on, and by ziplist code.
 _LISTPACK_INTEGERS: Final = (2, 3, 4, 8)
 _ZIPLIST_INTEGERS: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
 
 
 def decompress(data: bytes, size: int) -> bytes:
-    """Undo LZF.
-
-    Args:
-        data: What was compressed.
-        size: What it has to give; the caller has room for it.
+    """Decompress LZF data into exactly `size` bytes, which the caller has budgeted for.
 
     Raises:
-        ProtocolError: It gives anything else.
+        ProtocolError: The data is malformed or has a different decompressed size.
     """
     if size > len(data) * _LZF_RATIO_MAX:
-        raise ProtocolError("a compressed string cannot be as long as it says")
+        raise ProtocolError(f"{len(data)} compressed bytes cannot expand to {size} bytes")
     found = bytearray()
     position, end = 0, len(data)
     try:
@@ -69,15 +62,15 @@ def decompress(data: bytes, size: int) -> bytes:
             position += 1
             piece = found[-distance:]
             if len(piece) < distance:
-                raise ProtocolError("a compressed string refers to what is before it")
+                raise ProtocolError("a compressed string refers to data before its start")
             if distance < length:
-                # It repeats what it adds itself.
+                # The match overlaps the bytes that it produces.
                 piece *= length // distance + 1
             found += piece[:length]
     except IndexError:
-        raise ProtocolError("a compressed string ends too early") from None
+        raise ProtocolError("truncated compressed string") from None
     if position != end or len(found) != size:
-        raise ProtocolError("a compressed string has another length than it says")
+        raise ProtocolError("a compressed string does not match its declared length")
     return bytes(found)
 
 
@@ -86,24 +79,20 @@ def _integer(data: bytes, first: int, size: int) -> bytes:
 
 
 def _in_groups(items: Iterator[bytes]) -> Iterator[list[bytes]]:
-    """Yield items together.
+    """Yield items in groups of `GROUP_ITEMS_MAX`.
 
     Raises:
-        ProtocolError: One of them leads out of the data.
+        ProtocolError: An item extends past the end of the data.
     """
     try:
-        while group := list(islice(items, ITEMS_TOGETHER)):
+        while group := list(islice(items, GROUP_ITEMS_MAX)):
             yield group
     except (IndexError, struct.error):
-        raise ProtocolError("a packed collection ends too early") from None
+        raise ProtocolError("truncated packed collection") from None
 
 
 def listpack(data: bytes) -> Iterator[list[bytes]]:
-    """Yield the items of a listpack, some at a time.
-
-    Raises:
-        ProtocolError: It is none.
-    """
+    """Yield the items of a listpack in groups, or raise `ProtocolError`."""
     return _in_groups(_listpack(data))
 
 
@@ -111,11 +100,11 @@ def _listpack(data: bytes) -> Iterator[bytes]:
     size, count = _LISTPACK_HEAD.unpack_from(data)
     end = len(data) - 1
     if size != len(data) or data[end] != _END:
-        raise ProtocolError("a listpack has another length than it says")
+        raise ProtocolError("a listpack does not match its declared length")
     position, found = _LISTPACK_HEAD.size, 0
     while position < end:
         code = data[position]
-        # Bytes of the item, and how many of them are in front of a text.
+        # `size` is the length of the item including its header, without the trailing backlen.
         if code < 128:
             size, item = 1, _DIGITS[code]
         elif code < 192:
@@ -134,33 +123,33 @@ def _listpack(data: bytes) -> Iterator[bytes]:
             size = 1 + _LISTPACK_INTEGERS[code - 241]
             item = _integer(data, position + 1, size - 1)
         else:
-            raise ProtocolError("an item of a listpack is of no kind")
-        position += size + _tail(size)
+            raise ProtocolError(f"unknown listpack item encoding {code:#x}")
+        position += size + _backlen_size(size)
         if position > end:
             break
         found += 1
         yield item
-    if position != end or count not in (found, _MANY):
-        raise ProtocolError("a listpack has other items than it says")
+    if position != end or count not in (found, _UNKNOWN_COUNT):
+        raise ProtocolError("the items of a listpack do not match its header")
 
 
-def _tail(size: int) -> int:
-    """Return how many bytes repeat the size of an item behind it."""
-    return 1 + bisect_left(_TAIL_SIZES, size)
+def _backlen_size(size: int) -> int:
+    """Return the length of the backlen field that follows an item of `size` bytes."""
+    return 1 + bisect_left(_BACKLEN_BOUNDS, size)
 
 
 def pack_items(items: list[bytes | int]) -> bytes:
-    """Return a listpack of texts and of integers of 64 bits."""
+    """Encode strings and 64-bit integers as a listpack."""
     body = b"".join(map(_packed, items))
     size = _LISTPACK_HEAD.size + len(body) + 1
-    return _LISTPACK_HEAD.pack(size, min(len(items), _MANY)) + body + bytes((_END,))
+    return _LISTPACK_HEAD.pack(size, min(len(items), _UNKNOWN_COUNT)) + body + bytes((_END,))
 
 
 def _packed(item: bytes | int) -> bytes:
-    """Return an item of a listpack, with its size behind it."""
+    """Encode one listpack item, followed by its backlen."""
     data = _packed_integer(item) if isinstance(item, int) else _packed_text(item)
     size = len(data)
-    shifts = range(7 * (_tail(size) - 1), 0, -7)
+    shifts = range(7 * (_backlen_size(size) - 1), 0, -7)
     groups = [size >> shift & 127 for shift in (*shifts, 0)]
     return data + bytes((groups[0], *(group | 128 for group in groups[1:])))
 
@@ -186,7 +175,7 @@ def _packed_text(text: bytes) -> bytes:
 
 
 def ziplist(data: bytes) -> Iterator[list[bytes]]:
-    """Yield the items of a ziplist, which Redis had before the listpack; see there."""
+    """Yield the items of a ziplist, the listpack's predecessor, in groups."""
     return _in_groups(_ziplist(data))
 
 
@@ -194,10 +183,10 @@ def _ziplist(data: bytes) -> Iterator[bytes]:
     size, _, count = _ZIPLIST_HEAD.unpack_from(data)
     end = len(data) - 1
     if size != len(data) or data[end] != _END:
-        raise ProtocolError("a ziplist has another length than it says")
+        raise ProtocolError("a ziplist does not match its declared length")
     position, found = _ZIPLIST_HEAD.size, 0
     while position < end:
-        # In front is the size of the item before.
+        # Skip the length of the previous item.
         position += 1 if data[position] < 254 else 5
         code = data[position]
         position += 1
@@ -217,18 +206,18 @@ def _ziplist(data: bytes) -> Iterator[bytes]:
         elif 0xF1 <= code <= 0xFD:
             length, item = 0, _DIGITS[code - 0xF1]
         else:
-            raise ProtocolError("an item of a ziplist is of no kind")
+            raise ProtocolError(f"unknown ziplist item encoding {code:#x}")
         position += length
         if position > end:
             break
         found += 1
         yield item
-    if position != end or count not in (found, _MANY):
-        raise ProtocolError("a ziplist has other items than it says")
+    if position != end or count not in (found, _UNKNOWN_COUNT):
+        raise ProtocolError("the items of a ziplist do not match its header")
 
 
 def zipmap(data: bytes) -> Iterator[list[bytes]]:
-    """Yield fields and values of a hash as Redis 2 packed it; see `listpack`."""
+    """Yield the fields and values of a zipmap, the hash encoding of Redis 2, in groups."""
     return _in_groups(_zipmap(data))
 
 
@@ -236,7 +225,7 @@ def _zipmap(data: bytes) -> Iterator[bytes]:
     end = len(data) - 1
     position, found = 1, 0
     if data[end] != _END:
-        raise ProtocolError("a zipmap has no end")
+        raise ProtocolError("a zipmap lacks its end marker")
     while position < end:
         length = data[position]
         position += 1
@@ -245,7 +234,7 @@ def _zipmap(data: bytes) -> Iterator[bytes]:
             position += 4
         unused = 0
         if found % 2:
-            # Values have room to grow.
+            # A value may be followed by unused bytes.
             unused = data[position]
             position += 1
         item = data[position : position + length]
@@ -255,17 +244,17 @@ def _zipmap(data: bytes) -> Iterator[bytes]:
         found += 1
         yield item
     if position != end or found % 2:
-        raise ProtocolError("a zipmap has other items than it says")
+        raise ProtocolError("truncated zipmap")
 
 
 def intset(data: bytes) -> Iterator[list[bytes]]:
-    """Yield the members of a set of integers; see `listpack`."""
+    """Yield the members of an intset in groups."""
     return _in_groups(_intset(data))
 
 
 def _intset(data: bytes) -> Iterator[bytes]:
     size, count = _INTSET_HEAD.unpack_from(data)
     if size not in (2, 4, 8) or len(data) != _INTSET_HEAD.size + size * count:
-        raise ProtocolError("a set of integers has another length than it says")
+        raise ProtocolError("an intset does not match its declared length")
     for position in range(_INTSET_HEAD.size, len(data), size):
         yield _integer(data, position, size)

@@ -1,11 +1,10 @@
-"""Values as Redis writes them into its dumps and files (RDB), of all versions up to 7.2.
+"""Reads values in Redis' RDB format, as in DUMP payloads and RDB files up to Redis 7.2.
 
-Owns lengths, strings and which encoding a value has; `redis_packed` has the small collections in
-one string, `redis_streams` the streams. A value comes in groups of items, so that whoever reads
-one need not hold all of it.
+This module handles lengths, strings and value type codes. `listpack` decodes the compact encodings,
+and `streams` the streams. Items are yielded in groups, so that the caller need not hold a whole
+value.
 
-Believes nothing: memory and time are bounded by the bytes that there are, and by what the reader
-allows.
+The input is untrusted: memory and time are bounded by its size and by the `Reader`'s limits.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from typing import Any, Final
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.algorithms.numbers import parse_double
 from raftkv.kv.rdb.listpack import (
-    ITEMS_TOGETHER,
+    GROUP_ITEMS_MAX,
     decompress,
     intset,
     listpack,
@@ -26,7 +25,7 @@ from raftkv.kv.rdb.listpack import (
     zipmap,
 )
 
-TOO_LARGE: Final = "ERR value is larger than limits.request_bytes_max when it is unpacked"
+TOO_LARGE: Final = "ERR value exceeds limits.request_bytes_max when unpacked"
 TOO_MANY: Final = "ERR value has more elements than limits.request_arguments_max"
 
 # Source: src/rdb.h of Redis.
@@ -43,48 +42,48 @@ STREAM_1: Final = 15
 STREAM_2: Final = 19
 STREAM_3: Final = 21
 
-# What the codes of values stand for, as TYPE answers.
+# The type of each value code, as TYPE reports it.
 KINDS: Final = {
     STRING: "string", LIST: "list", SET: "set", ZSET_OF_TEXT: "zset", HASH: "hash", ZSET: "zset",
     9: "hash", 10: "list", 11: "set", 12: "zset", 13: "hash", QUICKLIST: "list",
     STREAM_1: "stream", 16: "hash", 17: "zset", QUICKLIST_2: "list", STREAM_2: "stream",
     20: "set", STREAM_3: "stream",
 }  # fmt: skip
-# Those that are one packed string.
+# Encodings that pack the whole value into one string, and their decoders.
 PACKED: Final[dict[int, Callable[[bytes], Iterator[list[bytes]]]]] = {
     9: zipmap, 10: ziplist, 11: intset, 12: ziplist, 13: ziplist, 16: listpack, 17: listpack,
     20: listpack,
 }  # fmt: skip
 
-# First byte of a length of 32 or 64 bits, and of strings that are kept as something else.
+# The first byte of a 32-bit length, of a 64-bit length and of an LZF-compressed string.
 LONG: Final = 0x80
 VERY_LONG: Final = 0x81
 COMPRESSED: Final = 0xC3
-# Bytes of a string that is kept as an integer, by its code.
+# Size in bytes of an integer-encoded string, by its first byte.
 INTEGERS: Final = {0xC0: 1, 0xC1: 2, 0xC2: 4}
 _DOUBLE: Final = struct.Struct("<d")
-# Lengths of the text of a score that stand for these themselves.
+# Length bytes of a text score that stand for special values.
 _SCORES: Final = {253: float("nan"), 254: float("inf"), 255: float("-inf")}
 _PLAIN_NODE: Final = 1
 _PACKED_NODE: Final = 2
 
 
 class Reader:
-    """Bytes that are read once, from front to back.
+    """Reads a byte string sequentially, with limits on what it may expand to.
 
     Attributes:
-        position: How many were read.
+        position: Number of bytes consumed.
     """
 
     __slots__ = ("_bytes_left", "_data", "_items_left", "position")
 
     def __init__(self, data: bytes, *, bytes_max: int, items_max: int) -> None:
-        """Take all bytes.
+        """Start at the beginning of `data`.
 
         Args:
-            data: Of a value.
-            bytes_max: What may come of compressed and shared parts.
-            items_max: Strings that the value may have.
+            data: The serialized value.
+            bytes_max: Maximum bytes produced by decompression and by expanding shared fields.
+            items_max: Maximum number of strings in the value.
         """
         self._data = data
         self._bytes_left = bytes_max
@@ -92,23 +91,23 @@ class Reader:
         self.position = 0
 
     def take(self, size: int) -> bytes:
-        """Return the next bytes.
+        """Consume and return the next `size` bytes.
 
         Raises:
-            ProtocolError: There are not so many.
+            ProtocolError: The data is truncated.
         """
         end = self.position + size
         data = self._data[self.position : end]
         if len(data) != size:
-            raise ProtocolError("the data ends too early")
+            raise ProtocolError("unexpected end of data")
         self.position = end
         return data
 
     def claim(self, items: int, size: int) -> None:
-        """Count what is made of the bytes.
+        """Charge decoded items and bytes against the limits.
 
         Raises:
-            CommandError: It is more than the value may have.
+            CommandError: A limit is exceeded.
         """
         self._items_left -= items
         self._bytes_left -= size
@@ -119,25 +118,21 @@ class Reader:
 
 
 def read_length(reader: Reader) -> int:
-    """Read a length or another number that is not negative.
-
-    Raises:
-        ProtocolError: There is none.
-    """
+    """Read a length or other unsigned number, or raise `ProtocolError`."""
     length, is_special = read_head(reader)
     if is_special:
-        raise ProtocolError("a length was expected")
+        raise ProtocolError("expected a length, found a string encoding")
     return length
 
 
 def read_head(reader: Reader) -> tuple[int, bool]:
-    """Read a length, or the code of a string that is kept as something else.
+    """Read a length, or the marker of a specially encoded string.
 
     Returns:
-        The number, and whether it is such a code: one of `INTEGERS`, or `COMPRESSED`.
+        The number, and whether it is a marker, such as one of `INTEGERS` or `COMPRESSED`.
 
     Raises:
-        ProtocolError: The data ends.
+        ProtocolError: The data is truncated.
     """
     first = reader.take(1)[0]
     if first < 0x40:
@@ -152,18 +147,14 @@ def read_head(reader: Reader) -> tuple[int, bool]:
 
 
 def read_string(reader: Reader) -> bytes:
-    """Read a string.
-
-    Raises:
-        ProtocolError: There is none.
-    """
+    """Read a plain, integer-encoded or compressed string, or raise `ProtocolError`."""
     length, is_special = read_head(reader)
     if not is_special:
         return reader.take(length)
     if length in INTEGERS:
         return b"%d" % int.from_bytes(reader.take(INTEGERS[length]), "little", signed=True)
     if length != COMPRESSED:
-        raise ProtocolError("a string is of no known kind")
+        raise ProtocolError(f"unknown string encoding {length:#x}")
     packed_size, size = read_length(reader), read_length(reader)
     data = reader.take(packed_size)
     reader.claim(0, size)
@@ -171,18 +162,18 @@ def read_string(reader: Reader) -> bytes:
 
 
 def groups_of(code: int, reader: Reader) -> Iterator[list[Any]]:
-    """Read a value that is no stream.
+    """Read a value of any type except stream.
 
     Args:
-        code: Of its encoding; one of `KINDS`.
-        reader: Stands behind the code.
+        code: The value's type code, one of `KINDS`.
+        reader: Positioned after the code.
 
     Yields:
-        Some items at a time: the string; the elements of a list or set; fields and values;
-        members and scores.
+        Groups of items: the string; elements of a list or set; alternating fields and values; or
+        alternating members and scores.
 
     Raises:
-        ProtocolError: It is not readable.
+        ProtocolError: The value is malformed.
     """
     groups = _packed_groups(code, reader) if code in PACKED else _plain_groups(code, reader)
     is_ranked = KINDS[code] == "zset"
@@ -212,17 +203,17 @@ def _plain_groups(code: int, reader: Reader) -> Iterator[list[Any]]:
         return
     read_second = {HASH: read_string, ZSET: _read_double, ZSET_OF_TEXT: _read_score}.get(code)
     while count:
-        together = min(count, ITEMS_TOGETHER // 2)
-        count -= together
+        group_size = min(count, GROUP_ITEMS_MAX // 2)
+        count -= group_size
         if read_second is None:
-            yield [read_string(reader) for _ in range(together)]
+            yield [read_string(reader) for _ in range(group_size)]
         else:
             reads = (read_string, read_second)
-            yield [read(reader) for _ in range(together) for read in reads]
+            yield [read(reader) for _ in range(group_size) for read in reads]
 
 
 def _node(code: int, reader: Reader) -> Iterator[list[bytes]]:
-    """Read a part of a long list."""
+    """Read one node of a quicklist."""
     if code == QUICKLIST:
         yield from ziplist(read_string(reader))
         return
@@ -232,7 +223,7 @@ def _node(code: int, reader: Reader) -> Iterator[list[bytes]]:
     elif container == _PACKED_NODE:
         yield from listpack(read_string(reader))
     else:
-        raise ProtocolError("a part of a list is of no known kind")
+        raise ProtocolError(f"unknown quicklist container type {container}")
 
 
 def _read_double(reader: Reader) -> float:
@@ -246,9 +237,9 @@ def _read_score(reader: Reader) -> float | bytes:
 
 
 def _checked_score(score: float | bytes) -> float:
-    """Return a score that may come as text."""
+    """Convert a score, which may be text, to a float; reject NaN."""
     number = parse_double(score) if isinstance(score, bytes) else score
     if number is None or isnan(number):
         raise ProtocolError("a score is not a number")
-    # A negative zero becomes a plain one, as in the small sorted sets of Redis.
+    # Negative zero becomes zero, as in Redis' small sorted sets.
     return number + 0.0

@@ -1,9 +1,10 @@
-"""Streams as Redis writes them: entries in listpacks, groups with what is pending there.
+"""Reads streams in Redis' RDB format: entries in listpacks, then the consumer groups.
 
-Each listpack begins with the fields of its first entry, which others may share, and ids count
-from the id in front of it. `redis_format` has what is below that.
+Each listpack starts with the fields of its first entry, which later entries may share. Entry ids
+are stored relative to the id that precedes the listpack.
 
-`StoredStream` is also what RESTORE has in the log: its fields and their order are frozen. Pure.
+`StoredStream` is also the form in which RESTORE logs a stream, so its fields and their order are
+frozen.
 """
 
 from __future__ import annotations
@@ -32,8 +33,8 @@ from raftkv.kv.rdb.reader import STREAM_1, STREAM_3, Reader, read_length, read_s
 _ID: Final = struct.Struct(">QQ")
 _TIME: Final = struct.Struct("<q")
 _WRAP: Final = 1 << 64
-# What a group and a consumer count for, as strings: a node that loads an image takes time for each
-# that grows with their number.
+# A group or consumer counts as this many items, because the time to load each from a snapshot grows
+# with their number.
 _GROUP_ITEMS: Final = 32
 _CONSUMER_ITEMS: Final = 8
 # Flags of an entry.
@@ -42,14 +43,14 @@ _HAS_SHARED_FIELDS: Final = 2
 
 
 class StoredGroup(NamedTuple):
-    """A group of consumers.
+    """A consumer group.
 
     Attributes:
-        name: Any bytes.
-        last: Id of the last entry that it got.
-        read: How many it got, None where that is unknown.
-        consumers: When each was last heard of.
-        pending: Ascending.
+        name: The group's name.
+        last: Id of the last delivered entry.
+        read: Number of entries delivered, or None if unknown.
+        consumers: The time at which each consumer was last seen.
+        pending: The pending entries, ascending.
     """
 
     name: bytes
@@ -60,7 +61,7 @@ class StoredGroup(NamedTuple):
 
 
 class StoredStream(NamedTuple):
-    """A stream; see `streams.Stream`."""
+    """A stream; see `commands.stream_value.Stream`."""
 
     last: Id
     added: int
@@ -70,9 +71,9 @@ class StoredStream(NamedTuple):
 
 
 def build_stream(stored: StoredStream) -> Stream:
-    """Return the value that a stored stream stands for."""
+    """Convert a `StoredStream` into a value for the store."""
     stream = Stream([], 0, stored.last, stored.added, stored.removed).extended(stored.entries)
-    groups = {group.name: _built(group) for group in stored.groups}
+    groups = {group.name: _build_group(group) for group in stored.groups}
     content = sum(len(name) + group.weight for name, group in groups.items())
     return stream.changed(
         groups=groups,
@@ -81,7 +82,7 @@ def build_stream(stored: StoredStream) -> Stream:
     )
 
 
-def _built(stored: StoredGroup) -> Group:
+def _build_group(stored: StoredGroup) -> Group:
     held: dict[bytes, list[Id]] = {name: [] for name in stored.consumers}
     for one in stored.pending:
         held[one.consumer].append((one.ms, one.number))
@@ -100,27 +101,27 @@ def read_stream(code: int, reader: Reader) -> StoredStream:
     """Read a stream.
 
     Args:
-        code: Of its encoding, the version of which decides what is there.
-        reader: Stands behind the code.
+        code: The value's type code, which determines the format version.
+        reader: Positioned after the code.
 
     Raises:
-        ProtocolError: It is not readable.
+        ProtocolError: The value is malformed.
     """
     entries: list[StreamEntry] = []
     for _ in range(read_length(reader)):
         first = read_string(reader)
         if len(first) != _ID.size:
-            raise ProtocolError("an id of a stream has a wrong length")
+            raise ProtocolError(f"a stream id must have {_ID.size} bytes, not {len(first)}")
         entries += _entries(reader, _ID.unpack(first))
     if any(one[:2] >= other[:2] for one, other in pairwise(entries)):
         raise ProtocolError("the entries of a stream are out of order")
     count = read_length(reader)
     last = _read_id(reader)
     if count != len(entries) or (entries and entries[-1][:2] > last):
-        raise ProtocolError("a stream has other entries than it says")
+        raise ProtocolError("the entries of a stream do not match its length or last id")
     removed, added = LOWEST, count
     if code != STREAM_1:
-        _read_id(reader)  # of the first entry
+        _read_id(reader)  # the first entry's id; unused
         removed, added = _read_id(reader), _read_count(reader)
         if added < count:
             raise ProtocolError("a stream has more entries than were ever added")
@@ -129,7 +130,7 @@ def read_stream(code: int, reader: Reader) -> StoredStream:
     for _ in range(read_length(reader)):
         group = _read_group(code, reader, stored)
         if group.name in names:
-            raise ProtocolError("a group of a stream is there twice")
+            raise ProtocolError("duplicate consumer group in a stream")
         names.add(group.name)
         stored.groups.append(group)
     return stored
@@ -147,17 +148,17 @@ def _entries(reader: Reader, first: Id) -> Iterator[StreamEntry]:
             flags, ms, number = (int(next(items)) for _ in range(3))
             if flags & _HAS_SHARED_FIELDS:
                 reader.claim(0, shared_bytes)
-                words = tuple(word for field in shared for word in (field, next(items)))
+                fields = tuple(item for field in shared for item in (field, next(items)))
             else:
-                words = tuple(next(items) for _ in range(2 * int(next(items))))
+                fields = tuple(next(items) for _ in range(2 * int(next(items))))
             next(items)
-            reader.claim(1 + len(words), 0)
+            reader.claim(1 + len(fields), 0)
             if not flags & _IS_DELETED:
-                yield (first[0] + ms) % _WRAP, (first[1] + number) % _WRAP, words
+                yield (first[0] + ms) % _WRAP, (first[1] + number) % _WRAP, fields
     except (StopIteration, RuntimeError, ValueError):
-        raise ProtocolError("an entry of a stream is not readable") from None
+        raise ProtocolError("malformed stream entry") from None
     if next(items, None) is not None:
-        raise ProtocolError("a stream has more entries than it says")
+        raise ProtocolError("a stream listpack has more entries than it declares")
 
 
 def _read_id(reader: Reader) -> Id:
@@ -167,7 +168,7 @@ def _read_id(reader: Reader) -> Id:
 def _read_count(reader: Reader) -> int:
     count = read_length(reader)
     if count > INT64_MAX:
-        raise ProtocolError("a number of a stream is too large")
+        raise ProtocolError("a stream counter is out of range")
     return count
 
 
@@ -179,9 +180,9 @@ def _read_time(reader: Reader) -> int:
 def _read_group(code: int, reader: Reader, stream: StoredStream) -> StoredGroup:
     name, last = read_string(reader), _read_id(reader)
     reader.claim(_GROUP_ITEMS, 0)
-    read = _read_until(stream, last) if code == STREAM_1 else read_length(reader)
+    read = _estimate_entries_read(stream, last) if code == STREAM_1 else read_length(reader)
     if read is not None and read > INT64_MAX:
-        read = None  # It says -1.
+        read = None  # Redis writes -1 for unknown.
     held: dict[bytes, tuple[int, int]] = {}
     for _ in range(read_length(reader)):
         reader.claim(1, 0)
@@ -193,9 +194,9 @@ def _read_group(code: int, reader: Reader, stream: StoredStream) -> StoredGroup:
         reader.claim(_CONSUMER_ITEMS, 0)
         consumer, seen_ms = read_string(reader), _read_time(reader)
         if code == STREAM_3:
-            _read_time(reader)  # of its last success
+            _read_time(reader)  # the active time; unused
         if consumer in consumers:
-            raise ProtocolError("a consumer of a stream is there twice")
+            raise ProtocolError("duplicate consumer in a stream group")
         consumers[consumer] = seen_ms
         for _ in range(read_length(reader)):
             id_ = reader.take(_ID.size)
@@ -208,8 +209,8 @@ def _read_group(code: int, reader: Reader, stream: StoredStream) -> StoredGroup:
     return StoredGroup(name, last, read, consumers, in_order(pending))
 
 
-def _read_until(stream: StoredStream, last: Id) -> int | None:
-    """Return how many entries a group has got where the stream does not say it.
+def _estimate_entries_read(stream: StoredStream, last: Id) -> int | None:
+    """Estimate a group's entries-read counter, for the format that does not store it.
 
     Source: streamEstimateDistanceFromFirstEverEntry() of Redis 7.
     """

@@ -1,7 +1,4 @@
-"""What a script says about itself in its first line: `#!lua flags=no-writes name=...`.
-
-Pure. Used by `scripting`.
-"""
+"""Parses the optional first line of a script: `#!lua flags=no-writes,...`."""
 
 from __future__ import annotations
 
@@ -9,24 +6,24 @@ from typing import Final, NamedTuple
 
 from raftkv.errors import CommandError
 
-# What clients and scripts take for the version of the server. It is that of the Redis whose
-# commands, replies and error texts are reproduced.
+# The server version that clients and scripts see. It names the Redis release whose commands,
+# replies and error texts are reproduced.
 REDIS_VERSION: Final = "7.0.15"
 
 _MARK: Final = b"#!"
 _ENGINE: Final = b"lua"
-# Those of Redis. But for the first two, each allows something that is allowed here anyway.
+# Redis' script flags. Only the first two have an effect; the others allow what is allowed anyway.
 _FLAGS: Final = frozenset(
     (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 )
 
 
 class Shebang(NamedTuple):
-    """The first line of a script, and the rest.
+    """A script, split into its code and its flags.
 
     Attributes:
-        code: The script, with an empty line in the place of it.
-        flags: What it declares; None without such a line.
+        code: The script, with the shebang replaced by an empty line.
+        flags: The declared flags; None if there is no shebang.
     """
 
     code: bytes
@@ -34,10 +31,10 @@ class Shebang(NamedTuple):
 
 
 def read_shebang(text: bytes) -> Shebang:
-    """Separate a script from what it says about itself, if it does.
+    """Split off a script's shebang line, if it has one.
 
     Raises:
-        CommandError: It is for something else than Lua, or says what nobody knows.
+        CommandError: The engine is not Lua, or an option or flag is unknown.
     """
     if not text.startswith(_MARK):
         return Shebang(text)
