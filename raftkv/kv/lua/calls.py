@@ -1,8 +1,8 @@
-"""What a script does to the store: its commands are carried out, and what they change is noted.
+"""Executes the commands that a script calls, and records their effects.
 
-Owns all that is true of the one script that runs: its database, time, protocol and chance, and
-its effects, which are the writes in it that changed something. Lua reaches the store by
-`functions` alone. Owner: `runner`. Tests: tests/unit/kv/lua/test_scripting.py.
+`Calls` holds the state of the running script: its database, deadline, protocol, random generator
+and effects. The effects are the writes that changed something. Lua can reach the store only through
+`Calls.functions`.
 """
 
 from __future__ import annotations
@@ -39,36 +39,36 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.script_cache import digest_of
 
 TOO_EARLY: Final = "ERR not available before all members have been upgraded"
-# What asks about a whole database: fields of the command in front of its number.
+# Commands on a whole database, and how many fields precede the database index in their tuple.
 _WHOLE: Final = {b"DBSIZE": 1, b"RANDOMKEY": 2, b"FLUSHDB": 1}
-# Carried out here, and not by the store.
-_OWN: Final = frozenset((b"PING", b"ECHO", b"TIME", b"SELECT", b"PUBLISH", b"SPUBLISH"))
-# Subcommands that the parser of their command does not know.
-_ANSWERED_BY_NODE: Final = frozenset(
+# Executed here instead of by the store.
+_LOCAL: Final = frozenset((b"PING", b"ECHO", b"TIME", b"SELECT", b"PUBLISH", b"SPUBLISH"))
+# Subcommands that the server handles; their command's parser does not know them.
+_HANDLED_BY_SERVER: Final = frozenset(
     (
         *(b"ACL|HELP", b"FUNCTION|HELP", b"SCRIPT|HELP"),
         *(b"MEMORY|DOCTOR", b"MEMORY|MALLOC-STATS", b"MEMORY|PURGE", b"MEMORY|STATS"),
     )
 )
-# They wait only if they are asked to, and say so where they cannot. Others try once.
-_BLOCKING_PERHAPS: Final = frozenset((b"XREAD", b"XREADGROUP"))
+# These block only with BLOCK, which is an error in a script. Other blocking commands try once.
+_OPTIONALLY_BLOCKING: Final = frozenset((b"XREAD", b"XREADGROUP"))
 _CONTAINERS: Final = frozenset(row.name.encode() for row in ROWS if row.is_container)
-# Limit: what one script may change while members of 0.1.0 may have to take it as one entry.
+# Limit: effects of one script while members of release 0.1.0 may have to take them as one entry.
 _OLD_EFFECTS_BYTES_MAX: Final = 8 * 1024 * 1024
-# What a word counts for besides its bytes, in an entry of the log.
-_WORD_BYTES: Final = 9
-# What a published message counts for besides its bytes.
+# Accounted overhead per operand in a log entry.
+_OPERAND_BYTES: Final = 9
+# Accounted overhead per published message.
 _MESSAGE_BYTES: Final = 128
-# As `drand48`, which Redis' math.random is made of.
-_CHANCE_FACTOR: Final = 0x5DEECE66D
-_CHANCE_BITS: Final = 48
-_CHANCE_MASK: Final = (1 << _CHANCE_BITS) - 1
+# The parameters of `drand48`, on which Redis' math.random is based.
+_RANDOM_FACTOR: Final = 0x5DEECE66D
+_RANDOM_BITS: Final = 48
+_RANDOM_MASK: Final = (1 << _RANDOM_BITS) - 1
 
 _WRONG_COUNT: Final = "ERR Wrong number of args calling Redis command from script"
 _UNKNOWN: Final = "ERR Unknown Redis command called from script"
 _NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
-_NO_WORDS: Final = "ERR Please specify at least one argument for this redis lib call"
-_WRONG_WORD: Final = "ERR Lua redis lib command arguments must be strings or integers"
+_NO_ARGUMENTS: Final = "ERR Please specify at least one argument for this redis lib call"
+_WRONG_ARGUMENT_TYPE: Final = "ERR Lua redis lib command arguments must be strings or integers"
 _ONLY_READS: Final = "ERR Write commands are not allowed from read-only scripts."
 _BLOCKS: Final = "ERR {} command is not allowed with BLOCK option from scripts"
 _DENIED: Final = {
@@ -82,25 +82,25 @@ _UNDONE: Final = ": nothing of it was done"
 _OVERSHOOT: Final = "OOM script would exceed 'maxmemory' by more than 64 MiB" + _UNDONE
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
 _WRITES: Final = frozenset(map(int, WRITE_OPCODES))
-# A single byte is the fastest to search for.
+# Searching for a single byte is fastest.
 _MARK_START: Final = MARK[0]
 _BYTES: Final = frozenset((bytes,))
 
 
-class OverError(Exception):
-    """The script has to end, whatever it catches."""
+class StopScriptError(Exception):
+    """Stops the script; Lua code cannot catch it."""
 
 
-class Word(NamedTuple):
-    """A command that scripts may call, or may not.
+class _CommandSpec(NamedTuple):
+    """Describes how a script may call a command.
 
     Attributes:
-        name: In capitals; subcommands as `CONTAINER|SUBCOMMAND`.
-        low: Smallest number of words.
-        high: Greatest number of words.
-        parse: Words -> command; None where the store is not asked.
-        is_plain: The store carries it out as it does for a client.
-        is_act: The audit trail tells of it.
+        name: The command name in upper case; for a subcommand, its container's name.
+        low: Minimum number of arguments.
+        high: Maximum number of arguments.
+        parse: The command's parser; None if scripts cannot send it to the store.
+        is_plain: The store executes it just as for a client.
+        is_audited: The audit trail records it.
     """
 
     name: bytes
@@ -108,35 +108,29 @@ class Word(NamedTuple):
     high: int
     parse: Parser | None
     is_plain: bool
-    is_act: bool
+    is_audited: bool
 
 
 class Calls:
-    """Carries out the commands of one script after the other.
+    """Executes the commands of one script at a time.
 
     Attributes:
-        level: At which the effects are to be written.
-        messages: What scripts have published: the words of PUBLISH or SPUBLISH. Among them, what
-            the audit trail has to tell of.
-        asker: Who waits for the answer of the script.
-        effects: The commands that repeat what the script has changed.
-        size: What these count for in an entry of the log.
-        published_bytes: What the script's messages count for.
-        has_changed: A key is not as it was.
-        protocol: What the script has chosen with `redis.setresp`.
-        database: In which its commands are carried out.
-        may_write: Its writes are not refused.
-        was_full: The dataset exceeded its limit when it began.
-        broken: What went wrong besides the script.
+        level: The cluster version at which the effects will be logged.
+        messages: The PUBLISH and SPUBLISH requests of scripts, and their audited commands.
+        asker: Identifies the client that awaits the script's reply.
+        effects: The commands that replay the script's changes.
+        size: Accounted size of the effects in a log entry.
+        published_bytes: Accounted size of the script's messages.
+        has_changed: The script has changed a key.
+        protocol: The RESP version set by `redis.setresp`.
+        database: The selected database.
+        may_write: The script may write.
+        was_full: The dataset exceeded `maxmemory` when the script started.
+        broken: An unexpected exception that was not the script's fault.
     """
 
     def __init__(self, limits: Limits, now_ms: Callable[[], int]) -> None:
-        """Start with no script.
-
-        Args:
-            limits: Of requests and values.
-            now_ms: A clock that only goes forward.
-        """
+        """Create an idle instance. `now_ms` must be monotonic."""
         self._limits = limits
         self._now_ms = now_ms
         self._limit_ms = self._ends_ms = 0
@@ -144,11 +138,11 @@ class Calls:
         self._may_grow = True
         self._keyspace: Keyspace | None = None
         self._before = 0
-        self._chance = 0
+        self._random_state = 0
         self._fatal: bytes | None = None
         self._table_from: Callable[[Any], Any] = dict
-        self._judges = Judges()
-        self._judge: Judge | None = None
+        self._checkers = Judges()
+        self._checker: Judge | None = None
         self._user = b""
         self.level = cluster_version.NEWEST
         self.messages: list[list[bytes]] = []
@@ -171,14 +165,14 @@ class Calls:
         *,
         may_write: bool,
     ) -> None:
-        """Begin with a script.
+        """Reset the state for a new script.
 
         Args:
-            keyspace: Of the store.
-            table_from: Makes tables of the Lua that runs it.
-            database: In which it begins.
-            budget: How long it may run.
-            may_write: Its writes are not to be refused.
+            keyspace: The keyspace on which it runs.
+            table_from: Creates tables in the script's Lua runtime.
+            database: The initially selected database.
+            budget: Its time limit.
+            may_write: Whether it may write.
         """
         self._keyspace, self._table_from = keyspace, table_from
         self.database, self.may_write = database, may_write
@@ -189,8 +183,8 @@ class Calls:
         self._dataset_bytes_max = keyspace.overshoot_limit()
         self._written, self.published_bytes = keyspace.batch.usage.written, 0
         self.protocol = 2
-        self._chance = keyspace.batch.random_state & _CHANCE_MASK
-        self._judge = None
+        self._random_state = keyspace.batch.random_state & _RANDOM_MASK
+        self._checker = None
         self._fatal = self.broken = None
         self._limit_ms = budget.time_ms
         self._ends_ms = self._now_ms() + budget.time_ms
@@ -209,31 +203,34 @@ class Calls:
             self._allow_growth()
 
     def _allow_growth(self) -> None:
-        """Let the script go on at `maxmemory`; before level 4, apply would refuse its effects."""
+        """Let the script continue at `maxmemory`.
+
+        Before version 4, apply would reject its effects.
+        """
         assert self._keyspace is not None
         self._may_grow = (
             self._may_grow or self._keyspace.cluster_version >= cluster_version.VERSION_4
         )
 
     def limit_to(self, user: int) -> None:
-        """Let the script do only what a user may do, by the newest rights.
+        """Restrict the script to a user's current permissions.
 
         Raises:
-            CommandError: He is gone.
+            CommandError: The user has been deleted.
         """
         assert self._keyspace is not None
-        self._judges.follow(self._keyspace.system.users)
-        self._judge = self._judges.find(user)
-        self._user = self._judges.name_of(user) or b""
-        if self._judge is None:
+        self._checkers.follow(self._keyspace.system.users)
+        self._checker = self._checkers.find(user)
+        self._user = self._checkers.name_of(user) or b""
+        if self._checker is None:
             raise CommandError("NOAUTH Authentication required.")
 
     def forget(self) -> None:
-        """Forget what the script has changed, because it was taken back."""
+        """Discard the recorded effects after a rollback."""
         self.effects, self.size, self.has_changed = [], 0, False
 
     def functions(self) -> dict[str, Any]:
-        """Return what Lua code may call; see `runtime.Host`."""
+        """Return the functions that Lua code may call; see `runtime.Host`."""
         major, minor, patch = map(int, REDIS_VERSION.split("."))
         return {
             "call": self._call,
@@ -251,38 +248,38 @@ class Calls:
         }
 
     def perform(self, command: Command) -> None:
-        """Carry out and note a command that changes no keys."""
+        """Execute and record a command that changes no keys."""
         assert self._keyspace is not None
         HANDLERS[command[0]](self._keyspace, command)
         self.note(command)
 
     def note(self, command: Command) -> None:
-        """Remember a command that has changed something."""
+        """Record a command as an effect, and enforce the limit on their total size."""
         self.effects.append(command)
-        size = self.size + _WORD_BYTES * len(command)
-        for word in command:
-            if type(word) is bytes:
-                size += len(word)
+        size = self.size + _OPERAND_BYTES * len(command)
+        for operand in command:
+            if type(operand) is bytes:
+                size += len(operand)
         self.size = size
-        most = self._limits.request_bytes_max
+        limit = self._limits.request_bytes_max
         if self.level < cluster_version.SAID:
-            most = min(most, _OLD_EFFECTS_BYTES_MAX)
-        if size > most:
-            raise OverError(
-                f"ERR script changes more than {most} bytes (limits.request_bytes_max){_UNDONE}"
+            limit = min(limit, _OLD_EFFECTS_BYTES_MAX)
+        if size > limit:
+            raise StopScriptError(
+                f"ERR script changes more than {limit} bytes (limits.request_bytes_max){_UNDONE}"
             )
 
     def check_time(self) -> None:
-        """Raise an `OverError` if the script has to end."""
+        """Raise `StopScriptError` if the script must stop."""
         if self._fatal is not None or self._now_ms() > self._ends_ms:
-            raise OverError((self._reason_to_end() or b"").decode())
+            raise StopScriptError((self._reason_to_end() or b"").decode())
 
     # ------------------------------------------------------------ redis.call
 
-    def _call(self, *words: Any) -> Any:
-        """redis.call"""
+    def _call(self, *args: Any) -> Any:
+        """Implement `redis.call`, which raises errors."""
         try:
-            result = self._carry_out(words)
+            result = self._execute(args)
         except CommandError as error:
             raise ScriptError(error.message.encode("utf-8", "surrogateescape")) from None
         except Exception as error:
@@ -291,10 +288,10 @@ class Calls:
             return result
         return to_lua(result, self._table_from, self.protocol)
 
-    def _try(self, *words: Any) -> Any:
-        """redis.pcall"""
+    def _try(self, *args: Any) -> Any:
+        """Implement `redis.pcall`, which returns errors."""
         try:
-            result = self._carry_out(words)
+            result = self._execute(args)
         except CommandError as error:
             return error_table(error.message, self._table_from)
         except Exception as error:
@@ -302,79 +299,79 @@ class Calls:
         return to_lua(result, self._table_from, self.protocol)
 
     def _end(self, error: Exception) -> Exception:
-        """Let nothing in the script go on, whatever it catches; return what to raise."""
-        if isinstance(error, OverError):
+        """Mark the script as stopped, even if it catches errors; return the exception to raise."""
+        if isinstance(error, StopScriptError):
             self._fatal = str(error).encode()
         else:
             self.broken = error
             self._fatal = INTERNAL_ERROR.message.encode()
         return ScriptError(self._fatal)
 
-    def _carry_out(self, given: tuple[Any, ...]) -> object:
-        """Carry out one command of the script.
+    def _execute(self, given: tuple[Any, ...]) -> object:
+        """Execute one command for the script.
 
         Raises:
-            CommandError: It failed, or no script may call it.
+            CommandError: The command failed, or is not allowed in scripts.
         """
         if self._fatal is not None or self._now_ms() > self._ends_ms:
             self.check_time()
-        words = _words_of(given)
-        word = _find(words)
+        args = _args_of(given)
+        spec = _find(args)
         keyspace = self._keyspace
         assert keyspace is not None
         if not self.database:
-            if _MARK_START in (joined := b"".join(words)) and MARK in joined:
-                request_keys.check_unprefixed(words)
-            if word.is_plain and self._judge is None:
-                assert word.parse is not None
-                return self._take(keyspace, word.parse(words, self._limits))
-        return self._carry_out_in_full(keyspace, word, words)
+            if _MARK_START in (joined := b"".join(args)) and MARK in joined:
+                request_keys.check_unprefixed(args)
+            if spec.is_plain and self._checker is None:
+                assert spec.parse is not None
+                return self._run_handler(keyspace, spec.parse(args, self._limits))
+        return self._execute_slow(keyspace, spec, args)
 
-    def _carry_out_in_full(self, keyspace: Keyspace, word: Word, words: list[bytes]) -> object:
-        """Carry out any command, in any database and for any user."""
-        database, judge = self.database, self._judge
+    def _execute_slow(self, keyspace: Keyspace, spec: _CommandSpec, args: list[bytes]) -> object:
+        """Execute a command on the slow path: for other databases, ACLs and special commands."""
+        database, checker = self.database, self._checker
         stored = (
-            request_keys.qualify(words, database) if database and word.name not in _WHOLE else words
+            request_keys.qualify(args, database) if database and spec.name not in _WHOLE else args
         )
-        if judge is not None and (refusal := judge.refusal(stored)) is not None:
+        if checker is not None and (refusal := checker.refusal(stored)) is not None:
             keyspace.local.note_denied(self._user, refusal)
             raise CommandError(_DENIED[refusal.reason])
-        if word.name in _OWN:
-            return self._do_own(keyspace, word.name, words)
-        command = self._parse(word, stored)
-        shown = None if judge is None else judge.shown_keys(word.name)
+        if spec.name in _LOCAL:
+            return self._execute_locally(keyspace, spec.name, args)
+        command = self._parse(spec, stored)
+        shown = None if checker is None else checker.shown_keys(spec.name)
         try:
-            result = self._take(keyspace, command if shown is None else (*command, shown))
+            result = self._run_handler(keyspace, command if shown is None else (*command, shown))
         except CommandError as error:
             if not database:
                 raise
             reply = result_keys.client_result(stored, ErrorReply(error.message), database)
             raise CommandError(reply.message) from None
-        self._note_act(word, words)
+        self._audit(spec, args)
         return result_keys.client_result(stored, result, database) if database else result
 
-    def _note_act(self, word: Word, words: list[bytes]) -> None:
-        """Let the audit trail tell of a command, once the script has taken effect."""
-        if word.is_act:
-            self.messages.append(ScriptAct(words, self.asker))
+    def _audit(self, spec: _CommandSpec, args: list[bytes]) -> None:
+        """Queue an audit record, to be written once the script has taken effect."""
+        if spec.is_audited:
+            self.messages.append(ScriptAct(args, self.asker))
 
-    def _parse(self, word: Word, words: list[bytes]) -> Command:
-        """Return a command for the database of the script, from words with stored names."""
-        if word.parse is None:
+    def _parse(self, spec: _CommandSpec, args: list[bytes]) -> Command:
+        """Parse a request with stored key names into a command for the selected database."""
+        if spec.parse is None:
             raise CommandError(_NOT_ALLOWED)
-        if word.name in _BLOCKING_PERHAPS and b"BLOCK" in map(bytes.upper, words):
-            raise CommandError(_BLOCKS.format(word.name.decode()))
-        command = word.parse(words, self._limits)
-        if self.database and word.name in _WHOLE:
-            return (*command[: _WHOLE[word.name]], self.database)
+        if spec.name in _OPTIONALLY_BLOCKING and b"BLOCK" in map(bytes.upper, args):
+            raise CommandError(_BLOCKS.format(spec.name.decode()))
+        command = spec.parse(args, self._limits)
+        if self.database and spec.name in _WHOLE:
+            return (*command[: _WHOLE[spec.name]], self.database)
         return command
 
-    def _take(self, keyspace: Keyspace, command: Command) -> object:
-        """Carry out a command and note what it has changed."""
+    def _run_handler(self, keyspace: Keyspace, command: Command) -> object:
+        """Run a command's handler, and record the command if it changed anything."""
         opcode = command[0]
         copied = keyspace.batch.copied_bytes
         if opcode not in _WRITES:
-            # Reads are not in the log, so they must leave the count of the entry as it is.
+            # Reads are not logged, so they must not change the entry's count of copied bytes.
             keyspace.batch.copied_bytes = 0
             try:
                 if opcode in SLICED_HANDLERS:
@@ -388,17 +385,17 @@ class Calls:
             self._check_room(opcode)
         if cluster_version.BEGAN.get(opcode, 0) > self.level:
             raise CommandError(TOO_EARLY)
-        chance = keyspace.batch.random_state
+        random_state = keyspace.batch.random_state
         try:
             result = HANDLERS[opcode](keyspace, command)
         except CommandError as error:
             keyspace.batch.copied_bytes = copied
             if error.message == TOO_MUCH_ASKED:
-                raise OverError(TOO_MUCH_ASKED + _UNDONE) from None
+                raise StopScriptError(TOO_MUCH_ASKED + _UNDONE) from None
             raise
         if keyspace.revision == self._before:
-            # Nothing has changed, so there is nothing that the others would have to repeat.
-            keyspace.batch.random_state, keyspace.batch.copied_bytes = chance, copied
+            # Nothing changed, so the other nodes have nothing to replay.
+            keyspace.batch.random_state, keyspace.batch.copied_bytes = random_state, copied
             return result
         keyspace.revision = self._before
         self.has_changed = True
@@ -407,25 +404,26 @@ class Calls:
         if keyspace.batch.usage.written != self._written:
             held += keyspace.batch.usage.flushed_since(self._written)
         if held > self._dataset_bytes_max:
-            raise OverError(_OVERSHOOT)
+            raise StopScriptError(_OVERSHOOT)
         return result
 
     def _check_room(self, opcode: int) -> None:
-        """Apply Redis' rule to a write at `maxmemory`: only a script's first one is refused.
+        """Apply Redis' rule at `maxmemory`: only a script's first write can be rejected.
 
         Raises:
-            CommandError: It may make the dataset larger, and nothing has changed yet.
-            OverError: It may make the dataset larger, and earlier changes must be rolled back.
+            CommandError: The write may grow the dataset, and nothing has changed yet.
+            StopScriptError: The write may grow the dataset, and earlier changes must be rolled
+                back.
         """
         if opcode not in _GROWING:
             self._allow_growth()
         elif self.has_changed:
-            raise OverError(OUT_OF_MEMORY)
+            raise StopScriptError(OUT_OF_MEMORY)
         else:
             raise CommandError(OUT_OF_MEMORY)
 
     def _walk(self, steps: Generator[None, None, object]) -> object:
-        """Take a read that looks at many keys to its end, unless time is up before."""
+        """Run a sliced read to completion, checking the time limit between slices."""
         while True:
             try:
                 next(steps)
@@ -434,49 +432,49 @@ class Calls:
                 return found
             self.check_time()
 
-    def _do_own(self, keyspace: Keyspace, name: bytes, words: list[bytes]) -> object:
-        """Carry out what the store is not asked for."""
+    def _execute_locally(self, keyspace: Keyspace, name: bytes, args: list[bytes]) -> object:
+        """Execute one of the commands that do not go to the store."""
         if name == b"TIME":
             seconds, milliseconds = divmod(keyspace.log_time_ms, 1000)
             return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
         if name == b"SELECT":
-            self.database = parse_database(words[1])
+            self.database = parse_database(args[1])
             return "OK"
         if name in (b"PING", b"ECHO"):
-            if len(words) > 2:
+            if len(args) > 2:
                 raise CommandError("ERR wrong number of arguments for 'ping' command")
-            return words[1] if len(words) > 1 else "PONG"
+            return args[1] if len(args) > 1 else "PONG"
         if not self.may_write:
             raise CommandError(_ONLY_READS)
-        self.published_bytes += sum(map(len, words)) + _MESSAGE_BYTES
-        most = self._limits.request_bytes_max
-        if self.published_bytes > most:
-            raise OverError(
-                f"ERR script publishes more than {most} bytes (limits.request_bytes_max){_UNDONE}"
+        self.published_bytes += sum(map(len, args)) + _MESSAGE_BYTES
+        limit = self._limits.request_bytes_max
+        if self.published_bytes > limit:
+            raise StopScriptError(
+                f"ERR script publishes more than {limit} bytes (limits.request_bytes_max){_UNDONE}"
             )
-        self.messages.append(words)
+        self.messages.append(args)
         return 0
 
     # ------------------------------------------------------------ other functions
 
     def _may_call(self, *given: Any) -> bool | None:
-        """redis.acl_check_cmd; None for what is no command."""
+        """Implement `redis.acl_check_cmd`; None for an unknown command."""
         try:
-            word = _find(_words_of(given))
+            spec = _find(_args_of(given))
         except CommandError as error:
             return None if error.message == _UNKNOWN else True
-        words = _words_of(given)
-        if self._judge is not None and self._judge.refusal(
-            request_keys.qualify(words, self.database) if self.database else words
+        args = _args_of(given)
+        if self._checker is not None and self._checker.refusal(
+            request_keys.qualify(args, self.database) if self.database else args
         ):
             return False
-        return word.parse is not None or word.name in _OWN
+        return spec.parse is not None or spec.name in _LOCAL
 
     def _set_protocol(self, version: int) -> None:
         self.protocol = version
 
     def _reason_to_end(self) -> bytes | None:
-        """Say why the script has to end; None while it may go on."""
+        """Return the reason why the script must stop, or None if it may continue."""
         if self._fatal is not None:
             return self._fatal
         if self._now_ms() <= self._ends_ms:
@@ -486,67 +484,67 @@ class Calls:
         ).encode()
 
     def _random(self) -> float:
-        """Return the next of the numbers that follow from the entry's seed, below 1."""
-        self._chance = (self._chance * _CHANCE_FACTOR + 0xB) & _CHANCE_MASK
-        return float((self._chance >> 17) / (1 << 31))
+        """Return the next random number in [0, 1); the sequence is seeded by the log entry."""
+        self._random_state = (self._random_state * _RANDOM_FACTOR + 0xB) & _RANDOM_MASK
+        return float((self._random_state >> 17) / (1 << 31))
 
     def _seed(self, number: float) -> None:
-        self._chance = (int(number) & 0xFFFFFFFF) << 16 | 0x330E
+        self._random_state = (int(number) & 0xFFFFFFFF) << 16 | 0x330E
 
 
-def _words_of(given: tuple[Any, ...]) -> list[bytes]:
-    """Return what a script has given as the words of a request.
+def _args_of(given: tuple[Any, ...]) -> list[bytes]:
+    """Convert the Lua arguments of a call into a request.
 
     Raises:
-        CommandError: One is neither a number nor a text, or there is none.
+        CommandError: There are no arguments, or one is neither a string nor a number.
     """
     if not given:
-        raise CommandError(_NO_WORDS)
+        raise CommandError(_NO_ARGUMENTS)
     if _BYTES.issuperset(map(type, given)):
         return [*given]
     return [one if type(one) is bytes else _number_of(one) for one in given]
 
 
 def _number_of(given: object) -> bytes:
-    """Write a number as an argument."""
+    """Format a numeric argument, and reject any other type."""
     if type(given) is int or type(given) is float:
         return format_number(given)
-    raise CommandError(_WRONG_WORD)
+    raise CommandError(_WRONG_ARGUMENT_TYPE)
 
 
-def _find(words: list[bytes]) -> Word:
-    """Return the command that a script asks for.
+def _find(args: list[bytes]) -> _CommandSpec:
+    """Look up the command of a request.
 
     Raises:
-        CommandError: There is none, or not with so many words.
+        CommandError: The command is unknown, or has the wrong number of arguments.
     """
-    word = _WORDS.get(words[0])
-    if word is None:
-        name = words[0].upper()
-        word = _WORDS.get(name)
-        if word is None and len(words) > 1:
-            word = _WORDS.get(b"%b|%b" % (name, words[1].upper()))
-        if word is None:
-            lacks_subcommand = len(words) == 1 and name in _CONTAINERS
+    spec = _SPECS.get(args[0])
+    if spec is None:
+        name = args[0].upper()
+        spec = _SPECS.get(name)
+        if spec is None and len(args) > 1:
+            spec = _SPECS.get(b"%b|%b" % (name, args[1].upper()))
+        if spec is None:
+            lacks_subcommand = len(args) == 1 and name in _CONTAINERS
             raise CommandError(_WRONG_COUNT if lacks_subcommand else _UNKNOWN)
-    if not word.low <= len(words) <= word.high:
+    if not spec.low <= len(args) <= spec.high:
         raise CommandError(_WRONG_COUNT)
-    return word
+    return spec
 
 
-def _all_words() -> dict[bytes, Word]:
-    """Return all commands by their names, which most scripts write in one case throughout."""
-    found: dict[bytes, Word] = {}
+def _all_specs() -> dict[bytes, _CommandSpec]:
+    """Index all commands by upper-case and lower-case name, the spellings that most scripts use."""
+    found: dict[bytes, _CommandSpec] = {}
     for row in ROWS:
         if row.is_container:
             continue
         name = row.name.encode()
         container = name.partition(b"|")[0]
         arity = shape_of(row).arity
-        is_refused = "noscript" in row.flags or name in _ANSWERED_BY_NODE
+        is_refused = "noscript" in row.flags or name in _HANDLED_BY_SERVER
         parse = None if is_refused else PARSERS.get(container)
-        special = name in _OWN or name in _BLOCKING_PERHAPS or name in _WHOLE
-        word = Word(
+        special = name in _LOCAL or name in _OPTIONALLY_BLOCKING or name in _WHOLE
+        spec = _CommandSpec(
             container,
             abs(arity),
             arity if arity > 0 else 1 << 62,
@@ -554,16 +552,16 @@ def _all_words() -> dict[bytes, Word]:
             parse is not None and not special and name not in ACTS,
             name in ACTS,
         )
-        found[name] = found[name.lower()] = word
+        found[name] = found[name.lower()] = spec
     return found
 
 
 def _message_of(thrown: object) -> bytes:
-    """Return the text of an error that came through Lua."""
+    """Return the text of an exception that has passed through Lua."""
     text = getattr(thrown, "text", None)
     if isinstance(text, bytes):
         return text
     return INTERNAL_ERROR.message.encode()
 
 
-_WORDS: Final = _all_words()
+_SPECS: Final = _all_specs()

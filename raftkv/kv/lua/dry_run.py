@@ -1,17 +1,17 @@
-"""What the next entry of the log would do, found out by doing it, and taken back.
+"""Executes the next log entry provisionally to learn its scripts' effects, then rolls it back.
 
-The leader runs scripts this way: alone, on a store that has applied its whole log, with the
-times and the seed that the entry will have. Everything else that is to be in front of a script
-in the same entry is carried out, too, by the code that will apply it, so that the script meets
-the state that it would meet there. Then all is taken back, and the entry holds the changes of
-each script in the place of it. Between a rehearsal and its entry the log gets nothing else
-(`engine.ready.Proposal.behind`), so each node that applies the entry has that very state.
+The leader does this on a store that has applied its whole log, with the times and the seed that the
+entry will have. Commands that precede a script in the entry are executed too, by their normal
+handlers, so that the script sees the state that it would see in apply. After the rollback, the
+entry holds each script's effects in place of the script. Nothing else enters the log between a dry
+run and its entry (`engine.ready.Proposal.behind`), so every node applies the entry to exactly that
+state.
 
-A rehearsal expires fewer keys than its entry may, so it can only be stricter about memory. What
-it refuses is therefore logged as that refusal: apply might accept it, behind a script's back.
+A dry run may expire fewer keys than its entry, so it can only be stricter about memory. A command
+that it rejects is therefore logged as that rejection. Otherwise apply might accept it, although a
+later script ran as if it had failed.
 
-Nobody may look at the store before `close`. Tests:
-tests/unit/kv/lua/test_scripting.py, tests/unit/kv/lua/test_dry_run.py, tests/sim.
+Nothing else may read the store until `close`.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.commands.leases import LEASE_EXISTS, TOO_MANY_KEYS, TOO_MANY_LEASES
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.lua.effects import (
-    NOTHING_DONE,
+    NO_OUTCOME,
     TOO_LARGE_FOR_ENTRY,
     TOO_SLOW_TOGETHER,
-    Done,
     Scripting,
+    ScriptOutcome,
 )
 from raftkv.kv.scripts.eval import with_user
 from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED, WRITTEN_BYTES_FREE, AbortError
@@ -59,13 +59,13 @@ _SCRIPTED: Final = int(Opcode.SCRIPTED)
 _WHOLE: Final = int(Opcode.WHOLE)
 _FILLS_ENTRY: Final = 1 << 40
 _SCRIPTS: Final = frozenset(map(int, (Opcode.EVAL, Opcode.EVAL_RO)))
-# Commands of which one may be a script, or hold it.
+# Commands that are a script or may contain one.
 SCRIPTING_OPCODES: Final = _SCRIPTS | {_EXEC, _ONCE}
-# Fields of EXEC in front of its watches.
+# Number of fields of EXEC before its watched keys.
 _EXEC_HEAD: Final = 2
-# Expired leases and their keys count for these until they are removed.
+# Expired leases and their keys can cause these errors until they are removed.
 _LEASE_REFUSALS: Final = (LEASE_EXISTS, TOO_MANY_KEYS, TOO_MANY_LEASES)
-# How the errors begin by which a command is refused for the memory, time or room that it needs.
+# Prefixes of the errors that reject a command for lack of memory, time or space.
 _REFUSALS: Final = (
     OUT_OF_MEMORY,
     TOO_MUCH_RETURNED,
@@ -75,20 +75,20 @@ _REFUSALS: Final = (
     RESULT_TOO_LARGE.message,
     *_LEASE_REFUSALS,
 )
-_NO_ANSWER: Final = msgspec.msgpack.encode(None)
-# What a word counts for in an entry, besides its bytes.
-_WORD_BYTES: Final = 5
+_NO_REPLY: Final = msgspec.msgpack.encode(None)
+# Accounted overhead per operand in a log entry.
+_OPERAND_BYTES: Final = 5
 _PACK: Final = msgspec.msgpack.Encoder()
 
 
-class Rehearsed(msgspec.Struct, frozen=True):
-    """One command as it was rehearsed.
+class DryRunResult(msgspec.Struct, frozen=True):
+    """The outcome of one command in a dry run.
 
     Attributes:
-        command: For the log.
-        answers: `result` is the reply, and not what comes of `command`.
-        result: Of a script.
-        size: Bytes that scripts have added to it.
+        command: The command to log.
+        answers: The client's reply is `result`, not the result of applying `command`.
+        result: The script's reply.
+        size: Bytes that scripts have added to the command.
     """
 
     command: Command
@@ -98,7 +98,7 @@ class Rehearsed(msgspec.Struct, frozen=True):
 
 
 def has_script(command: Command) -> bool:
-    """Whether a command is a script, or holds one."""
+    """Whether a command is a script or contains one."""
     opcode = command[0]
     if opcode == _ONCE:
         return has_script(command[ONCE_HEAD:])
@@ -108,12 +108,7 @@ def has_script(command: Command) -> bool:
 
 
 def as_user(command: Command, user: int) -> Command:
-    """Return a command in which every script has the rights of a user.
-
-    Args:
-        command: Of a client.
-        user: His number.
-    """
+    """Return the command with every script in it restricted to the user with number `user`."""
     opcode = command[0]
     if opcode in _SCRIPTS:
         return (opcode, with_user(command[1], user), *command[2:])
@@ -126,7 +121,7 @@ def as_user(command: Command, user: int) -> Command:
 
 
 class Rehearsal:
-    """Carries out commands for the time being."""
+    """Executes commands provisionally; `close` rolls them back."""
 
     def __init__(
         self,
@@ -137,15 +132,15 @@ class Rehearsal:
         level: int,
         report: Callable[[Command, Exception], None],
     ) -> None:
-        """Begin.
+        """Start a dry run.
 
         Args:
-            keyspace: Of a store that has applied all of the log.
-            handlers: What carries commands out.
-            scripting: Runs scripts.
+            keyspace: Must have applied the whole log.
+            handlers: The command handlers, by opcode.
+            scripting: Runs the scripts.
             stamp: Log time, lease time and seed of the entry.
-            level: At which it will be written.
-            report: Hears of failures that nobody expected.
+            level: The cluster version at which the entry will be written.
+            report: Called for unexpected exceptions.
         """
         self._keyspace = keyspace
         self._handlers = handlers
@@ -157,7 +152,7 @@ class Rehearsal:
         scripting.begin(level)
 
     def expire_due(self, keys_max: int) -> None:
-        """Remove due keys, no more than the entry will, and the same sessions and parts."""
+        """Expire no more keys than the entry will, and exactly the same sessions and chunks."""
         keyspace = self._keyspace
         keyspace.expire_due(keys_max)
         keyspace.system.sessions.expire_due(keyspace.lease_time_ms)
@@ -167,85 +162,87 @@ class Rehearsal:
 
     @property
     def reply_bytes(self) -> int:
-        """What the replies of scripts count for that the last asker is owed."""
+        """Accounted size of the script replies that the current client has not received yet."""
         return self._scripting.reply_bytes
 
     def answer_to(self, asker: object, reply_bytes: int = 0) -> None:
-        """Say who waits for the answers to the next commands, and is already owed so much."""
+        """Set the client of the next commands, and the size of its unsent replies."""
         self._scripting.asker, self._scripting.reply_bytes = asker, reply_bytes
 
-    def perform(self, command: Command, *, keeps_answer: bool = False) -> Rehearsed:
-        """Carry out the next command of the entry.
+    def perform(self, command: Command, *, keeps_answer: bool = False) -> DryRunResult:
+        """Execute the next command of the entry.
 
         Args:
-            command: Of a client, or of the leader itself.
-            keeps_answer: The log is to have the reply of a script, too.
+            command: A command from a client or from the leader itself.
+            keeps_answer: Also log the reply of a script.
         """
         opcode = command[0]
         if opcode == _COMPACT:
-            # It forgets changes for good, and no script can see them.
-            return Rehearsed(command)
+            # Compaction cannot be rolled back, and scripts cannot observe it.
+            return DryRunResult(command)
         keyspace, scripting = self._keyspace, self._scripting
         is_script = opcode in _SCRIPTS
         holds_scripts = not is_script and opcode in SCRIPTING_OPCODES and has_script(command)
-        # What is in a command is kept with it in the log, and by sessions.
+        # The result of a nested script is stored in the log and in sessions, so it is limited.
         scripting.expect(
             0 if is_script else RESULT_BYTES_MAX, _bytes_beside(command) if holds_scripts else 0
         )
         copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
         published, random_state = len(scripting.messages), keyspace.batch.random_state
         scripts, users = keyspace.system.scripts, keyspace.system.users
-        result = self._carry_out(command)
+        result = self._execute(command)
         self._savepoint.end_command()
         if is_script:
             return self._logged_script(result, keeps_answer=keeps_answer)
         if type(result) is ErrorReply and self._must_pin(command, result):
             if opcode == _WHOLE:
-                # Its parts must be consumed, so nothing may follow it in this entry instead.
-                return Rehearsed(command, size=_FILLS_ENTRY)
+                # Its chunks must be consumed, so log it unchanged and end the entry here.
+                return DryRunResult(command, size=_FILLS_ENTRY)
             keyspace.batch.copied_bytes, keyspace.batch.random_state = copied, random_state
             keyspace.system.scripts, keyspace.system.users = scripts, users
             keyspace.batch.usage.restore(usage)
             del scripting.messages[published:]
-            return Rehearsed(_refused(command, result))
+            return DryRunResult(_refused(command, result))
         if isinstance(result, list) and keyspace.has_due():
             if _unwrapped(command)[0] == _EXEC:
                 command = _with_lease_refusals(command, result)
             elif _unwrapped(command)[0] in (Opcode.TXN, _WHOLE):
-                # A lease in it may be refused here and granted in apply; no script must follow.
-                return Rehearsed(command, size=_FILLS_ENTRY)
+                # A lease may be denied here but granted in apply, so no script may follow.
+                return DryRunResult(command, size=_FILLS_ENTRY)
         if not holds_scripts:
-            return Rehearsed(command)
+            return DryRunResult(command)
         size = _bytes_beside(command) + sum(one.size for one in scripting.done)
-        return Rehearsed(_without_scripts(command, iter(scripting.done)), size=size)
+        return DryRunResult(_without_scripts(command, iter(scripting.done)), size=size)
 
-    def _logged_script(self, result: object, *, keeps_answer: bool) -> Rehearsed:
-        """Return what the log gets for a script that is in no other command."""
-        done = self._scripting.done[0] if self._scripting.done else NOTHING_DONE
+    def _logged_script(self, result: object, *, keeps_answer: bool) -> DryRunResult:
+        """Return the command to log for a standalone script."""
+        done = self._scripting.done[0] if self._scripting.done else NO_OUTCOME
         if keeps_answer:
-            return _answered(done, result)
+            return _with_reply(done, result)
         if self._keyspace.cluster_version < cluster_version.VERSION_4:
-            return Rehearsed(_repeating(done.effects), True, result, done.size)
-        return Rehearsed((_SCRIPTED, _NO_ANSWER, *_counted(done.effects)), True, result, done.size)
+            return DryRunResult(_replaying(done.effects), True, result, done.size)
+        return DryRunResult(
+            (_SCRIPTED, _NO_REPLY, *_counted(done.effects)), True, result, done.size
+        )
 
     def _must_pin(self, command: Command, result: ErrorReply) -> bool:
-        """Whether apply might not answer a command with this error, as the rehearsal did."""
+        """Whether this error must be logged, because apply might return a different result."""
         if self._level < cluster_version.SAID:
             return False
         if command[0] == _ONCE and command[ONCE_HEAD] in _SCRIPTS and self._scripting.done:
-            # The script's own reply, which may be any error.
+            # This is the script's own reply, which may be any error.
             return False
         if result == INTERNAL_ERROR:
             return has_script(command)
         return result.message.startswith(_REFUSALS)
 
     def close(self) -> None:
-        """Take everything back."""
+        """Roll everything back."""
         self._keyspace.batch.run_script = None
         self._savepoint.roll_back()
 
-    def _carry_out(self, command: Command) -> object:
-        """Do what the store will do with the command; see `KvStore.apply`."""
+    def _execute(self, command: Command) -> object:
+        """Execute a command as `KvStore.apply` will."""
         keyspace = self._keyspace
         revision = keyspace.revision
         try:
@@ -269,7 +266,7 @@ class Rehearsal:
 
 
 def _bytes_beside(command: Command) -> int:
-    """Return about how much of an entry a command with scripts takes without them."""
+    """Estimate the size of a command in a log entry, excluding its scripts."""
     if command[0] == _ONCE:
         return _bytes_beside(command[ONCE_HEAD:])
     if command[0] != _EXEC:
@@ -277,9 +274,9 @@ def _bytes_beside(command: Command) -> int:
     watched = command[: _EXEC_HEAD + 2 * command[1]]
     others = [one for one in commands_inside(command) if one[0] not in _SCRIPTS]
     return sum(
-        _WORD_BYTES + (len(word) if type(word) is bytes else 0)
+        _OPERAND_BYTES + (len(operand) if type(operand) is bytes else 0)
         for one in (watched, *others)
-        for word in one
+        for operand in one
     )
 
 
@@ -288,7 +285,7 @@ def _unwrapped(command: Command) -> Command:
 
 
 def _with_lease_refusals(command: Command, results: list[object]) -> Command:
-    """Return an EXEC in which each command that found no room for a lease is that refusal."""
+    """Replace each command of an EXEC that hit a lease limit with its error."""
     if command[0] == _ONCE:
         return command[:ONCE_HEAD] + _with_lease_refusals(command[ONCE_HEAD:], results)
     inner = commands_inside(command)
@@ -302,42 +299,42 @@ def _with_lease_refusals(command: Command, results: list[object]) -> Command:
 
 
 def _refused(command: Command, error: ErrorReply) -> Command:
-    """Return a command that changes nothing and answers with an error; a session keeps it."""
+    """Return a command that only returns `error`, wrapped so that a session still records it."""
     refusal = (_SCRIPTED, _PACK.encode(pack_result(error)), 0)
     return command[:ONCE_HEAD] + refusal if command[0] == _ONCE else refusal
 
 
-def _repeating(effects: tuple[Command, ...]) -> Command:
-    """Return the command that does what a script did."""
+def _replaying(effects: tuple[Command, ...]) -> Command:
+    """Return one command that replays a script's effects."""
     if len(effects) == 1:
         return effects[0]
     return (_EXEC, 0, *_counted(effects))
 
 
-def _answered(done: Done, result: object) -> Rehearsed:
-    """Return a script whose reply is in the log, unless that is large."""
+def _with_reply(done: ScriptOutcome, result: object) -> DryRunResult:
+    """Return a script's effects together with its reply, which is omitted if it is large."""
     kept = result if size_of(result) <= ANSWER_BYTES_MAX else NOT_KEPT
     answer = _PACK.encode(pack_result(kept))
     command = (_SCRIPTED, answer, *_counted(done.effects))
-    return Rehearsed(command, True, result, done.size + len(answer))
+    return DryRunResult(command, True, result, done.size + len(answer))
 
 
 def _counted(commands: tuple[Command, ...]) -> Iterator[Any]:
-    """Write commands as EXEC has them."""
+    """Flatten commands into the operand format of EXEC."""
     yield len(commands)
     for command in commands:
         yield len(command)
         yield from command
 
 
-def _without_scripts(command: Command, done: Iterator[Done]) -> Command:
-    """Return a command with what scripts did in the place of them.
+def _without_scripts(command: Command, done: Iterator[ScriptOutcome]) -> Command:
+    """Return the command with each script replaced by its result and effects.
 
-    Those that did not run, because of a watched key or a session, change nothing.
+    A script that did not run, because of a watched key or a session, has no effects.
     """
     opcode = command[0]
     if opcode in _SCRIPTS:
-        one = next(done, NOTHING_DONE)
+        one = next(done, NO_OUTCOME)
         return (_SCRIPTED, _PACK.encode(pack_result(one.result)), *_counted(one.effects))
     if opcode == _ONCE:
         return command[:ONCE_HEAD] + _without_scripts(command[ONCE_HEAD:], done)

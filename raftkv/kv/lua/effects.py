@@ -1,13 +1,11 @@
-"""The scripts of one store: what each did, and that it is taken back where nothing may stay.
+"""Runs the scripts of one store, records their effects, and rolls back those that are stopped.
 
-A script runs on the leader alone, in a rehearsal (`rehearsal`): the writes in it that changed
-something are what the log gets, so that no node ever has to run it again. Those that only read
-run on the node that answers. While one runs, everything waits for it; so it is ended when its
-time is up, and all that it did is taken back.
+A script that may write runs only on the leader, in a dry run (`dry_run`). The log gets the writes
+that changed something, so no node ever runs the script again. A read-only script runs on the node
+that serves the read. A running script blocks the node, so it is stopped and rolled back when it
+reaches its time limit.
 
-Lua itself, and what scripts may call, is in `lua`, which is loaded at the first script. Owner:
-one for each `KvStore`. Tests: tests/unit/kv/lua/test_scripting.py,
-tests/differential/test_scripts.py.
+Lua itself (`runner`) is imported only when the first script runs.
 """
 
 from __future__ import annotations
@@ -37,21 +35,21 @@ TOO_LARGE_FOR_ENTRY: Final = (
 TOO_SLOW_TOGETHER: Final = "ERR its scripts took longer than"
 
 _EVAL: Final = int(Opcode.EVAL)
-# Limit: how many times the time of one script those of a transaction may take together.
+# Limit: total script time of a transaction, as a multiple of the limit for one script.
 TRANSACTION_TIME_FACTOR: Final = 3
-# What a script counts for in an entry besides its effects and its result.
+# Accounted overhead of a script in a log entry, besides its effects and result.
 _SCRIPT_BYTES: Final = 32
-# A reply of this size is never refused because of those before it.
+# A reply of up to this size is never rejected because of earlier unsent replies.
 _SMALL_REPLY_BYTES: Final = 16 * 1024
 
 
-class Done(msgspec.Struct, frozen=True):
-    """What one script did.
+class ScriptOutcome(msgspec.Struct, frozen=True):
+    """The outcome of one script.
 
     Attributes:
         result: Its reply.
-        effects: The commands that repeat what it changed.
-        size: What these count for in an entry of the log.
+        effects: The commands that replay its changes.
+        size: Their accounted size in a log entry.
     """
 
     result: object
@@ -59,16 +57,17 @@ class Done(msgspec.Struct, frozen=True):
     size: int
 
 
-NOTHING_DONE: Final = Done(None, (), 0)
+NO_OUTCOME: Final = ScriptOutcome(None, (), 0)
 
 
 class Clockwork(NamedTuple):
-    """How long scripts may take.
+    """The clock and time limits for scripts.
 
     Attributes:
-        now_ms: A clock that only goes forward.
-        limit_ms: After which a script is ended.
-        old_limit_ms: A lower limit before level 4, whose members may depose a busy leader.
+        now_ms: A monotonic clock.
+        limit_ms: The run time after which a script is stopped.
+        old_limit_ms: A lower limit before cluster version 4, whose members may depose a busy
+            leader.
     """
 
     now_ms: Callable[[], int]
@@ -80,42 +79,35 @@ class Scripting:
     """Runs the scripts of one store.
 
     Attributes:
-        done: What the scripts did that ran since `expect`, in order.
-        messages: What they published since `begin`: the words of PUBLISH or SPUBLISH, and what
-            the audit trail tells of.
-        asker: Who waits for the answer of the next one.
-        reply_bytes: What the replies of scripts count for that this asker has not got yet.
+        done: The outcomes of the scripts since `expect`, in order.
+        messages: The PUBLISH and SPUBLISH requests and audited commands of scripts since `begin`.
+        asker: Identifies the client that awaits the next script's reply.
+        reply_bytes: Accounted size of the script replies that this client has not received yet.
     """
 
     def __init__(self, limits: Limits, clockwork: Clockwork) -> None:
-        """Start without Lua.
-
-        Args:
-            limits: Of requests and values.
-            clockwork: How long a script may take.
-        """
         self._limits = limits
         self._clockwork = clockwork
         self._lua: Runner | None = None
         self._result_bytes_max = self._entry_room = 0
         self._begun_ms: int | None = None
         self.reply_bytes = 0
-        self.done: list[Done] = []
+        self.done: list[ScriptOutcome] = []
         self.messages: list[list[bytes]] = []
         self.asker: object = None
 
     def begin(self, level: int) -> None:
-        """Begin a rehearsal: effects are to be of this level."""
+        """Start a dry run whose effects must be valid at the given cluster version."""
         calls = self._runner().calls
         calls.level = level
         calls.messages = self.messages = []
 
     def expect(self, result_bytes_max: int, command_bytes: int = 0) -> None:
-        """Begin a command with scripts.
+        """Start a command that contains scripts.
 
         Args:
-            result_bytes_max: Of each result, which goes into the log; 0 for a script alone.
-            command_bytes: What the other commands of its transaction take of the entry.
+            result_bytes_max: Maximum size of each logged result; 0 for a standalone script.
+            command_bytes: The size of the transaction's other commands in the entry.
         """
         self.done = []
         self._begun_ms = None
@@ -123,10 +115,10 @@ class Scripting:
         self._entry_room = self._limits.request_bytes_max - command_bytes
 
     def run(self, keyspace: Keyspace, command: Command) -> object:
-        """Run a script in a rehearsal, and note in `done` what it did.
+        """Run a script in a dry run, and append its outcome to `done`.
 
         Raises:
-            AbortError: The scripts of a transaction take too much together.
+            AbortError: The scripts of a transaction together exceed a time or size limit.
         """
         runner = self._runner()
         calls = runner.calls
@@ -134,29 +126,29 @@ class Scripting:
         budget = self._budget(keyspace, self.reply_bytes)
         if self._result_bytes_max:
             budget = budget._replace(time_ms=min(budget.time_ms, self._time_left_ms()))
-        revision, chance, known = (
+        revision, random_state, known = (
             keyspace.revision,
             keyspace.batch.random_state,
             keyspace.system.scripts,
         )
         copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
         published, nested_undo = len(calls.messages), NestedUndo(keyspace)
-        stays = False
+        keep_effects = False
         result: object = None
         try:
             result = runner.run(keyspace, command, budget, may_write=command[0] == _EVAL)
             if self._result_bytes_max and size_of(result) > self._result_bytes_max:
                 result = ErrorReply(RESULT_TOO_LARGE.message)
             else:
-                stays = True
+                keep_effects = True
         except CommandError as error:
-            # What it did before stays, as in Redis, unless it was ended.
-            stays = not isinstance(error, UndoneError)
+            # As in Redis, changes made before an error are kept, unless the script was stopped.
+            keep_effects = not isinstance(error, UndoneError)
             result = ErrorReply(error.message)
         finally:
-            if not stays:
+            if not keep_effects:
                 keyspace.roll_back(revision)
-                keyspace.batch.random_state, keyspace.system.scripts = chance, known
+                keyspace.batch.random_state, keyspace.system.scripts = random_state, known
                 keyspace.batch.copied_bytes = copied
                 keyspace.batch.usage.restore(usage)
                 del calls.messages[published:]
@@ -168,40 +160,40 @@ class Scripting:
             size += size_of(result) + _SCRIPT_BYTES
             self._take_room(size + calls.published_bytes)
             self._time_left_ms()
-        elif stays:
+        elif keep_effects:
             self.reply_bytes += runner.reply_bytes
-        self.done.append(Done(result, tuple(calls.effects), size))
+        self.done.append(ScriptOutcome(result, tuple(calls.effects), size))
         return result
 
     def _time_left_ms(self) -> int:
-        """Return how long the scripts of a transaction may still run.
+        """Return the time left for the scripts of a transaction.
 
         Raises:
-            AbortError: They have used up their time.
+            AbortError: No time is left.
         """
         now_ms = self._clockwork.now_ms()
         if self._begun_ms is None:
             self._begun_ms = now_ms
-        most_ms = TRANSACTION_TIME_FACTOR * self._clockwork.limit_ms
-        left_ms = self._begun_ms + most_ms - now_ms
+        total_ms = TRANSACTION_TIME_FACTOR * self._clockwork.limit_ms
+        left_ms = self._begun_ms + total_ms - now_ms
         if left_ms < 0:
             raise AbortError(
-                f"{TOO_SLOW_TOGETHER} {most_ms} ms together "
+                f"{TOO_SLOW_TOGETHER} {total_ms} ms together "
                 f"({TRANSACTION_TIME_FACTOR} x timing.script_timeout_ms)"
             )
         return left_ms
 
     def _take_room(self, size: int) -> None:
-        """Raise `AbortError` if what the scripts of a transaction did no longer fits an entry."""
+        """Charge `size` to the entry; raise `AbortError` if the transaction no longer fits."""
         self._entry_room -= size
         if self._entry_room < 0:
             raise AbortError(f"{TOO_LARGE_FOR_ENTRY} ({self._limits.request_bytes_max} bytes)")
 
     def read(self, keyspace: Keyspace, command: Command) -> object:
-        """Run a script that only reads; its reply counts for its run of reads.
+        """Run a read-only script, and charge its reply to the current run of reads.
 
         Raises:
-            CommandError: It failed, was ended, or wanted to write.
+            CommandError: The script failed, was stopped, or tried to write.
         """
         runner = self._runner()
         budget = self._budget(keyspace, keyspace.batch.copied_bytes)
@@ -210,7 +202,7 @@ class Scripting:
         return result
 
     def _budget(self, keyspace: Keyspace, held_bytes: int) -> Budget:
-        """Return what a script may take whose client is already owed so many bytes."""
+        """Return the limits of a script whose client has `held_bytes` of unsent replies."""
         _, limit_ms, old_limit_ms = self._clockwork
         if old_limit_ms is not None and keyspace.cluster_version < cluster_version.VERSION_4:
             limit_ms = min(limit_ms, old_limit_ms)

@@ -1,8 +1,7 @@
-"""Runs one script: finds its text, lets Lua run it, and reads what it returns.
+"""Runs one script: looks up its source, executes it in Lua and converts its return value.
 
-Owns Lua, which is loaded with this module at the first script, and started anew when a script
-had to be ended. What a script does to the store is in `calls`. Owner: `kv.lua.effects`. Tests:
-tests/unit/kv/lua/test_scripting.py, tests/unit/kv/lua/test_functions.py.
+Owns the Lua runtime, which is started for the first script and restarted after a script has been
+stopped. `calls` handles the script's access to the store.
 """
 
 from __future__ import annotations
@@ -15,10 +14,10 @@ from raftkv.errors import CommandError
 from raftkv.kv.apply.registry import HANDLERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode, ScriptKind
-from raftkv.kv.lua.calls import TOO_EARLY, Calls, OverError
+from raftkv.kv.lua.calls import TOO_EARLY, Calls, StopScriptError
 from raftkv.kv.lua.replies import ReplyReader
 from raftkv.kv.lua.runtime import EndedError, LocatedError, Runtime
-from raftkv.kv.scripts.eval import NO_SCRIPT, Budget, UndoneError, place_of
+from raftkv.kv.scripts.eval import NO_SCRIPT, Budget, UndoneError, unpack_context
 from raftkv.kv.scripts.functions import name_of, read_payload
 from raftkv.kv.scripts.shebang import read_shebang
 from raftkv.kv.state.keyspace import Keyspace
@@ -37,18 +36,18 @@ _LOAD: Final = int(ScriptKind.LOAD)
 _FUNCTION: Final = int(ScriptKind.FUNCTION)
 _LIBRARY: Final = int(ScriptKind.LIBRARY)
 _LIBRARIES: Final = int(ScriptKind.LIBRARIES)
-# Up to here, a number of Lua is a whole one if it looks so.
+# Lua numbers are doubles, which represent integers exactly up to this value.
 _EXACT_MAX: Final = 1 << 53
-# Limit: scripts that are kept ready to run.
-_READY_MAX: Final = 1000
+# Limit: compiled scripts kept in the cache.
+_COMPILED_MAX: Final = 1000
 
 
-class _Ready(NamedTuple):
-    """A script that was compiled.
+class _Compiled(NamedTuple):
+    """A compiled script.
 
     Attributes:
-        function: For Lua.
-        flags: What its first line declares; None without such a line.
+        function: The Lua function.
+        flags: The flags of its shebang line; None if it has none.
     """
 
     function: Any
@@ -59,40 +58,35 @@ class Runner:
     """Runs the scripts of one store.
 
     Attributes:
-        calls: What the last script did to the store.
-        reply_bytes: The size of its reply.
+        calls: Holds the effects of the last script.
+        reply_bytes: The size of the last script's reply.
     """
 
     def __init__(self, limits: Limits, now_ms: Callable[[], int]) -> None:
-        """Start without Lua.
-
-        Args:
-            limits: Of requests and replies.
-            now_ms: A clock that only goes forward.
-        """
+        """Create a runner; Lua starts with the first script. `now_ms` must be monotonic."""
         self._limits = limits
         self.calls = Calls(limits, now_ms)
         self.reply_bytes = 0
         self._runtime: Runtime | None = None
-        # By text; they belong to the runtime.
-        self._ready: dict[bytes, _Ready] = {}
-        # Texts that need not be remembered again as long as the known scripts are these.
+        # Compiled scripts by source; valid only for the current runtime.
+        self._compiled: dict[bytes, _Compiled] = {}
+        # `_kept` holds sources known to be in the script cache, as long as that is `_known`.
         self._known: KnownScripts | None = None
         self._kept: set[bytes] = set()
-        # Of SCRIPT LOAD, while older members cannot know them: texts by digest.
+        # A local script cache, by digest, while the cluster version has no replicated one.
         self._remembered: dict[bytes, bytes] = {}
 
     def run(
         self, keyspace: Keyspace, command: Command, budget: Budget, *, may_write: bool
     ) -> object:
-        """Run one; what it changes is in the store, and in the effects of `calls`.
+        """Run a script. Its changes are applied to the store and recorded in `calls.effects`.
 
         Raises:
-            CommandError: It failed; what it did before stays.
-            UndoneError: It was ended, or failed as a whole.
+            CommandError: The script failed; its earlier changes are kept.
+            UndoneError: The script was stopped, or must be rolled back as a whole.
         """
-        _, where, text, key_count, *words = command
-        kind, database, user = place_of(where)
+        _, where, text, key_count, *args = command
+        kind, database, user = unpack_context(where)
         calls, runtime = self.calls, self._runtime or self._start()
         self.reply_bytes = 0
         calls.begin(keyspace, runtime.table_from, database, budget, may_write=may_write)
@@ -107,8 +101,8 @@ class Runner:
                 function = self._function(runtime, keyspace, text)
             else:
                 is_payload = kind == _LIBRARIES
-                return self._load(runtime, keyspace, text, words[0], is_payload=is_payload)
-            value = runtime.run(function, key_count, words, is_given=kind == _FUNCTION)
+                return self._load(runtime, keyspace, text, args[0], is_payload=is_payload)
+            value = runtime.run(function, key_count, args, is_given=kind == _FUNCTION)
             if type(value) is int and -_EXACT_MAX <= value <= _EXACT_MAX:
                 return value
             reader = ReplyReader(runtime, calls.protocol, budget.reply_bytes, calls.check_time)
@@ -118,10 +112,10 @@ class Runner:
         except LocatedError as error:
             name = text if kind in (_DIGEST, _FUNCTION) else digest_of(text)
             source = "@user_function" if kind == _FUNCTION else "@user_script"
-            place = f"script: {name.decode()}, on {source}:{error.line}."
-            raise CommandError(f"{error.message} {place}") from None
-        except (EndedError, OverError) as error:
-            # Its memory is still full of what it held.
+            location = f"script: {name.decode()}, on {source}:{error.line}."
+            raise CommandError(f"{error.message} {location}") from None
+        except (EndedError, StopScriptError) as error:
+            # Discard the runtime, whose memory may still be full.
             self._runtime = None
             if calls.broken is not None:
                 raise calls.broken from None
@@ -130,13 +124,12 @@ class Runner:
             raise UndoneError("ERR script is nested too deeply: nothing of it was done") from None
 
     def _start(self) -> Runtime:
-        """Start Lua."""
-        self._ready.clear()
+        self._compiled.clear()
         self._runtime = Runtime(self.calls)
         return self._runtime
 
     def _script(self, runtime: Runtime, keyspace: Keyspace, kind: int, text: bytes) -> Any:
-        """Return a script as a function, and remember it."""
+        """Return a script's compiled function, and add the script to the cache."""
         calls = self.calls
         if kind == _DIGEST:
             known = keyspace.system.scripts.find(text)
@@ -145,29 +138,28 @@ class Runner:
             if known is None:
                 raise CommandError(NO_SCRIPT)
             text = known
-        ready = self._ready.get(text) or self._compile(runtime, text)
+        compiled = self._compiled.get(text) or self._compile(runtime, text)
         writes = calls.may_write
-        if ready.flags is not None and kind != _LOAD:
-            calls.declare(ready.flags)
+        if compiled.flags is not None and kind != _LOAD:
+            calls.declare(compiled.flags)
         if writes and kind != _DIGEST:
             if keyspace.system.scripts is not self._known:
                 self._known = keyspace.system.scripts
                 self._kept.clear()
             if kind == _LOAD or text not in self._kept:
                 self._keep(keyspace, text, is_loaded=kind == _LOAD)
-        return ready.function
+        return compiled.function
 
-    def _compile(self, runtime: Runtime, text: bytes) -> _Ready:
-        """Make a script ready to run."""
+    def _compile(self, runtime: Runtime, text: bytes) -> _Compiled:
         code, flags = read_shebang(text)
-        ready = _Ready(runtime.compile(code), flags)
-        if len(self._ready) >= _READY_MAX:
-            del self._ready[next(iter(self._ready))]
-        self._ready[text] = ready
-        return ready
+        compiled = _Compiled(runtime.compile(code), flags)
+        if len(self._compiled) >= _COMPILED_MAX:
+            del self._compiled[next(iter(self._compiled))]
+        self._compiled[text] = compiled
+        return compiled
 
     def _keep(self, keyspace: Keyspace, text: bytes, *, is_loaded: bool) -> None:
-        """Let every node know a script by its digest from now on."""
+        """Add a script to the replicated cache, so that every node knows its digest."""
         if self.calls.level < cluster_version.SAID:
             while len(self._remembered) >= PASSING_MAX:
                 del self._remembered[next(iter(self._remembered))]
@@ -185,7 +177,7 @@ class Runner:
     # ------------------------------------------------------------ functions
 
     def _function(self, runtime: Runtime, keyspace: Keyspace, name: bytes) -> Any:
-        """Return a function of a library."""
+        """Look up a library function and apply its flags."""
         calls = self.calls
         library = keyspace.system.scripts.functions.get(name.lower())
         if library is None:
@@ -205,7 +197,7 @@ class Runner:
         *,
         is_payload: bool,
     ) -> object:
-        """Add a library, or those of a payload: all of them, or none."""
+        """Load one library, or all libraries of a payload, atomically."""
         calls = self.calls
         if calls.level < cluster_version.SAID:
             raise CommandError(TOO_EARLY)

@@ -1,8 +1,7 @@
-"""DUMP and RESTORE: values that move between Redis and this store, with the semantics of Redis 7.
+"""DUMP and RESTORE, with the semantics of Redis 7 and payloads that Redis can exchange.
 
-Same rules as `strings`. The node that is asked reads the payload. The log has the value itself,
-so that what all nodes must compute alike for ever does not depend on the many encodings of Redis,
-and a payload that is not readable never gets there.
+The parser decodes the payload, and the log holds the decoded value. Replay therefore does not
+depend on Redis' many encodings, and a malformed payload never reaches the log.
 """
 
 from __future__ import annotations
@@ -47,32 +46,32 @@ BAD_TTL: Final = "ERR Invalid TTL value, must be >= 0"
 BAD_IDLE_TIME: Final = "ERR Invalid IDLETIME value, must be >= 0"
 BAD_FREQUENCY: Final = "ERR Invalid FREQ value, must be >= 0 and <= 255"
 
-# Versions of the format: the newest that is read, which is that of Redis 7.2; and those that are
-# written, the oldest that know the encoding.
+# RDB versions: the newest that is read (Redis 7.2), and those that are written, each the oldest
+# that supports the encoding.
 VERSION_MAX: Final = 11
 _VERSION: Final = 9
 _VERSION_OF_STREAMS: Final = 10
-# The one that began with deadlines of fields, and has nothing else that is new.
-_VERSION_OF_MORTAL_HASHES: Final = 12
+# This version adds only field deadlines.
+_VERSION_OF_EXPIRING_HASHES: Final = 12
 _CHECKSUM_BYTES: Final = 8
 _FOOTER_BYTES: Final = 2 + _CHECKSUM_BYTES
 
 _VERSIONS: Final[dict[type, int]] = {
     Stream: _VERSION_OF_STREAMS,
-    MortalHash: _VERSION_OF_MORTAL_HASHES,
+    MortalHash: _VERSION_OF_EXPIRING_HASHES,
 }
 
-# Type code of a string, as in images; and the other values, by the name of their type.
+# The snapshot type code of strings, and the collection classes by type name.
 TYPE_STRING: Final = 1
 _FAMILIES: Final[dict[str, type[Collection]]] = {
     family.type_name: family for family in (List, Set, Hash, SortedSet, Stream)
 }
-# Options that say how a key was used: the greatest number, and the error of any other.
-_USES: Final = {b"IDLETIME": (INT64_MAX, BAD_IDLE_TIME), b"FREQ": (255, BAD_FREQUENCY)}
+# The maximum value and error text of the IDLETIME and FREQ options.
+_USAGE_OPTIONS: Final = {b"IDLETIME": (INT64_MAX, BAD_IDLE_TIME), b"FREQ": (255, BAD_FREQUENCY)}
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _ITEMS: Final = msgspec.msgpack.Decoder(list[bytes | float])
-_MORTAL_ITEMS: Final = msgspec.msgpack.Decoder(list[bytes | int])
+_EXPIRING_ITEMS: Final = msgspec.msgpack.Decoder(list[bytes | int])
 _STREAM: Final = msgspec.msgpack.Decoder(StoredStream)
 
 
@@ -80,16 +79,16 @@ _STREAM: Final = msgspec.msgpack.Decoder(StoredStream)
 
 
 def seal(body: bytes, version: int) -> bytes:
-    """Return a payload: a value behind the code of its encoding, with version and checksum."""
+    """Append the RDB version and checksum to a serialized value, making it a payload."""
     body += version.to_bytes(2, "little")
     return body + crc64(body).to_bytes(_CHECKSUM_BYTES, "little")
 
 
 def unseal(payload: bytes, version_max: int = VERSION_MAX) -> bytes:
-    """Return what `seal` was given.
+    """Verify and remove a payload's version and checksum.
 
     Raises:
-        CommandError: The payload is damaged, or newer than what is known.
+        CommandError: The payload is corrupt, or newer than `version_max`.
     """
     body, checksum = payload[:-_CHECKSUM_BYTES], payload[-_CHECKSUM_BYTES:]
     if (
@@ -102,15 +101,12 @@ def unseal(payload: bytes, version_max: int = VERSION_MAX) -> bytes:
 
 
 def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
-    """Read a payload.
-
-    Returns:
-        The type code of the value, as in images, and the value as the log has it.
+    """Decode a payload into its snapshot type code and the value in log form.
 
     Raises:
-        CommandError: It is not readable, or holds more than a request may.
+        CommandError: The payload is malformed, or exceeds the request limits.
     """
-    body = unseal(payload, _VERSION_OF_MORTAL_HASHES)
+    body = unseal(payload, _VERSION_OF_EXPIRING_HASHES)
     reader = Reader(
         body, bytes_max=limits.request_bytes_max, items_max=limits.request_arguments_max
     )
@@ -118,10 +114,10 @@ def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
         code = reader.take(1)[0]
         kind = "hash" if code in MORTAL_HASHES else KINDS.get(code)
         if kind is None:
-            raise ProtocolError("a value of no known kind")
+            raise ProtocolError("unknown value type")
         if kind == "stream":
             stored = read_stream(code, reader)
-            texts = [word for entry in stored.entries for word in entry[2]]
+            texts = [item for entry in stored.entries for item in entry[2]]
             value: Any = stored
         elif code in MORTAL_HASHES:
             texts, value = _checked_fields(read_mortal_hash(code, reader))
@@ -130,7 +126,7 @@ def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
             texts = value[::2] if kind == "zset" else value
             value = _checked(kind, value)
         if reader.position != len(body):
-            raise ProtocolError("something is behind the value")
+            raise ProtocolError("trailing bytes after the value")
     except ProtocolError:
         raise CommandError(BAD_DATA) from None
     if texts:
@@ -140,26 +136,29 @@ def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
     packed = _ENCODER.encode(value)
     if len(packed) > limits.request_bytes_max:
         raise CommandError(TOO_LARGE)
-    is_mortal = len(value) > len(texts) and kind == "hash"
-    return (MortalHash if is_mortal else _FAMILIES[kind]).type_code, packed
+    has_deadlines = len(value) > len(texts) and kind == "hash"
+    return (MortalHash if has_deadlines else _FAMILIES[kind]).type_code, packed
 
 
 def _checked_fields(items: list[Any]) -> tuple[list[bytes], list[Any]]:
-    """Return fields and values; and the same with the deadlines, unless there are none."""
+    """Validate a hash; return its fields and values, and the items to log.
+
+    The items include the deadlines only if a field has one.
+    """
     texts = [item for item in items if type(item) is bytes]
     _checked("hash", texts)
     return texts, items if any(items[2::3]) else texts
 
 
 def _checked(kind: str, items: list[Any]) -> list[Any]:
-    """Return the items of a value that is no stream, in the order in which they are kept."""
+    """Validate the items of a non-stream value, and return them in storage order."""
     if not items:
         raise ProtocolError("a collection has no elements")
     if kind in ("string", "list"):
         return items
     names = items if kind == "set" else items[::2]
     if len(dict_from_keys(names)) < len(names):
-        raise ProtocolError("an element is there twice")
+        raise ProtocolError("duplicate element")
     if kind != "zset":
         return items
     ranked = in_order(zip(items[1::2], names, strict=True))
@@ -167,13 +166,13 @@ def _checked(kind: str, items: list[Any]) -> list[Any]:
 
 
 def _build(type_code: int, packed: bytes) -> Value:
-    """Return the value that the log has."""
+    """Build a value from its log form."""
     if type_code == TYPE_STRING:
         return packed
     if type_code == Stream.type_code:
         return build_stream(_STREAM.decode(packed))
     if type_code == MortalHash.type_code:
-        return MortalHash.empty().extended(_MORTAL_ITEMS.decode(packed))
+        return MortalHash.empty().extended(_EXPIRING_ITEMS.decode(packed))
     family = next(one for one in _FAMILIES.values() if one.type_code == type_code)
     return family.empty().extended(_ITEMS.decode(packed))
 
@@ -194,9 +193,9 @@ def parse_restore(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _restore_options(options: list[bytes]) -> tuple[int, bool]:
-    """Return the flags, and whether the time to live is a deadline.
+    """Parse the options into `CopyFlag` bits and whether ABSTTL is set.
 
-    How often and when a key was used is not kept: it is only checked.
+    IDLETIME and FREQ are validated but not stored.
     """
     flags, is_absolute, used = 0, False, b""
     position = 0
@@ -206,10 +205,10 @@ def _restore_options(options: list[bytes]) -> tuple[int, bool]:
             flags |= CopyFlag.REPLACE
         elif option == b"ABSTTL":
             is_absolute = True
-        elif option in _USES and used in (b"", option) and position + 1 < len(options):
+        elif option in _USAGE_OPTIONS and used in (b"", option) and position + 1 < len(options):
             used, position = option, position + 1
-            most, message = _USES[option]
-            if not 0 <= integer_argument(options[position]) <= most:
+            maximum, message = _USAGE_OPTIONS[option]
+            if not 0 <= integer_argument(options[position]) <= maximum:
                 raise CommandError(message)
         else:
             raise CommandError(SYNTAX_ERROR)
@@ -218,11 +217,11 @@ def _restore_options(options: list[bytes]) -> tuple[int, bool]:
 
 
 def restore(keyspace: Keyspace, command: Command) -> object:
-    """(key, CopyFlag bits, ttl in ms or nil, deadline in ms or nil, type code, value)
+    """Operands: key, CopyFlag bits, TTL in ms or nil, deadline in ms or nil, type code, value.
 
-    The type code is that of images. A string is there as it is, other values in MessagePack: the
-    elements of a list or set, fields and values, members and scores in ascending order, fields,
-    values and deadlines of a mortal hash, or a `StoredStream`.
+    The type code is the one used in snapshots. A string is logged as it is. Other values are
+    MessagePack: the elements of a list or set; fields and values; members and scores in ascending
+    order; fields, values and deadlines; or a `StoredStream`.
     """
     _, key, flags, ttl_ms, deadline_ms, type_code, packed = command
     entry = keyspace.find_for_write(key)
@@ -233,7 +232,7 @@ def restore(keyspace: Keyspace, command: Command) -> object:
     value, deadline_ms = with_deadline(_build(type_code, packed), deadline_ms)
     revision = keyspace.revision + 1
     if 0 < deadline_ms <= keyspace.log_time_ms:
-        # Written and dead at once.
+        # The new value would expire immediately.
         if entry is None:
             return OK
         keyspace.remove(key)
@@ -248,9 +247,9 @@ parse_dump: Final = parse_key(Opcode.DUMP)
 
 
 def dump(keyspace: Keyspace, command: Command) -> object:
-    """(key)
+    """Operands: key.
 
-    In the log, too, and the state hash covers results: equal values give equal bytes for ever.
+    DUMP can be in the log and results are hashed, so the bytes for a given value must never change.
     """
     entry = keyspace.find(command[1])
     if entry is None:

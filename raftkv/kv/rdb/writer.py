@@ -1,7 +1,7 @@
-"""Writes values as Redis reads them: the other direction of `redis_format` and `redis_streams`.
+"""Writes values in Redis' RDB format; the inverse of `reader` and `streams`.
 
-Of the encodings that a value may have, the plainest is written, which the most versions know.
-Redis packs what is small by itself when it reads it. Pure.
+Each type uses its plainest encoding, which the most Redis versions support. Redis converts small
+values to a compact encoding when it loads them.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STRING, VERY_LONG, ZSET
 from raftkv.kv.state.entries import Value
 
-# By the name of the type.
+# The RDB type code, by type name.
 _CODES: Final = {"list": LIST, "set": SET, "hash": HASH, "zset": ZSET}
 _ID: Final = struct.Struct(">QQ")
 _TIME: Final = struct.Struct("<q")
@@ -27,7 +27,7 @@ _UNKNOWN: Final = (1 << 64) - 1
 _SIGN: Final = 1 << 63
 _HAS_SHARED_FIELDS: Final = 2
 
-# What Redis puts into one listpack of a stream, by default.
+# Redis' default limits for one listpack of a stream.
 # Source: redis.conf of Redis 7, stream-node-max-entries and stream-node-max-bytes.
 _NODE_ENTRIES_MAX: Final = 100
 _NODE_BYTES_MAX: Final = 4096
@@ -44,18 +44,18 @@ def _length(number: int) -> bytes:
 
 
 def write_string(text: bytes) -> bytes:
-    """Return a text behind its length."""
+    """Encode a length-prefixed string."""
     return _length(len(text)) + text
 
 
 def write_value(value: Value) -> bytes:
-    """Return the code of an encoding and the value in it."""
+    """Encode a value, preceded by its RDB type code."""
     if type(value) is bytes:
         return bytes((STRING,)) + write_string(value)
     if type(value) is Stream:
         return bytes((STREAM_2,)) + b"".join(_stream(value))
     if type(value) is MortalHash:
-        return bytes((MORTAL_HASH,)) + b"".join(_mortal_hash(value))
+        return bytes((MORTAL_HASH,)) + b"".join(_expiring_hash(value))
     parts = [bytes((_CODES[value.type_name],)), _length(value.size)]
     for items in value.elements():
         if value.type_name == "zset":
@@ -67,8 +67,8 @@ def write_value(value: Value) -> bytes:
     return b"".join(parts)
 
 
-def _mortal_hash(value: MortalHash) -> Iterator[bytes]:
-    """Write deadlines as Redis does: how much later than the first they are, and one more."""
+def _expiring_hash(value: MortalHash) -> Iterator[bytes]:
+    """Encode a hash with each deadline as its offset from the earliest, plus one, as Redis does."""
     yield value.due_ms.to_bytes(TIME_BYTES, "little")
     yield _length(value.size)
     for items in value.elements():
@@ -99,7 +99,7 @@ def _numbers(*numbers: int) -> bytes:
 
 
 def _nodes(stream: Stream) -> Iterator[list[StreamEntry]]:
-    """Yield the entries in groups that fit a listpack, or one of any size."""
+    """Yield the entries in groups that fit one listpack; an oversized entry is its own group."""
     node: list[StreamEntry] = []
     size = 0
     for leaf in persistent_list.leaves(stream.root):
@@ -115,21 +115,21 @@ def _nodes(stream: Stream) -> Iterator[list[StreamEntry]]:
 
 
 def _node(entries: list[StreamEntry]) -> bytes:
-    """Return a listpack of entries, the fields of the first one in front."""
-    first_ms, first_number, words = entries[0]
-    shared = words[::2]
+    """Encode entries as a listpack, with the first entry's fields as the shared fields."""
+    first_ms, first_number, fields = entries[0]
+    shared = fields[::2]
     items: list[bytes | int] = [len(entries), 0, len(shared), *shared, 0]
-    for ms, number, words in entries:
+    for ms, number, fields in entries:
         ids = (_signed(ms - first_ms), _signed(number - first_number))
-        if words[::2] == shared:
-            items += (_HAS_SHARED_FIELDS, *ids, *words[1::2], 3 + len(shared))
+        if fields[::2] == shared:
+            items += (_HAS_SHARED_FIELDS, *ids, *fields[1::2], 3 + len(shared))
         else:
-            items += (0, *ids, len(words) // 2, *words, 4 + len(words))
+            items += (0, *ids, len(fields) // 2, *fields, 4 + len(fields))
     return pack_items(items)
 
 
 def _signed(difference: int) -> int:
-    """Return the difference of two numbers of 64 bits as such a number."""
+    """Wrap the difference of two unsigned 64-bit numbers to a signed 64-bit number."""
     return (difference + _SIGN) % (2 * _SIGN) - _SIGN
 
 

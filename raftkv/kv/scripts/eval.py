@@ -1,11 +1,10 @@
-"""Scripts of clients: their requests, and the texts that every node knows by their digests.
+"""EVAL, EVALSHA, FCALL and SCRIPT: their parsers, and the handlers of the script cache.
 
-What a script does is found out by the leader (`scripting`), which puts that into the log in the
-place of the script. In the log are therefore only texts to remember, and `SCRIPTED`, which
-repeats the changes of a script where its result has to be known later, too.
+The leader runs a script (`lua.effects`) and logs its effects instead of the script. The log
+therefore holds only script texts for the cache, and `SCRIPTED` commands, which replay a script's
+effects and can also record its result.
 
-Pure. Layouts in the docstrings are part of the log format. Tests:
-tests/unit/kv/lua/test_scripting.py.
+The operands in the handlers' docstrings are part of the log format.
 """
 
 from __future__ import annotations
@@ -22,28 +21,27 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.script_cache import digest_of
 
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
-# What a request names that runs a script.
+# The names of the commands that run a script.
 SCRIPT_COMMANDS: Final = frozenset(
     (b"EVAL", b"EVALSHA", b"FCALL", b"EVAL_RO", b"EVALSHA_RO", b"FCALL_RO")
 )
-# The database in which a script runs is above so many bits of its kind.
+# The first operand of EVAL packs three values. Its low bits hold the `ScriptKind`.
 SCRIPT_KIND_BITS: Final = 4
-# So many bits behind them are the database, and what is left the number of the user and 1; 0 for
-# one who may do everything.
+# The next bits hold the database. The rest is the user's number plus 1, or 0 for no restrictions.
 _DATABASE_BITS: Final = 8
 _DIGEST_LENGTH: Final = 40
 
 
 class UndoneError(CommandError):
-    """A script of which nothing stays."""
+    """A script failed, and all its effects are rolled back."""
 
 
 class Budget(NamedTuple):
-    """What one script may take.
+    """The limits of one script.
 
     Attributes:
-        time_ms: After which it is ended.
-        reply_bytes: The size of its reply.
+        time_ms: The run time after which it is stopped.
+        reply_bytes: The maximum size of its reply.
     """
 
     time_ms: int
@@ -51,10 +49,10 @@ class Budget(NamedTuple):
 
 
 def run(keyspace: Keyspace, command: Command) -> object:
-    """(ScriptKind, text or digest, number of keys, key, ..., argument, ...)
+    """Operands: ScriptKind, text or digest, number of keys, key, ..., argument, ...
 
     Raises:
-        TypeError: The log holds a script, which no node may run.
+        TypeError: The script is in the log, where no node may run it.
     """
     if keyspace.batch.run_script is None:
         raise TypeError("a script in the log")
@@ -62,7 +60,7 @@ def run(keyspace: Keyspace, command: Command) -> object:
 
 
 def load(keyspace: Keyspace, command: Command) -> object:
-    """(text, 1 for SCRIPT LOAD or 0 for EVAL)"""
+    """Operands: text, 1 for SCRIPT LOAD or 0 for EVAL."""
     _, text, is_loaded = command
     digest = digest_of(text)
     scripts = keyspace.system.scripts
@@ -73,25 +71,25 @@ def load(keyspace: Keyspace, command: Command) -> object:
 
 
 def exists(keyspace: Keyspace, command: Command) -> object:
-    """(digest, ...)"""
+    """Operands: digest, ..."""
     return [int(keyspace.system.scripts.find(digest) is not None) for digest in command[1:]]
 
 
 def flush(keyspace: Keyspace, _command: Command) -> object:
-    """()"""
+    """Operands: none."""
     keyspace.system.scripts = keyspace.system.scripts.without_texts()
     return "OK"
 
 
-def place_of(where: int) -> tuple[int, int, int | None]:
-    """Return kind, database and user of the field of EVAL that holds them."""
+def unpack_context(where: int) -> tuple[int, int, int | None]:
+    """Unpack the first operand of EVAL into kind, database and user number."""
     rest, kind = divmod(where, 1 << SCRIPT_KIND_BITS)
     user, database = divmod(rest, 1 << _DATABASE_BITS)
     return kind, database, user - 1 if user else None
 
 
 def with_user(where: int, user: int) -> int:
-    """Return that field for a script that runs with the rights of a user."""
+    """Add a user number to that operand, so that the script runs with the user's permissions."""
     return where | (user + 1) << (SCRIPT_KIND_BITS + _DATABASE_BITS)
 
 
@@ -99,7 +97,7 @@ def with_user(where: int, user: int) -> int:
 
 
 def _parse_call(opcode: Opcode) -> Parser:
-    """Return the parser of a command that calls a function."""
+    """Return the parser of FCALL or FCALL_RO."""
     parse_run = _parse_run(opcode, ScriptKind.FUNCTION)
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
@@ -112,24 +110,24 @@ def _parse_call(opcode: Opcode) -> Parser:
 
 
 def _parse_run(opcode: Opcode, kind: ScriptKind) -> Parser:
-    """Return the parser of a command that runs a script."""
+    """Return the parser of EVAL, EVALSHA or one of their read-only forms."""
     code, where, is_digest = int(opcode), int(kind), kind == ScriptKind.DIGEST
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         """EVAL script numkeys [key ...] [argument ...]"""
-        _, text, count, *words = arguments
+        _, text, count, *args = arguments
         if is_digest:
             if len(text) != _DIGEST_LENGTH:
                 raise CommandError(NO_SCRIPT)
             text = text.lower()
         key_count = integer_argument(count)
-        if key_count > len(words):
+        if key_count > len(args):
             raise CommandError("ERR Number of keys can't be greater than number of args")
         if key_count < 0:
             raise CommandError("ERR Number of keys can't be negative")
-        for key in words[:key_count]:
+        for key in args[:key_count]:
             check_key(key, limits)
-        return (code, where, text, key_count, *words)
+        return (code, where, text, key_count, *args)
 
     return parse
 

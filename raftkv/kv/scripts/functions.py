@@ -1,11 +1,10 @@
-"""Libraries of functions: the requests of FUNCTION, and what the log does with them.
+"""The FUNCTION command: its parsers and handlers.
 
-The leader runs the code of a new library once, to find out which functions it has
-(`scripting`); the log then gets the library with their names, so that no other node runs it.
-Libraries are kept with the texts of scripts (`known_scripts`).
+The leader runs a new library's code once to discover its functions (`lua.runner`). It then logs the
+library together with the function list, so that no other node has to run it. Libraries are stored
+with the script cache (`state.script_cache`).
 
-Pure. Layouts in the docstrings are part of the log format. Tests:
-tests/unit/kv/lua/test_functions.py, tests/differential/test_functions.py.
+The operands in the handlers' docstrings are part of the log format.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.script_cache import Library, unpack_library
 from raftkv.types import Members, Pairs
 
-# What stands in front of each library in a payload. Source: rdb.h of Redis 7.
+# The byte that precedes each library in a payload. Source: rdb.h of Redis 7.
 _LIBRARY_CODE: Final = 0xF5
 _VERSION: Final = 10
 _POLICIES: Final = (b"APPEND", b"REPLACE", b"FLUSH")
@@ -40,10 +39,10 @@ _BAD_NAME: Final = (
 
 
 def name_of(text: bytes) -> bytes:
-    """Return what the first line of a library calls it.
+    """Return the library name from the shebang line.
 
     Raises:
-        CommandError: Its first line does not say what it has to.
+        CommandError: The shebang line is missing or invalid.
     """
     if not text.startswith(b"#!"):
         raise CommandError("ERR Missing library metadata")
@@ -68,22 +67,22 @@ def name_of(text: bytes) -> bytes:
     return name
 
 
-def _shown(word: bytes) -> str:
-    return word.decode("utf-8", "replace")
+def _shown(arg: bytes) -> str:
+    return arg.decode("utf-8", "replace")
 
 
 # ------------------------------------------------------------ handlers
 
 
 def load(keyspace: Keyspace, command: Command) -> object:
-    """(library: see `known_scripts.pack_library`); replaces the one of its name"""
+    """Operands: library (see `script_cache.pack_library`). Replaces a library of the same name."""
     library = unpack_library(command[1])
     keyspace.system.scripts = keyspace.system.scripts.with_library(library)
     return library.name
 
 
 def delete(keyspace: Keyspace, command: Command) -> object:
-    """(name)"""
+    """Operands: name."""
     if command[1] not in keyspace.system.scripts.libraries:
         raise CommandError("ERR Library not found")
     keyspace.system.scripts = keyspace.system.scripts.without_library(command[1])
@@ -91,24 +90,24 @@ def delete(keyspace: Keyspace, command: Command) -> object:
 
 
 def flush(keyspace: Keyspace, _command: Command) -> object:
-    """()"""
+    """Operands: none."""
     for name in keyspace.system.scripts.libraries:
         keyspace.system.scripts = keyspace.system.scripts.without_library(name)
     return "OK"
 
 
-def listed(keyspace: Keyspace, command: Command) -> object:
-    """(pattern or nil, 1 with their code or 0)"""
+def list_libraries(keyspace: Keyspace, command: Command) -> object:
+    """Operands: pattern or nil, WITHCODE (0 or 1)."""
     _, pattern, has_code = command
     matches = compile_pattern(b"*" if pattern is None else pattern)
     found = [one for one in keyspace.system.scripts.libraries.values() if matches(one.name)]
     charge(keyspace, sum(len(library.functions) for library in found))
     if has_code:
         charge(keyspace, 0, sum(len(library.text) for library in found))
-    return [_described(library, has_code=bool(has_code)) for library in found]
+    return [_describe(library, has_code=bool(has_code)) for library in found]
 
 
-def _described(library: Library, *, has_code: bool) -> Pairs:
+def _describe(library: Library, *, has_code: bool) -> Pairs:
     functions = [
         Pairs((b"name", name, b"description", description, b"flags", Members(flags)))
         for name, description, flags in library.functions
@@ -118,7 +117,7 @@ def _described(library: Library, *, has_code: bool) -> Pairs:
 
 
 def dump(keyspace: Keyspace, _command: Command) -> object:
-    """()"""
+    """Operands: none."""
     libraries = keyspace.system.scripts.libraries.values()
     charge(keyspace, 0, sum(len(library.text) for library in libraries))
     parts = (bytes((_LIBRARY_CODE,)) + write_string(library.text) for library in libraries)
@@ -126,7 +125,7 @@ def dump(keyspace: Keyspace, _command: Command) -> object:
 
 
 def stats(keyspace: Keyspace, _command: Command) -> object:
-    """()"""
+    """Operands: none."""
     scripts = keyspace.system.scripts
     counts = (
         *(b"libraries_count", len(scripts.libraries)),
@@ -149,18 +148,18 @@ def parse_function(arguments: list[bytes], limits: Limits) -> Command:
     return _SUBCOMMANDS[subcommand](rest, limits)
 
 
-def _parse_load(words: list[bytes], _limits: Limits) -> Command:
+def _parse_load(args: list[bytes], _limits: Limits) -> Command:
     """LOAD [REPLACE] code"""
-    *options, text = words
+    *options, text = args
     for option in options:
         if option.upper() != b"REPLACE":
             raise CommandError(f"ERR Unknown option given: {_shown(option)}")
     return (int(Opcode.EVAL), int(ScriptKind.LIBRARY), b"REPLACE" if options else b"", 0, text)
 
 
-def _parse_restore(words: list[bytes], _limits: Limits) -> Command:
+def _parse_restore(args: list[bytes], _limits: Limits) -> Command:
     """RESTORE payload [FLUSH | APPEND | REPLACE]"""
-    payload, *options = words
+    payload, *options = args
     policy = options[0].upper() if options else b"APPEND"
     if policy not in _POLICIES:
         raise CommandError(
@@ -170,10 +169,10 @@ def _parse_restore(words: list[bytes], _limits: Limits) -> Command:
 
 
 def read_payload(payload: bytes, limits: Limits) -> Iterator[bytes]:
-    """Yield the text of each library that FUNCTION DUMP has put into a payload.
+    """Yield the source of each library in a FUNCTION DUMP payload.
 
     Raises:
-        CommandError: It is damaged, holds something else, or more than a request may.
+        CommandError: The payload is corrupt, has other content, or exceeds the request limits.
     """
     body = unseal(payload)
     reader = Reader(
@@ -188,34 +187,34 @@ def read_payload(payload: bytes, limits: Limits) -> Iterator[bytes]:
         raise CommandError("ERR Failed loading functions payload") from None
 
 
-def _parse_delete(words: list[bytes], _limits: Limits) -> Command:
-    return (int(Opcode.FUNCTION_DELETE), words[0])
+def _parse_delete(args: list[bytes], _limits: Limits) -> Command:
+    return (int(Opcode.FUNCTION_DELETE), args[0])
 
 
-def _parse_flush(words: list[bytes], _limits: Limits) -> Command:
-    if words and words[0].upper() not in (b"ASYNC", b"SYNC"):
+def _parse_flush(args: list[bytes], _limits: Limits) -> Command:
+    if args and args[0].upper() not in (b"ASYNC", b"SYNC"):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
     return (int(Opcode.FUNCTION_FLUSH),)
 
 
-def _parse_list(words: list[bytes], _limits: Limits) -> Command:
+def _parse_list(args: list[bytes], _limits: Limits) -> Command:
     """LIST [LIBRARYNAME pattern] [WITHCODE]"""
     pattern, has_code = None, 0
-    rest = iter(words)
-    for word in rest:
-        if word.upper() == b"WITHCODE" and not has_code:
+    rest = iter(args)
+    for arg in rest:
+        if arg.upper() == b"WITHCODE" and not has_code:
             has_code = 1
-        elif word.upper() == b"LIBRARYNAME" and pattern is None:
+        elif arg.upper() == b"LIBRARYNAME" and pattern is None:
             pattern = next(rest, None)
             if pattern is None:
                 raise CommandError("ERR library name argument was not given")
         else:
-            raise CommandError(f"ERR Unknown argument {_shown(word)}")
+            raise CommandError(f"ERR Unknown argument {_shown(arg)}")
     return (int(Opcode.FUNCTION_LIST), pattern, has_code)
 
 
 def _parse_only(opcode: Opcode) -> Parser:
-    return lambda _words, _limits: (int(opcode),)
+    return lambda _args, _limits: (int(opcode),)
 
 
 _ARGUMENTS_MAX: Final = {b"FLUSH": 1, b"RESTORE": 2}
@@ -235,7 +234,7 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.FUNCTION_LOAD: load,
     Opcode.FUNCTION_DELETE: delete,
     Opcode.FUNCTION_FLUSH: flush,
-    Opcode.FUNCTION_LIST: listed,
+    Opcode.FUNCTION_LIST: list_libraries,
     Opcode.FUNCTION_DUMP: dump,
     Opcode.FUNCTION_STATS: stats,
 }
