@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from raftkv.errors import ConnectFailedError, NoLeaderError
+from tests.support.cases import first_short
 from tests.support.client.fixtures import connect as connect
 from tests.support.cluster.processes import Cluster
 
@@ -26,7 +27,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield started
 
 
-@pytest.mark.parametrize("survivor", ["leader", "follower"])
+@pytest.mark.parametrize("survivor", first_short(["leader", "follower"]))
 def test_without_a_majority(cluster: Cluster, connect: Callable[..., Any], survivor: str) -> None:
     cluster.heal()
     leader = cluster.wait_for_leader()

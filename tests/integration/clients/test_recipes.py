@@ -62,6 +62,7 @@ def test_a_change_of_the_leader_shortens_no_lease_and_lengthens_it_by_the_gap(
     assert seen_s - granted_s <= (ttl_s + gap_s) * 1.1 + 0.5
 
 
+@pytest.mark.long
 def test_locks_exclude_each_other_while_leaders_die(
     client: Client[bytes], cluster: Cluster
 ) -> None:

@@ -265,6 +265,7 @@ def test_resp2_clients_watch_too(cluster: Cluster) -> None:
         assert watcher.read() == 1
 
 
+@pytest.mark.long
 def test_the_command_line_tells_of_a_flush_and_goes_on(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.wait_for_leader()
     node.call("FLUSHALL")
