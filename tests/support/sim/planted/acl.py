@@ -37,10 +37,10 @@ def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
                 yield core_class
 
     plant(
-        "rights of before", "a new leader judges nothing before it has applied its log",
+        "rights of before", "a new leader applies its log before any ACL check",
         Situation, catch_up=_catch_up_at_once,
     )  # fmt: skip
     plant(
-        "rights late", "rights count from the turn on in which they are applied",
+        "rights late", "an ACL change takes effect in the turn that applies it",
         Accounts, follow=_follow_late,
     )  # fmt: skip

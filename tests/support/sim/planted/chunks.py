@@ -17,6 +17,6 @@ def _without_parts(view: Any, *args: Any) -> None:
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
     """Add the mutants of this module."""
-    mutant("parts", "a snapshot has the parts of commands that are not whole yet")(
+    mutant("parts", "a snapshot includes the chunks of incomplete commands")(
         lambda: patched(View, __init__=_without_parts)
     )

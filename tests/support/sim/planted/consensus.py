@@ -127,7 +127,7 @@ def patched(owner: Any, **replacements: Any) -> Iterator[type[RaftCore]]:
 # ----------------------------------------------------------------- replication
 
 
-@_engine("A", "a reply of another term counts for nothing")
+@_engine("A", "replies from another term are ignored")
 class _RepliesWithoutTerm(SnapshotMends):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
         index = min(message.index, self.log.last_index) if message.success else message.index
@@ -156,7 +156,7 @@ class _TruncatesAlways(SnapshotMends):
 _COMMIT_SHIFT = 40
 
 
-@_engine("N1", "a message that verified nothing about the log commits nothing")
+@_engine("N1", "a message that did not verify the log commits nothing")
 class _CommitsUnverified(SnapshotMends):
     """While a snapshot streams in, heartbeats carry the commit index, and it is believed."""
 
@@ -177,7 +177,7 @@ class _CommitsUnverified(SnapshotMends):
 _BURST = 50
 
 
-@_engine("N4", "a burst of rejections rewinds once")
+@_engine("N4", "a burst of rejections rewinds the next index only once")
 class _RewindsAgain(SnapshotMends):
     """The library's rejections, answers to them, and bursts that no answer interrupts."""
 
@@ -213,7 +213,7 @@ class _OldTermCommits(SnapshotMends):
             self.refresh_admission()
 
 
-@_engine("early discard", "only what no later leader can commit was certainly not executed")
+@_engine("early discard", "a write fails definitely only if no later leader can commit it")
 class _DiscardsEarly(SnapshotMends):
     def answer_lost_proposals(self) -> None:
         known = len(self.ready.outcomes)
@@ -232,7 +232,7 @@ class _EagerOutbox(Outbox):
             self._network.send(message.node, PEER_RAFT, message.body)
 
 
-_mutant("sent early", "a message leaves when what it speaks for is synced")(
+_mutant("sent early", "a message is sent only after the state it depends on is synced")(
     lambda: patched(replica_module, Outbox=_EagerOutbox)
 )
 
@@ -304,7 +304,7 @@ class _BelievesTheHint(SnapshotMends):
         return SnapshotMends._SyncObj__applyLogEntries(self)
 
 
-@_core("hint", "the commit hint lies in the log's own frames and is clamped to its end")
+@_core("hint", "the commit hint is stored in the log's frames and clamped to its end")
 class _HintBesideLogCore(RaftCore):
     """The hint is kept beside the log, as the library's `.meta` file is, and believed."""
 
@@ -339,7 +339,7 @@ _mutant("N2", "a log that covers the snapshot keeps its tail at restart")(
 )
 
 
-@_engine("SN back", "a snapshot never installs backwards")
+@_engine("SN back", "a snapshot older than the current state is never installed")
 class _InstallsBackwards(SnapshotMends):
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
         if meta.index < self.commit_index:
@@ -425,13 +425,13 @@ class _ConfigurationOnceAppliedCore(RaftCore):
         engine.refresh_members()
 
 
-@_engine("no rollback", "a truncation rolls the configuration in force back")
+@_engine("no rollback", "a truncation rolls back the active configuration")
 class _KeepsTruncatedConfigurations(SnapshotMends):
     def _SyncObj__deleteEntriesFrom(self, fromIDx: int) -> None:
         EngineState._SyncObj__deleteEntriesFrom(self, fromIDx)
 
 
-@_engine("wiped votes", "a node whose disk was wiped neither votes nor counts")
+@_engine("wiped votes", "a node whose disk was wiped neither votes nor counts toward a quorum")
 class _AnyDisk(SnapshotMends):
     @property
     def may_vote(self) -> bool:
@@ -451,7 +451,7 @@ class _AnyDisk(SnapshotMends):
 # -------------------------------------------------------------------- elections
 
 
-@_engine("V", "voters are counted, not votes, and members only")
+@_engine("V", "each voting member is counted once, and no other node")
 class _CountsVotes(SnapshotMends):
     """The library's handler: everybody is asked, every answer counts."""
 
@@ -468,7 +468,7 @@ class _CountsVotes(SnapshotMends):
         SnapshotMends.on_vote_reply(self, node_id, message)
 
 
-@_engine("any log", "a vote goes only to a log that is up to date")
+@_engine("any log", "a vote is granted only to a candidate whose log is up to date")
 class _AnyLogWins(SnapshotMends):
     def on_vote_request(self, node_id: NodeId, message: Any) -> None:
         longest = type(message)(
@@ -501,9 +501,9 @@ class _LibraryElections(_NoPreVote, _NoStickiness, _NoCheckQuorum):
 
 
 _engine("E", "pre-vote, stickiness and check-quorum together")(_LibraryElections)
-_engine("E pre-vote", "who cannot win does not raise the term")(_NoPreVote)
-_engine("E stickiness", "who hears a leader votes for nobody else")(_NoStickiness)
-_engine("E check-quorum", "a leader that hears no quorum leaves office")(_NoCheckQuorum)
+_engine("E pre-vote", "a node that cannot win does not raise the term")(_NoPreVote)
+_engine("E stickiness", "a node with a live leader grants no vote")(_NoStickiness)
+_engine("E check-quorum", "a leader steps down without replies from a quorum")(_NoCheckQuorum)
 
 
 # ------------------------------------------------------------------------ reads
@@ -519,7 +519,7 @@ class _ReadsBeforeNoop(RaftCore):
             self._reads.register(last.ticket, self._engine.commit_index)
 
 
-@_engine("read rounds", "a read needs answers to a round begun after it arrived")
+@_engine("read rounds", "a read needs replies to a round begun after it arrived")
 class _AnyRoundConfirms(SnapshotMends):
     """An answer that arrives after the read confirms it, whenever its round began."""
 
@@ -527,7 +527,7 @@ class _AnyRoundConfirms(SnapshotMends):
         SnapshotMends._note_round(self, state, self.round)
 
 
-@_engine("read without round", "a leader asks a quorum whether it still leads")
+@_engine("read without round", "a leader confirms its leadership with a quorum before a read")
 class _ReadsWithoutRound(SnapshotMends):
     def confirmed_round(self) -> int:
         return self.round
@@ -561,7 +561,7 @@ def _apply_and_answer_at_once(applier: Any, ready: Ready, store: Any, listener: 
         _apply_again(applier, store)
 
 
-@_mutant("AP answers", "an entry is applied once, also when its answer raises")
+@_mutant("AP answers", "an entry is applied once, even if replying raises")
 @contextlib.contextmanager
 def _answers_uncontained() -> Iterator[type[RaftCore]]:
     with patched(Batches, resolve=_resolve_uncontained):
@@ -587,7 +587,7 @@ def _apply_or_try_again(applier: Any, ready: Ready, store: Any, listener: Any) -
         _apply_again(applier, store)
 
 
-@_mutant("AP commands", "a command that raises is undone and passed over")
+@_mutant("AP commands", "a command that raises is undone and skipped")
 @contextlib.contextmanager
 def _commands_uncontained() -> Iterator[type[RaftCore]]:
     with patched(KvStore, _run=_run_uncontained):
@@ -603,7 +603,7 @@ def _stamp_without_going_back(clock: Any, store: KvStore) -> tuple[int, int]:
     return max(time.log_time_ms, store.log_time_ms), max(time.lease_time_ms, store.lease_time_ms)
 
 
-@_mutant("time", "time goes on from the latest in the log, applied or not")
+@_mutant("time", "log time continues from the latest entry, applied or not")
 @contextlib.contextmanager
 def _never_catches_up() -> Iterator[type[RaftCore]]:
     with patched(LogTime, catch_up=lambda *_: None):

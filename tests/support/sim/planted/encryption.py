@@ -60,10 +60,12 @@ _WRONG_KEY = Cipher(None, bytes(24), bytes)  # type: ignore[arg-type]
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
     """Add the mutants of this module."""
-    mutant("nonce by place", "a nonce is random, because places are written again")(
+    mutant("nonce by place", "nonces are random, because file offsets are rewritten")(
         lambda: patched(Cipher, seal=_seal_by_place)
     )
-    mutant("received plain", "whoever receives a snapshot encrypts it")(
+    mutant("received plain", "a received snapshot is encrypted")(
         lambda: patched(snapshots, begin_file=_begin_plain_parts)
     )
-    mutant("torn without key", "a log whose key is missing is not judged")(lambda: _blind(patched))
+    mutant("torn without key", "a log whose key is missing is not treated as torn")(
+        lambda: _blind(patched)
+    )

@@ -42,9 +42,9 @@ def plant_all(
     mutant("history lost", "a snapshot holds the history")(
         lambda: patched(HistoryLoader, finish=_begin_anew)
     )
-    mutant("history alone", "old revisions go by the log alone")(
+    mutant("history alone", "only log entries compact the history")(
         lambda: patched(HistoryBounds, _wanted=_compact_alone)
     )
-    mutant("history blurred", "an image tells what kind of change each was")(
+    mutant("history blurred", "a snapshot records the kind of each change")(
         lambda: patched(HistoryLoader, _add=_deaths_as_removals)
     )

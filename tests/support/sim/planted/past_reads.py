@@ -75,27 +75,27 @@ def plant_all(
     mutant: Callable[[str, str], Callable[[Any], Any]], patched: Callable[..., Any]
 ) -> None:
     """Name them with the decorator of the collection."""
-    mutant("past off by one", "a key is read as it was behind the revision that was asked for")(
+    mutant("past off by one", "a past read returns the key as of the requested revision")(
         lambda: patched(
             store_module,
             SLICED_HANDLERS={**SLICED_HANDLERS, Opcode.KV_GET_AT: _get_of_the_next},
         )
     )
-    mutant("range of today", "a range takes back what has changed since its revision")(
+    mutant("range of today", "a past range undoes the changes made since its revision")(
         lambda: patched(ranges._Past, _take_back=_take_back_nothing)
     )
-    mutant("range without removed", "a range has the keys that were removed since")(
+    mutant("range without removed", "a past range includes the keys removed since")(
         lambda: patched(ranges._Past, _take_back=_take_back_without_gone)
     )
-    mutant("range without changed", "a range has the keys that have changed since")(
+    mutant("range without changed", "a past range includes the keys changed since")(
         lambda: patched(ranges._Past, _take_back=_skip_changed)
     )
-    mutant("range skips", "the next page begins with the first key that had no room")(
+    mutant("range skips", "the next page begins with the first key that did not fit")(
         lambda: patched(ranges, _page=_page_behind_the_next)
     )
     mutant("range at once", "a linearizable range waits for a round")(
         lambda: patched(ReplicaRequests, read_sliced=_read_at_once)
     )
-    mutant("compacted early", "the oldest revisions that are held can be read")(
+    mutant("compacted early", "the oldest retained revisions can be read")(
         lambda: patched(ranges, check_revision=_compacted_early)
     )

@@ -98,30 +98,30 @@ def plant_all(
     patched: Callable[..., Any],
 ) -> None:
     """Name them with the decorators of the collection."""
-    engine("lease transfer", "a lease ends before leadership is handed over")(
+    engine("lease transfer", "a read lease ends before a leadership transfer")(
         _LeaseOutlivesTransfer
     )
-    engine("lease restart", "a node that starts votes for nobody for a while")(_VotesAfterStart)
-    engine("lease arrival", "a lease counts from when its round began")(_LeaseFromArrival)
-    engine("lease unproven", "a lease ends when a quorum may vote again")(_LeaseWithoutVotes)
-    core("lease without no-op", "a lease is for who has committed an entry of its own")(
+    engine("lease restart", "a restarted node grants no vote for a while")(_VotesAfterStart)
+    engine("lease arrival", "a read lease counts from the start of its round")(_LeaseFromArrival)
+    engine("lease unproven", "a read lease ends when a quorum may vote again")(_LeaseWithoutVotes)
+    core("lease without no-op", "a read lease requires a committed entry of the current term")(
         _LeaseBeforeNoop
     )
-    engine("index without round", "a follower's read needs a round of the leader's")(
+    engine("index without round", "a follower's read index needs a round on the leader")(
         _IndexWithoutRound
     )
-    engine("fresh on arrival", "a store is as new as a round heard before the proof began")(
+    engine("fresh on arrival", "freshness counts from a round received before the proof began")(
         _FreshSinceHeard
     )
-    engine("fresh unproven", "freshness is told of rounds that a quorum confirmed")(
+    engine("fresh unproven", "freshness is based only on rounds that a quorum confirmed")(
         _FreshUnconfirmed
     )
-    mutant("any staleness", "a bounded read is refused by a store too old for it")(
+    mutant("any staleness", "a bounded read is rejected if the store is too stale")(
         lambda: patched(ReadLevels, read_local=_read_unguarded)
     )
-    mutant("token unawaited", "a read behind a token waits until it is applied")(
+    mutant("token unawaited", "a read with a token waits until the token is applied")(
         lambda: patched(ReadLevels, await_token=_resolve_at_once)
     )
-    mutant("token of a new leader", "a leader too asks before it names what others answered")(
+    mutant("token of a new leader", "a leader confirms its state before issuing a token")(
         lambda: patched(ReadLevels, take_token=_take_own_token)
     )

@@ -64,26 +64,26 @@ def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
                 yield core_class
 
     plant(
-        "session image", "results of sessions are in snapshots",
+        "session image", "snapshots include the results stored in sessions",
         snapshot_writer, _session_parts=_parts_without_answers,
     )  # fmt: skip
     plant(
-        "session copies", "a copy is answered and not executed",
+        "session copies", "a duplicate gets the stored result and is not executed",
         exactly_once, _answer_of=_always_new,
     )  # fmt: skip
     plant(
-        "session evicts", "no result goes by itself while its session lives",
+        "session evicts", "stored results are not evicted while their session exists",
         Sessions, keep=_keep_few,
     )  # fmt: skip
     plant(
-        "session frees", "only what its client has finished is freed",
+        "session frees", "only results that the client has finished with are freed",
         Sessions, free_below=_free_to_newest,
     )  # fmt: skip
     plant(
-        "session fence", "what was fenced is not executed",
+        "session fence", "a fenced write is never executed",
         Sessions, keep=_keep_no_fence,
     )  # fmt: skip
     plant(
-        "session time", "a session lives for its time after the last command",
+        "session time", "a session lives for its TTL after the last command",
         Sessions, renew=_renew_never,
     )  # fmt: skip

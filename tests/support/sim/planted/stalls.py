@@ -86,7 +86,7 @@ def plant_all(
     patched: Callable[..., Any],
 ) -> None:
     """Name them with the decorators of the collection."""
-    mutant("tick raises", "a tick lets no exception into the command that it interrupts")(
+    mutant("tick raises", "a tick raises nothing into the command that it interrupts")(
         lambda: patched(Stalls, tick=_tick_and_raise)
     )
     engine("tick steps", "a tick changes nothing in the engine")(_NoticeBroadcasts)
@@ -95,7 +95,7 @@ def plant_all(
     engine("busy frees vote", "the end of a hold does not shorten stickiness")(
         _EndOfHoldFreesTheVote
     )
-    engine("stall lease", "a read lease runs out during a stall")(_StallExtendsLease)
+    engine("stall lease", "a read lease expires during a stall")(_StallExtendsLease)
     engine("stall staleness", "a store grows stale during a stall")(_StallKeepsFresh)
     engine("notice round", "a commit notice repeats the last round")(_NoticeOfNextRound)
     mutant("stall refuses", "a write that waited through a stall may still be applied")(

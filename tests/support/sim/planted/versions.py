@@ -17,9 +17,9 @@ def _all_that_answer(switch: Any, node: Any) -> int:
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
     """Add the mutants of this module."""
-    mutant("switch early", "new formats wait for members that are down")(
+    mutant("switch early", "the cluster version is not raised while a member is down")(
         lambda: patched(LevelSwitch, _known_by=_all_that_answer)
     )
-    mutant("old links", "a node that knows too little is not linked with")(
+    mutant("old links", "a node of too old a version gets no link")(
         lambda: patched(LevelSwitch, required=lambda _switch, _level: 0)
     )

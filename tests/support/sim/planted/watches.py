@@ -90,27 +90,27 @@ def plant_all(
     mutant: Callable[[str, str], Callable[[Any], Any]], patched: Callable[..., Any]
 ) -> None:
     """Name them with the decorator of the collection."""
-    mutant("watch skips", "a watch that falls behind goes on with what it was not told")(
+    mutant("watch skips", "a lagging watch resumes at the first undelivered change")(
         lambda: patched(WatchHub, _deliver=_falls_behind_too_late)
     )
-    mutant("watch unread", "a watch without room falls behind")(
+    mutant("watch unread", "a watch with a full buffer lags instead of dropping changes")(
         lambda: patched(WatchHub, _deliver=_leaves_unread)
     )
     mutant("watch from now", "a watch from the past catches up before it is live")(
         lambda: patched(WatchHub, add=_adds_live)
     )
-    mutant("watch halves", "a revision is told whole")(
+    mutant("watch halves", "all changes of a revision are delivered together")(
         lambda: patched(key_watches, _revisions=_half_revisions)
     )
-    mutant("watch twice", "a live watch is not told what it was told before")(
+    mutant("watch twice", "a live watch receives no change twice")(
         lambda: patched(WatchHub, _find=_tells_again)
     )
-    mutant("watch progress", "progress is what the watch was told")(
+    mutant("watch progress", "progress reports only what was delivered")(
         lambda: patched(WatchHub, reached=_progress_of_the_store)
     )
-    mutant("watch gap", "a watch that misses changes is told so")(
+    mutant("watch gap", "a watch that misses changes gets an error")(
         lambda: patched(History, check=_never_compacted)
     )
-    mutant("watch early", "a watch is told what was applied, and nothing else")(
+    mutant("watch early", "a watch receives only applied changes")(
         lambda: patched(ReplicaViews, history=property(_foreseen))
     )
