@@ -339,7 +339,7 @@ BITS: Catalog = {
 }  # fmt: skip
 
 # Redis 7.0 does not have the first; it reads the radius of the others only if there is such a key,
-# and test_options has them. Sketches are written in another way; test_sketches
+# and test_options has them. HyperLogLogs are encoded differently; test_hyperloglog
 # has them, and test_stream_groups the commands on streams. Scripts call what is drawn.
 NOT_DRAWN = {
     # Redis 7.0 does not have them.
