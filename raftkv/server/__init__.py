@@ -1,1 +1,1 @@
-"""The side that Redis clients see: sockets, commands, routing, forwarding."""
+"""The client-facing Redis protocol server: connections, commands, routing and forwarding."""

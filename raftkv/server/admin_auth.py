@@ -1,8 +1,8 @@
-"""Who may see at the admin port what the cluster says of itself: users who may use RAFT STATUS.
+"""Authentication for the admin port: a user needs permission to run RAFT STATUS.
 
-Passwords go the same way as at the client port (`logins`), and what is refused is counted and in
-ACL LOG as there. Whoever polls does not have to wait for the leader each time: a login counts for a
-minute after it was last used, as long as this node knows of no change that ends it.
+Passwords are checked as on the client port (`auth.logins`), and denials are counted and appear in
+ACL LOG in the same way. So that pollers need not wait for the leader each time, a login is cached
+for a minute after its last use, unless this node applies a change that invalidates it.
 
 Called only on the thread that owns the state.
 """
@@ -22,30 +22,24 @@ from raftkv.server.auth.logins import WRONG_PASSWORD, Login
 from raftkv.server.clients.session import Session
 from raftkv.server.service import Service
 
-# What shows the same at the client port.
-_SHOWS: Final = [b"RAFT", b"STATUS"]
-_REMEMBERED_MS: Final = 60_000
-# Limit: logins that are remembered.
-_REMEMBERED_MAX: Final = 1000
+# The command that reveals the same information on the client port.
+_EQUIVALENT_COMMAND: Final = [b"RAFT", b"STATUS"]
+_CACHE_MS: Final = 60_000
+# Limit: cached logins.
+_CACHE_MAX: Final = 1000
 
 
 class Visit:
-    """Somebody who looks, by the rights that he has at the moment.
+    """An admin port user, whose permissions are checked again on every access.
 
     Attributes:
-        used_ms: Clock time at which he last came.
+        used_ms: Clock time of the last use.
     """
 
     __slots__ = ("_accounts", "_record", "_session", "used_ms")
 
     def __init__(self, accounts: Accounts, session: Session, record: bytes | None = None) -> None:
-        """Begin.
-
-        Args:
-            accounts: Knows the users.
-            session: Logged in, or for whoever needs no login.
-            record: Of the password; None where none was needed.
-        """
+        """`record` is the hash of the password that was used, or None if none was needed."""
         self._accounts = accounts
         self._session = session
         self._record = record
@@ -53,19 +47,18 @@ class Visit:
 
     @property
     def refusal(self) -> Refusal | None:
-        """Why he may not look, or not any more."""
+        """The reason why access is denied now, or None."""
         session = self._session
-        if not self._accounts.admit(session) or not self._is_proved():
+        if not self._accounts.admit(session) or not self._has_valid_password():
             return Refusal(AUTH, session.user)
-        return None if session.judge is None else session.judge.refusal(_SHOWS)
+        return None if session.judge is None else session.judge.refusal(_EQUIVALENT_COMMAND)
 
     @property
     def may_see(self) -> bool:
-        """Whether he may look."""
         return self.refusal is None
 
-    def _is_proved(self) -> bool:
-        """Whether his password still is one."""
+    def _has_valid_password(self) -> bool:
+        """Whether the user is still enabled and the password still valid."""
         if not self._session.is_logged_in:
             return True
         user = self._accounts.find(self._session.user)
@@ -77,71 +70,70 @@ class Visit:
 
 
 class Visitors:
-    """Lets people look; implements `observe.login.Visitors`."""
+    """Authenticates admin port users; implements `observe.login.Visitors`."""
 
     def __init__(self, service: Service[Any]) -> None:
-        """Take what knows the users."""
         self._service = service
         self._key = secrets.token_bytes(32)
-        self._remembered: OrderedDict[bytes, Visit] = OrderedDict()
+        self._cache: OrderedDict[bytes, Visit] = OrderedDict()
 
     def without_login(self) -> Visit:
-        """Return the visit of somebody who has said nothing."""
+        """Return the access of a request without credentials."""
         return Visit(self._service.accounts, Session(self._service.config))
 
     async def log_in(self, name: str, password: str, *, client: str, path: str) -> Visit:
-        """Let somebody look who proves who he is.
+        """Check a user's password and permission.
 
         Args:
-            name: Of the user.
-            password: His.
-            client: `host:port` from which he comes.
-            path: What he wants to see, for ACL LOG.
+            name: The username.
+            password: Password for that user.
+            client: The client's `host:port`.
+            path: The requested URL path, for ACL LOG.
 
         Raises:
-            CommandError: Redis' error for a wrong password or a missing right, or there is no
-                leader who knows the users.
+            CommandError: The password is wrong, the permission is missing, or there is no leader to
+                confirm the current users.
         """
         user, secret = (text.encode("utf-8", "surrogateescape") for text in (name, password))
         now_ms = self._service.clock.now_ms()
         digest = self._digest(user, secret)
-        visit = self._remembered.pop(digest, None)
-        if visit is None or now_ms - visit.used_ms > _REMEMBERED_MS or not visit.may_see:
-            visit = await self._begin(user, secret, client, path)
-        visit.used_ms = now_ms
-        self._remembered[digest] = visit
-        if len(self._remembered) > _REMEMBERED_MAX:
-            self._remembered.popitem(last=False)
-        return visit
+        access = self._cache.pop(digest, None)
+        if access is None or now_ms - access.used_ms > _CACHE_MS or not access.may_see:
+            access = await self._authenticate(user, secret, client, path)
+        access.used_ms = now_ms
+        self._cache[digest] = access
+        if len(self._cache) > _CACHE_MAX:
+            self._cache.popitem(last=False)
+        return access
 
     def _digest(self, user: bytes, password: bytes) -> bytes:
         text = b"%d/%b/%b" % (len(user), user, password)
         return hashlib.blake2b(text, key=self._key, digest_size=32).digest()
 
-    async def _begin(self, user: bytes, password: bytes, client: str, path: str) -> Visit:
+    async def _authenticate(self, user: bytes, password: bytes, client: str, path: str) -> Visit:
         service = self._service
-        answered: asyncio.Future[int | CommandError] = asyncio.get_running_loop().create_future()
+        checked: asyncio.Future[int | CommandError] = asyncio.get_running_loop().create_future()
 
-        def answer(outcome: int | CommandError) -> None:
-            # Whoever asked may have left.
-            if not answered.done():
-                answered.set_result(outcome)
+        def on_checked(outcome: int | CommandError) -> None:
+            # The request may have been cancelled.
+            if not checked.done():
+                checked.set_result(outcome)
             if isinstance(outcome, CommandError) and outcome.message == WRONG_PASSWORD:
-                self._note(Refusal(AUTH, user), user, client, path)
+                self._log_denial(Refusal(AUTH, user), user, client, path)
 
-        service.logins.begin(Login(client.rpartition(":")[0], user, password, answer))
-        outcome = await answered
+        service.logins.begin(Login(client.rpartition(":")[0], user, password, on_checked))
+        outcome = await checked
         if isinstance(outcome, CommandError):
             raise outcome
         session = Session(service.config)
         service.accounts.log_in(session, user, outcome)
-        visit = Visit(service.accounts, session, service.logins.record_of(user, password))
-        refusal = visit.refusal
+        access = Visit(service.accounts, session, service.logins.record_of(user, password))
+        refusal = access.refusal
         if refusal is not None:
-            self._note(refusal, user, client, path)
+            self._log_denial(refusal, user, client, path)
             raise CommandError(refusal.message)
-        return visit
+        return access
 
-    def _note(self, refusal: Refusal, user: bytes, client: str, path: str) -> None:
+    def _log_denial(self, refusal: Refusal, user: bytes, client: str, path: str) -> None:
         line = b"addr=%b name= cmd=%b user=%b" % (client.encode(), path.encode(), user)
         self._service.denials.add(refusal, user=user, context="toplevel", describe=lambda: line)

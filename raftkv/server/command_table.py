@@ -1,12 +1,10 @@
-"""One table of all commands: what each is called, takes, touches and does.
+"""The server's command table: each command's name, arity, keys and implementation.
 
-`CommandTable` joins the rows of `kv.catalog.table` with the parsers of the data
-families and the handlers of the server's own families. The front-end looks a
-command up here once a request; COMMAND, COMMAND DOCS, INFO commandstats, MOVED
-and docs/reference/commands.md are made from the same rows.
+`CommandTable` joins the rows of `kv.catalog.table` with the store's parsers and the server's
+handlers. Every request is looked up here once. COMMAND, COMMAND DOCS, INFO commandstats, MOVED and
+docs/reference/commands.md use the same rows.
 
-Owns no state except the call counts of its rows, and does no I/O. Callers:
-server.stream (lookup), handlers_command and handlers_info (listings).
+The only state is the call counters of each row.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from raftkv.kv.catalog.key_specs import ONCE_WORDS
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS, Row
 
-# Takes the client's connection and the words of the request.
+# Takes a `commands.context.CommandContext` (a higher layer) and the request's arguments.
 Handler = Callable[[Any, list[bytes]], object]
 
 _ARGUMENTS_MAX = 1 << 62
@@ -34,18 +32,18 @@ _SHOWN_BYTES_MAX = 128
 
 
 class Kind(enum.IntEnum):
-    """How the front-end carries a command out."""
+    """How the server executes a command."""
 
-    LOCAL = 0  # answered by the server itself
+    LOCAL = 0  # executed by a handler on this node
     READ = 1
     WRITE = 2
     SLICED = 3  # a read of the whole store, in slices
     ALONE = 4  # a read that takes milliseconds: one at a time on each connection
-    WATCH = 5  # reads revisions, for the connection instead of the client
-    BLOCKING = 6  # a write that is tried again and again while it finds nothing
+    WATCH = 5  # reads revisions and stores them in the connection
+    BLOCKING = 6  # a write that is retried until it finds data
 
 
-# Of these it is decided when they are applied: one inside may grow, or an option make it so.
+# For these, apply decides about maxmemory: growth depends on inner commands or on options.
 _GROWING_PERHAPS = frozenset(("outside", "may_grow"))
 _KINDS = {
     "sliced": Kind.SLICED,
@@ -55,49 +53,47 @@ _KINDS = {
 
 
 class RefusedRequest(list[bytes]):
-    """Stands for a request that is refused before it is looked at, in its place among others.
+    """Placeholder that keeps an already rejected request in its position in the pipeline.
 
     Attributes:
-        error: What its client is told.
+        error: The error to reply.
     """
 
     __slots__ = ("error",)
 
     def __init__(self, error: str) -> None:
-        """Be no command."""
         super().__init__([b""])
         self.error = error
 
 
 class CommandSpec:
-    """One command or subcommand.
+    """One command or subcommand. Argument counts and positions include the command name.
 
     Attributes:
         name: Lower case; a subcommand is `container|subcommand`.
-        arity: As in Redis: exact, or at least when negative; includes the name.
-        low: Smallest number of words.
-        high: Greatest number of words; 0 in a container, so that the range
-            check of the hot path fails and `CommandTable.resolve` decides.
-        kind: How it is carried out; plain int for speed.
-        grows: It is refused while the dataset exceeds its limit.
-        ordered: A local one that waits for the answers to those before it.
-        first_key: Position of the first key, 0 without keys.
-        last_key: Position of the last key; -1 is the last word.
+        arity: As in Redis: the exact count, or the minimum if negative.
+        low: Minimum number of arguments.
+        high: Maximum number of arguments. It is 0 for a container, so that the hot path's range
+            check fails and `CommandTable.resolve` finds the subcommand.
+        kind: A `Kind`, as a plain int for speed.
+        grows: Rejected while the dataset exceeds its limit.
+        ordered: A local command that waits for all earlier replies.
+        first_key: Position of the first key, or 0 if there are none.
+        last_key: Position of the last key; -1 is the last argument.
         key_step: Distance between keys.
-        key_count_at: Position of the word that says how many keys follow it, or 0.
-        categories: Those of access rules.
-        traits: What the catalogue calls `own`.
-        is_audited: Who does it is noted, with the result: it is in no run.
-        parse: For the store's commands: words -> command.
-        parse_run: For the most frequent ones, in their shortest form: the same for many
-            requests in a row.
-        handle: For local ones: does it and returns the reply.
-        long_form: The same command with more words than it needs, where that is carried
-            out in another way.
-        once_form: `KV ONCE` with this command inside, so that it is counted here.
-        audited_form: The same command with others inside of which one is audited.
-        calls, rejected: Counters for INFO commandstats: carried out, and refused
-            because of their words.
+        key_count_at: Position of the `numkeys` argument, or 0.
+        categories: ACL categories.
+        traits: The `own` field of the catalog row.
+        is_audited: Logged with its user and result, and therefore never part of a run.
+        parse: Converts the arguments of a store command to a `Command`.
+        parse_run: Parses many consecutive requests at once; only for the shortest form of the most
+            frequent commands.
+        handle: Executes a local command and returns its result.
+        long_form: The variant used with optional arguments, if that is executed differently.
+        once_form: The `KV ONCE` variant that wraps this command, so that it is counted here.
+        audited_form: The variant for a transaction that contains an audited command.
+        calls: Executions, for INFO commandstats.
+        rejected: Requests rejected for their arguments, for INFO commandstats.
     """
 
     __slots__ = (
@@ -137,7 +133,6 @@ class CommandSpec:
     handle: Handler
 
     def __init__(self, row: Row) -> None:
-        """Take over one row of the catalogue."""
         self.name = row.name.lower()
         shape = shape_of(row)
         self.arity = shape.arity
@@ -167,7 +162,7 @@ class CommandSpec:
 
     @property
     def total_calls(self) -> int:
-        """How often it was carried out, in any form."""
+        """Number of executions, including all variants."""
         calls = self.calls
         if self.long_form is not None:
             calls += self.long_form.calls
@@ -178,12 +173,12 @@ class CommandSpec:
         return calls
 
     def make_long_form(self) -> None:
-        """Let it be a sliced read where it has more words than it needs."""
+        """Execute the command as a sliced read when it has optional arguments."""
         self.long_form = copy(self)
         self.long_form.kind = int(Kind.SLICED)
 
     def refuse_arity(self) -> CommandError:
-        """Return Redis' error for a wrong number of words."""
+        """Return Redis' error for a wrong number of arguments."""
         text = f"wrong number of arguments for '{self.name}' command"
         if self.name == "exec":
             return CommandError(f"EXECABORT Transaction discarded because of: {text}")
@@ -202,13 +197,13 @@ def _kind_of(row: Row) -> Kind:
 
 
 def check_inside(spec: CommandSpec) -> None:
-    """Refuse a command that no transaction takes.
+    """Reject a command that is not allowed in a transaction.
 
-    Those of the server's own have nothing to do with the log, and those that look at
-    many keys would hold up every node.
+    Local commands do not go through the log, and commands that scan many keys would stall every
+    node.
 
     Raises:
-        CommandError: Redis' text for such a command.
+        CommandError: With Redis' text for such a command.
     """
     if spec.kind in (Kind.READ, Kind.WRITE, Kind.BLOCKING):
         if "outside" not in spec.traits:
@@ -218,7 +213,7 @@ def check_inside(spec: CommandSpec) -> None:
     raise CommandError("ERR Command not allowed inside a transaction")
 
 
-# Stands for a request that cannot be carried out, where an error would be in the way.
+# Sentinel for an invalid request, used where raising an error would be inconvenient.
 WRONG = CommandSpec(ROWS[0]._replace(name="WRONG", flags=(), logged=(), arity=-1))
 
 
@@ -226,10 +221,10 @@ class CommandTable:
     """All commands of one server, with their parsers and handlers.
 
     Attributes:
-        by_word: First word of a request, in upper and in lower case -> row. Other
-            spellings go through `resolve`.
-        in_runs: The same without those that are audited.
-        top: Commands that are not subcommands, in the order of the table.
+        by_word: Specs by command name, in upper and in lower case. Mixed case goes through
+            `resolve`.
+        in_runs: `by_word` without the audited commands.
+        top: Top-level commands, in catalog order.
     """
 
     def __init__(
@@ -238,21 +233,21 @@ class CommandTable:
         handlers: Mapping[str, Handler],
         run_parsers: Mapping[bytes, RunParser],
     ) -> None:
-        """Join the rows with what carries them out.
+        """Join the catalog rows with their implementations.
 
         Args:
-            parsers: By upper-case name; a container's parser takes all of its
-                subcommands. Commands of the store without one are left out.
+            parsers: By upper-case name; a container's parser handles all its subcommands. Store
+                commands without a parser are omitted.
             handlers: By lower-case name (`client|id`).
             run_parsers: By upper-case name, for some of `parsers`.
         """
         self.by_word: dict[bytes, CommandSpec] = {}
         self.top: list[CommandSpec] = []
-        # Containers in front of their subcommands.
+        # Containers come before their subcommands.
         for row in sorted(ROWS, key=lambda row: "|" in row.name):
             spec = CommandSpec(row)
             if spec.name in handlers:
-                # Also what Redis calls a read: it says so of things that are in no store.
+                # Even if Redis flags it `readonly`: it does so for data outside the store too.
                 spec.kind = int(Kind.LOCAL)
                 spec.handle = handlers[spec.name]
             elif spec.kind != Kind.LOCAL or row.name.encode() in parsers:
@@ -279,19 +274,18 @@ class CommandTable:
             self.by_word[container.encode()] = spec
             self.by_word[container.upper().encode()] = spec
 
-    def find(self, words: list[bytes]) -> CommandSpec | None:
-        """Return the row for the first word, or first two, whatever their number."""
-        spec = self.by_word.get(words[0].lower())
-        if spec is not None and spec.subcommands and len(words) > 1:
-            return spec.subcommands.get(words[1].lower())
+    def find(self, args: list[bytes]) -> CommandSpec | None:
+        """Return the spec of a command or subcommand, without checking the arity."""
+        spec = self.by_word.get(args[0].lower())
+        if spec is not None and spec.subcommands and len(args) > 1:
+            return spec.subcommands.get(args[1].lower())
         return spec
 
     def resolve(self, arguments: list[bytes]) -> CommandSpec:
-        """Return the row of a request that the plain lookup did not settle.
+        """Return the spec for a request that the fast lookup did not resolve.
 
         Raises:
-            CommandError: Redis' text for an unknown command or subcommand, or
-                for a wrong number of words.
+            CommandError: Redis' text for an unknown command or subcommand, or a wrong arity.
         """
         word = arguments[0].lower()
         spec = self.by_word.get(word)
@@ -317,7 +311,7 @@ class CommandTable:
         return _audited_form(spec, arguments) if spec.name in _TRANSACTIONS else spec
 
     def _once_form(self, once: CommandSpec, arguments: list[bytes]) -> CommandSpec:
-        """Return the row of `KV ONCE` that counts for the command inside."""
+        """Return the `KV ONCE` spec whose calls count toward the wrapped command."""
         inner = self.by_word.get(arguments[ONCE_WORDS])
         if inner is None or inner.subcommands:
             inner = self.find(arguments[ONCE_WORDS:])
@@ -332,16 +326,16 @@ class CommandTable:
         return inner.once_form
 
     def count(self, requests: list[list[bytes]]) -> None:
-        """Count the commands of a transaction that is carried out; all of them are known."""
-        for words in requests:
-            spec = self.by_word.get(words[0])
+        """Count the commands of a transaction that is being executed."""
+        for args in requests:
+            spec = self.by_word.get(args[0])
             if spec is None or spec.subcommands:
-                spec = self.find(words)
+                spec = self.find(args)
             if spec is not None:
                 spec.calls += 1
 
     def all(self) -> Iterator[CommandSpec]:
-        """Every row: each command followed by its subcommands."""
+        """Yield each command, followed by its subcommands."""
         for spec in self.top:
             yield spec
             yield from spec.subcommands.values()
@@ -357,9 +351,9 @@ class CommandTable:
 
 
 def _audited_form(spec: CommandSpec, arguments: list[bytes]) -> CommandSpec:
-    """Return the row of a transaction as a client writes it, which may hold an audited command.
+    """Return the audited variant of a KV EXEC or KV TXN if it contains an audited command.
 
-    One that EXEC has made knows what it holds, and is no plain list.
+    Requests built by EXEC are list subclasses that already record this, and are skipped.
     """
     if type(arguments) is not list or not acts_inside(arguments):
         return spec
@@ -373,7 +367,7 @@ def _audited_form(spec: CommandSpec, arguments: list[bytes]) -> CommandSpec:
 
 
 def printable(word: bytes, size_max: int = _SHOWN_BYTES_MAX) -> str:
-    """Show a word in an error as Redis does: cut, up to a NUL, on one line."""
+    """Format an argument for an error as Redis does: truncated, and cut at the first NUL."""
     return word.split(b"\0", 1)[0][:size_max].decode("utf-8", "surrogateescape")
 
 

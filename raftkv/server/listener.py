@@ -1,8 +1,8 @@
-"""The clients' server sockets: accept, count, drain, close.
+"""The listening sockets for clients: accept, drain and close.
 
-`ClientListener` is what the composition root builds. It owns the sockets and the one timer
-of the front-end, whose parts the service puts together, and passes on what the peer links
-bring. Failures of accept() are the event loop's to retry; they never close the listener.
+`raftkv.node` builds a `ClientListener`, which owns the sockets and the server's only periodic
+timer, and passes peer frames on to the service. The event loop retries a failed accept(); such a
+failure never closes the listener.
 
 Called only on the thread that owns the state.
 """
@@ -30,8 +30,8 @@ from raftkv.transport.listener import Listener
 from raftkv.types import NodeId
 
 TICK_S = 0.05
-# Connections that may wait to be accepted, where the system's limit allows (Linux: 4096).
-# With Redis' 511, of a thousand clients that come at once some try again after a second.
+# Accept backlog, capped by the system's limit (4096 on Linux). With Redis' 511, some of a thousand
+# simultaneous clients would have to retry after a second.
 _BACKLOG = 4096
 
 
@@ -39,8 +39,8 @@ class ClientListener:
     """Listens for Redis clients on behalf of one replica.
 
     Attributes:
-        service: What the connections share; the replica reports to it.
-        encrypted: Takes the clients with TLS, where there is a port for them.
+        service: State shared by the connections; receives the replica's callbacks.
+        encrypted: The TLS listener, if a TLS port is configured.
     """
 
     def __init__(
@@ -55,17 +55,10 @@ class ClientListener:
         write_times: WriteTimes | None = None,
         tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
-        """Put the front-end together and set `replica.listener`; opens nothing yet.
+        """Build the service and set `replica.listener`, without opening a socket.
 
-        Args:
-            replica: For the service.
-            network: For the service.
-            config: For the service.
-            clock: For the service.
-            observer: For the service, and for failures of accept().
-            table: Other commands than the standard ones.
-            write_times: For the service.
-            tls: Returns the context for the next client of `listen.client_tls`.
+        `table` replaces the standard commands. `tls` returns the SSL context for the next client of
+        `listen.client_tls`.
         """
         self.service: ClientService = Service(
             replica=replica,
@@ -80,7 +73,7 @@ class ClientListener:
         replica.listener = self.service
         self._server: asyncio.Server | None = None
         self.encrypted: Listener | None = None
-        self._recertified: Recertified | None = None
+        self._certificate_recheck: Recertified | None = None
         if tls is not None:
             self.encrypted = Listener(
                 config.listen.client_tls,
@@ -89,16 +82,15 @@ class ClientListener:
                 failure_event="client_accept_failed",
                 tls=tls,
             )
-            self._recertified = Recertified(tls, self._encrypted_clients)
+            self._certificate_recheck = Recertified(tls, self._tls_clients)
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def statistics(self) -> Statistics:
-        """Counters since the start."""
         return self.service.statistics
 
     def counters(self) -> dict[str, int]:
-        """Counters and gauges of the front-end by name, for /metrics."""
+        """Return the server's counters and gauges by name, for /metrics."""
         service = self.service
         return {
             **dataclasses.asdict(service.statistics),
@@ -112,17 +104,17 @@ class ClientListener:
 
     @property
     def connection_count(self) -> int:
-        """How many clients are connected, not counting those who have left."""
+        """Number of connected clients, excluding those that have already hung up."""
         return len(self.service.clients)
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
-        """Addresses that are listened on."""
+        """The bound addresses of the plain client port."""
         sockets = self._server.sockets if self._server is not None else ()
         return [socket.getsockname()[:2] for socket in sockets]
 
     async def start(self) -> None:
-        """Listen on `listen.client`, unless there is none.
+        """Listen on `listen.client`, if it is set, and start the timer.
 
         Raises:
             OSError: The address cannot be bound.
@@ -141,7 +133,7 @@ class ClientListener:
         self._timer = loop.call_later(TICK_S, self._tick)
 
     async def start_encrypted(self) -> None:
-        """Listen on `listen.client_tls`, unless there is none.
+        """Listen on `listen.client_tls`, if it is set.
 
         Raises:
             OSError: The address cannot be bound.
@@ -153,18 +145,14 @@ class ClientListener:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
         seconds = self.service.clients.seconds
         self.service.tick()
-        if self._recertified is not None and self.service.clients.seconds != seconds:
-            self._recertified.second_passed(self.service.clients.seconds)
+        if self._certificate_recheck is not None and self.service.clients.seconds != seconds:
+            self._certificate_recheck.second_passed(self.service.clients.seconds)
 
-    def _encrypted_clients(self) -> list[EncryptedConnection]:
+    def _tls_clients(self) -> list[EncryptedConnection]:
         return [one for one in self.service.clients.all() if isinstance(one, EncryptedConnection)]
 
     async def drain(self, timeout_s: float) -> None:
-        """Take no new work, answer what is on its way, close every client.
-
-        Args:
-            timeout_s: Seconds after which connections are cut off.
-        """
+        """Stop accepting, finish requests in progress, and abort what is left after `timeout_s`."""
         clients = self.service.clients
         if self._server is not None:
             self._server.close()
@@ -193,17 +181,16 @@ class ClientListener:
     # ------------------------------------------------------------ from the peer links
 
     def received(self, node: NodeId, kind: int, body: bytes | memoryview) -> None:
-        """Take a frame of a kind that is the server's; others are of a later version."""
+        """Handle a peer frame for the server. Unknown kinds, from newer versions, are ignored."""
         if kind == PEER_PUBLISH:
             self.service.publications.received(node, body)
             return
         self.service.forwarder.received(node, kind, body)
 
     def peer_up(self, node: NodeId, client_tls: str = "", *, is_tls_only: bool = False) -> None:
-        """A link was established; the node has said where its clients connect with TLS."""
+        """Record a new peer link and the TLS client address that the peer advertised."""
         self.service.situation.addresses.learn(node, client_tls, is_plain=not is_tls_only)
         self.service.peer_up(node)
 
     def peer_down(self, node: NodeId) -> None:
-        """A link was lost."""
         self.service.peer_down(node)

@@ -1,9 +1,8 @@
-"""What the server needs from the replica, and what the replica tells the server.
+"""The interfaces between the server and the replica.
 
-Types only. The real replica is in `raftkv.replica`, a fake one for tests and
-benchmarks in tests/support/server/fake_replica.py. All calls happen on the thread
-that owns the state; a slot may be resolved or failed from within the call that
-took it or at any later time, exactly once.
+Types only. The real replica is in `raftkv.replica`, and a fake for tests and benchmarks in
+tests/support/server/fake_replica.py. All calls happen on the thread that owns the state. Each
+`Slot` is resolved or failed exactly once, during the call that received it or at any later time.
 """
 
 from __future__ import annotations
@@ -17,80 +16,80 @@ from raftkv.kv.state.history import History
 from raftkv.seams import Network, Slot
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
 
-# A command of the store, as kv.commands defines it: (opcode, *arguments).
+# A store command as defined in `kv.catalog.opcodes`: (opcode, *arguments).
 Command = tuple[Any, ...]
 
 
 class WriteTimes(Protocol):
-    """How long writes took on this node, as a histogram."""
+    """Histogram of write latency on this node."""
 
     @property
     def bounds_ms(self) -> Sequence[float]:
-        """Upper bounds; what took longer has a count of its own behind the last."""
+        """Upper bounds of the buckets; `counts` has one more entry, for slower writes."""
         ...
 
     @property
     def counts(self) -> Sequence[int]:
-        """How many were within each bound and above the one before."""
+        """Number of writes in each bucket (not cumulative)."""
         ...
 
 
 class PeerLinks(Network, Protocol):
-    """Links to the other members, as the server needs them."""
+    """The part of the peer network that the server uses."""
 
     def queued_bytes(self, node: NodeId) -> int:
-        """Bytes sent to that node which the operating system has not taken."""
+        """Return the bytes queued for `node` that the operating system has not yet accepted."""
         ...
 
     def has_signed(self, text: bytes, proof: bytes) -> bool:
-        """Whether somebody who knows a secret of the members means a text."""
+        """Whether `proof` is a valid signature of `text` under a peer secret."""
         ...
 
 
 class ReplicaListener(Protocol):
-    """What a replica reports, from the thread that owns the state."""
+    """Callbacks from the replica, called on the thread that owns the state."""
 
     def leader_changed(self) -> None:
-        """The role of this node or the known leader is another one."""
+        """Called when this node's role or the known leader changes."""
         ...
 
     def accepting_changed(self) -> None:
-        """`Replica.accepting` changed: stop or resume reading from clients."""
+        """Called when `Replica.accepting` changes, to pause or resume reading from clients."""
         ...
 
     def turn_ended(self) -> None:
-        """Every slot of this turn is filled: write each connection's answers once."""
+        """Called after all results of a turn are delivered, to flush each connection once."""
         ...
 
     def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Called when another node's entry contained requests of these forwards."""
+        """Called when an entry proposed by another node contained these forwarded requests."""
         ...
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:
-        """Scripts that have taken effect want this published: words of PUBLISH and SPUBLISH."""
+        """Publish the PUBLISH and SPUBLISH requests of scripts that have been applied."""
         ...
 
 
 class Store(Protocol):
-    """What this node has applied, as far as it is looked at directly."""
+    """The part of this node's applied state that the server reads directly."""
 
     @property
     def applied_index(self) -> int:
-        """Last log index whose effects are inside."""
+        """Index of the last applied log entry."""
         ...
 
     @property
     def level(self) -> int:
-        """What all members understand, as `kv.catalog.cluster_version` says."""
+        """The cluster version; see `kv.catalog.cluster_version`."""
         ...
 
     @property
     def users(self) -> Users:
-        """Who may log in, and what they may do."""
+        """The ACL users."""
         ...
 
     def take_denied(self) -> Sequence[tuple[bytes, Refusal]]:
-        """Return what the store has refused since the last call, with the names of the users."""
+        """Return the store's ACL denials since the last call, each with its username."""
         ...
 
 
@@ -99,12 +98,12 @@ class ReplicaControl(Protocol):
 
     @property
     def node_id(self) -> NodeId:
-        """Name of this node."""
+        """This node's id."""
         ...
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads."""
+        """Whether this node is the leader."""
         ...
 
     @property
@@ -119,7 +118,7 @@ class ReplicaControl(Protocol):
 
     @property
     def configuration(self) -> Configuration:
-        """Members in force."""
+        """The current membership."""
         ...
 
     def read_stale(self, command: Command) -> object:
@@ -127,15 +126,15 @@ class ReplicaControl(Protocol):
         ...
 
     def staleness_ms(self) -> int | None:
-        """Return how old this node's store is at most; None if unknown."""
+        """Return an upper bound on the staleness of this node's store; None if unknown."""
         ...
 
     def take_token(self, slot: Slot, *, ask: bool) -> None:
-        """Resolve with a token of everything answered so far."""
+        """Resolve with a token that covers all replies so far; with `ask`, query the leader."""
         ...
 
     def await_token(self, term: Term, index: Index, slot: Slot) -> None:
-        """Resolve once what a token names is applied."""
+        """Resolve once the log position of a token is applied."""
         ...
 
     def read_sliced(self, command: Command, slot: Slot, *, linearizable: bool) -> None:
@@ -147,20 +146,20 @@ class ReplicaControl(Protocol):
         ...
 
     def transfer_leadership(self, target: NodeId | None, slot: Slot) -> None:
-        """Hand leadership over; resolves with the id of who leads then."""
+        """Transfer leadership; resolves with the id of the new leader."""
         ...
 
     def change_membership(self, change: MembershipChange, slot: Slot) -> None:
-        """Change one member; resolves with one result when that is committed."""
+        """Propose a membership change; resolves with one result once it is committed."""
         ...
 
     def status(self) -> Status:
-        """Frozen view of this node."""
+        """Return an immutable view of this node's state."""
         ...
 
 
 class Replica(ReplicaControl, Protocol):
-    """The replicated store as one node's clients see it."""
+    """The replicated store, as the server uses it."""
 
     listener: ReplicaListener | None
     password_warning: str
@@ -172,32 +171,32 @@ class Replica(ReplicaControl, Protocol):
 
     @property
     def applied_term(self) -> Term:
-        """Term of the last entry that was applied."""
+        """Term of the last applied entry."""
         ...
 
     @property
     def store(self) -> Store:
-        """What this node has applied; another one after a snapshot."""
+        """The applied state. Installing a snapshot replaces this object."""
         ...
 
     @property
     def accepting(self) -> bool:
-        """False while more input would only pile up."""
+        """False while the replica is overloaded and clients should not be read."""
         ...
 
     @property
     def dataset_is_full(self) -> bool:
-        """Whether commands that may make the dataset larger would be refused now."""
+        """Whether commands that may grow the dataset would be rejected now."""
         ...
 
     @property
     def history(self) -> History:
-        """The last changes that this node has applied; another one after a snapshot."""
+        """Recently applied changes. Installing a snapshot replaces this object."""
         ...
 
     @property
     def is_raising_level(self) -> bool:
-        """Whether newer formats are about to begin, as in the first moments of a cluster."""
+        """Whether the cluster version is about to rise, as it does in a new cluster."""
         ...
 
     @property
@@ -206,15 +205,15 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
-        """Tell each step that the slots of an asker take, with a detail; None ends it."""
+        """Report each step of `asker`'s requests to the callback; None stops tracing."""
         ...
 
     def expect_large(self) -> None:
-        """Look at the size of each write for a while, because a large one is on its way."""
+        """Check the size of each write for a while, because a large one is arriving."""
         ...
 
     def propose(self, commands: Sequence[Command], slot: Slot) -> None:
-        """Ask that one run of commands (reads too) take effect through the log."""
+        """Propose a run of commands, which may include reads, to the log."""
         ...
 
     def read(self, commands: Sequence[Command], slot: Slot) -> None:
@@ -222,7 +221,7 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     def read_leased(self, commands: Sequence[Command], slot: Slot) -> None:
-        """Evaluate reads on the leader, linearizably, at once where a lease allows it."""
+        """Evaluate reads linearizably on the leader, at once if its read lease is valid."""
         ...
 
     @property
@@ -231,7 +230,7 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     def read_by_index(self, commands: Sequence[Command], slot: Slot) -> None:
-        """Evaluate reads linearizably on a node that does not lead."""
+        """Evaluate reads linearizably on a follower, using a read index from the leader."""
         ...
 
     def read_local(self, command: Command, bound_ms: int | None, floor_index: Index) -> object:
@@ -239,13 +238,13 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     def local_refusal(self, bound_ms: int | None, floor_index: Index) -> object:
-        """Return the error of a store too old for a read, or None."""
+        """Return the error to reply if this node's store is too stale for a read, or None."""
         ...
 
     def await_keys(self, keys: Container[bytes]) -> None:
-        """Note from now on which of these keys get something that can be popped."""
+        """Start recording which of `keys` receive an element that can be popped."""
         ...
 
     def take_ready(self) -> Iterable[bytes]:
-        """Return the keys that were noted since the last call."""
+        """Return the keys recorded since the last call."""
         ...

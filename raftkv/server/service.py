@@ -1,9 +1,8 @@
-"""The front-end of one node: builds its parts, and hears from the replica.
+"""Builds the components of a node's server and receives the replica's callbacks.
 
-`Service` is the only one that knows them all. Each part gets what it needs and knows the
-others by narrow ports, if at all; streams of requests get the `Context`. The replica reports
-here (`ports.ReplicaListener`), once a turn and not once a command. Does no I/O itself;
-`listener` owns the server socket and the timer.
+Only `Service` knows all components. Each gets just what it needs: request pipelines a `Context`,
+command handlers a `CommandContext`. The replica reports here (`ports.ReplicaListener`) once per
+turn, not once per command. This module does no I/O; `listener` owns the sockets and the timer.
 
 Called only on the thread that owns the state.
 """
@@ -71,37 +70,34 @@ C = TypeVar("C", bound=ManagedConnection)
 
 
 class Service(Generic[C]):
-    """Shared by the connections of one listener; implements `ports.ReplicaListener`.
+    """State shared by all client connections of a node; implements `ports.ReplicaListener`.
 
     Attributes:
-        replica, config, clock, observer, table, run_id: As given.
         clients: Open connections.
-        situation: Who leads, and whether the node is about to stop.
-        agenda: Who has something to write.
-        holding: Requests that wait for a leader.
-        parting: Clients that were redirected after a change of leader, to be closed.
-        blocked: Clients that wait for keys.
-        allowance: Memory for what clients have queued since MULTI, watch, and listen to.
-        subscriptions: Who listens to which channel.
-        watches: Who watches which keys.
-        senders: What mailboxes need of these.
-        publications: Messages between nodes.
-        forwarder: Requests that the leader carries out for clients of other nodes.
-        accounts: Who the clients are, and what they may do.
-        denials: What was refused to them.
+        situation: Leadership and drain state of this node.
+        agenda: Pipelines with replies to flush.
+        holding: Requests waiting for a leader.
+        parting: Clients to close because they were redirected after a leader change.
+        blocked: Clients blocked on keys.
+        allowance: Memory budget for MULTI queues, watched keys and subscriptions.
+        subscriptions: Pub/Sub subscribers by channel.
+        watches: KV WATCH registrations.
+        senders: The components that mailboxes use.
+        publications: Relays published messages between nodes.
+        forwarder: Sends requests to the leader, and executes those of other nodes.
+        accounts: Maps sessions to users and permissions.
+        denials: The ACL LOG.
         logins: Checks passwords.
-        resets: Gives users new passwords by the secret of the nodes.
-        quotas: What each user and each address may take.
-        saves: Snapshots that clients ask for.
-        slow_runs: Requests that took long.
-        monitors: Clients that are told all requests.
-        tracking: Clients that are told when to forget what they have read.
-        pauses: Requests that wait until a moment.
-        write_times: How long writes take, if the node measures it.
-        statistics: Counters since the start, or since CONFIG RESETSTAT.
-        rates: What happened in the last second.
-        started_ms: Clock time of the start.
-        port: Port of the clients' socket, once it is open.
+        resets: Resets passwords, authorized by the peer secret.
+        quotas: Per-user and per-address limits.
+        saves: Snapshots requested by SAVE and BGSAVE.
+        slow_runs: Feeds SLOWLOG and LATENCY.
+        monitors: MONITOR clients.
+        tracking: CLIENT TRACKING clients.
+        pauses: CLIENT PAUSE state.
+        statistics: Counters since startup or CONFIG RESETSTAT.
+        info: Identity, rates and gauges for INFO.
+        client_services: The components behind `ClientHandle`.
     """
 
     def __init__(
@@ -116,7 +112,6 @@ class Service(Generic[C]):
         run_id: str,
         write_times: WriteTimes | None = None,
     ) -> None:
-        """Build everything, without connections."""
         self.replica = replica
         self.config = config
         self.clock = clock
@@ -143,7 +138,7 @@ class Service(Generic[C]):
         self.allowance = Allowance(limits.uncommitted_bytes_max)
         self._first_password = FirstPassword(config.security.password_file, replica, observer)
         self.accounts = Accounts(replica, self._first_password)
-        self.accounts.on_change = self._admit_all
+        self.accounts.on_change = self._recheck_clients
         self.denials = Denials(clock, self.statistics)
         self.logins = Logins(
             accounts=self.accounts,
@@ -162,12 +157,12 @@ class Service(Generic[C]):
             statistics=self.statistics,
             observer=observer,
         )
-        self._build_messages()
-        self._build_streams(network)
+        self._build_push()
+        self._build_pipelines(network)
         self._build_commands()
         self._warn_if_open()
 
-    def _build_messages(self) -> None:
+    def _build_push(self) -> None:
         self.subscriptions = Subscriptions()
         self.watches = WatchHub(self._history, self._wake_watches)
         self.tracking = Tracking(
@@ -176,10 +171,10 @@ class Service(Generic[C]):
             self.clients.by_number,
             behind_ms=self.config.timing.election_timeout_ms[1],
             wake=self.agenda.flush_soon,
-            used=self._choose_hearers,
+            used=self._route_changes,
         )
         self.watches.on_gap = self.tracking.changes_missed
-        self._watches_rest = False
+        self._watches_paused = False
         self._keyspace_events = KeyspaceEvents(self.subscriptions)
         self._sentinel_events = SentinelEvents(
             self.replica, self.situation.addresses, self.subscriptions
@@ -193,7 +188,7 @@ class Service(Generic[C]):
             observer=self.observer,
         )
 
-    def _build_streams(self, network: PeerLinks) -> None:
+    def _build_pipelines(self, network: PeerLinks) -> None:
         self._context = Context(
             replica=self.replica,
             config=self.config,
@@ -272,11 +267,11 @@ class Service(Generic[C]):
     def open_stream(
         self, client: Client, session: Session, transaction: Transaction | None = None
     ) -> RequestStream:
-        """Return a stream for the requests of a client, of this node or another one."""
+        """Create the request pipeline for a local client or for one forwarded by another node."""
         return RequestStream(self._context, self._dispatcher, client, session, transaction)
 
     def connected(self, client: C) -> None:
-        """Give one more client its rights, and let those who see all requests see its own."""
+        """Assign a new client its user, and include it in an active pause or MONITOR."""
         self.client_services.assign_initial_user(client)
         if self.pauses:
             self.pauses.include(client)
@@ -284,13 +279,13 @@ class Service(Generic[C]):
             self.monitors.listen_to(client)
 
     def disconnected(self, client: C) -> None:
-        """A client is gone whose requests somebody has seen."""
+        """Remove a closed connection from pauses, monitors and tracking."""
         self.pauses.forget(client)
         self.monitors.remove(client, [*self.clients.all()])
         self.tracking.end(client)
 
     def _warn_if_open(self) -> None:
-        """Say whether other machines get in without a password."""
+        """Warn if other machines can connect without a password."""
         address = open_address(self.config) if self.accounts.is_open else ""
         if address and not self.replica.password_warning:
             self.observer.event("no_password", address=address)
@@ -299,8 +294,8 @@ class Service(Generic[C]):
             "ACL SETUSER default"
         )
 
-    def _admit_all(self) -> None:
-        """Give every client the rights that its user has now, or end its connection."""
+    def _recheck_clients(self) -> None:
+        """Apply changed permissions to every client, and close those that lost access."""
         self._warn_if_open()
         for client in self.clients.all():
             if not self.accounts.admit(client.session):
@@ -332,10 +327,10 @@ class Service(Generic[C]):
 
     def _set_notify_flags(self, flags: frozenset[str]) -> None:
         self._keyspace_events.flags = flags
-        self._choose_hearers()
+        self._route_changes()
 
-    def _choose_hearers(self) -> None:
-        """Let changes be heard by those who want to hear them, if anybody does."""
+    def _route_changes(self) -> None:
+        """Route key changes to tracking and keyspace events, whichever are in use."""
         events, tracking = self._keyspace_events, self.tracking
 
         def both(change: Change) -> None:
@@ -350,11 +345,11 @@ class Service(Generic[C]):
     # ------------------------------------------------------------ from the replica
 
     def turn_ended(self) -> None:
-        """Let those who wait try again, tell watches, then write each stream's answers once.
+        """Retry waiting requests, notify watches, then flush each pipeline once.
 
-        Before anybody is told of a change of rights, it counts for all clients.
+        ACL changes take effect for all clients before any reply reveals them.
         """
-        # Outside the guard: a node that does not know the present rights must stop.
+        # Outside the try block: a node that cannot load the current permissions must stop.
         self.accounts.follow()
         try:
             self._end_turn()
@@ -362,10 +357,10 @@ class Service(Generic[C]):
             self._disconnect(error, lambda _client: True)
 
     def _disconnect(self, error: Exception, is_affected: Callable[[C], bool]) -> None:
-        """Close the connections that a defect may have left waiting or misinformed.
+        """Close the connections that an internal error may have left waiting or misinformed.
 
         Raises:
-            MemoryError: It is no defect, and stops the node.
+            MemoryError: Re-raised, because it is not a bug and must stop the node.
         """
         if isinstance(error, MemoryError):
             raise error
@@ -384,14 +379,14 @@ class Service(Generic[C]):
             self.holding.retry()
         if self.forwarder.lost:
             self.forwarder.settle()
-        if (self.watches.count or self.watches.on_change is not None) and not self._watches_rest:
-            self._tell_watches()
+        if (self.watches.count or self.watches.on_change is not None) and not self._watches_paused:
+            self._notify_watches()
         try:
             self.blocked.serve()
         except Exception as error:
             self._disconnect(error, lambda client: client.stream.blocked is not None)
         if self.tracking.clients:
-            self._tell_tracked()
+            self._send_invalidations()
         if self.slow_runs.slow_ms is not None and self.agenda.dirty:
             self.slow_runs.look(self.agenda.dirty)
         self.agenda.write_all()
@@ -399,26 +394,26 @@ class Service(Generic[C]):
             self.tracking.make_room()
 
     def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Remember what became of requests that this node has forwarded."""
+        """Record the results of applied requests that this node forwarded."""
         try:
             self.forwarder.lost.carried_out(marks, results)
         except Exception as error:
-            # They might be told later that their requests were not executed.
+            # Otherwise these clients might later be told that their requests were not executed.
             self._disconnect(error, lambda client: not client.stream.is_idle)
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:
-        """Publish what scripts have published that have taken effect, and note their acts."""
-        for words in messages:
+        """Publish the messages of applied scripts, and log their audited commands."""
+        for args in messages:
             try:
-                if isinstance(words, ScriptAct):
-                    note_script(self.observer, words)
+                if isinstance(args, ScriptAct):
+                    note_script(self.observer, args)
                 else:
-                    self.publications.publish_words(words)
+                    self.publications.publish_words(args)
             except Exception as error:
                 self._disconnect(error, lambda client: client.session.is_subscribed)
 
     def leader_changed(self) -> None:
-        """Close redirected clients of a node that stepped down; route held requests."""
+        """Retry held requests; after stepping down, close clients that must be redirected."""
         if self.situation.leader_changed():
             self.forwarder.take_early()
             self.blocked.end_all(NOT_LEADER)
@@ -437,12 +432,12 @@ class Service(Generic[C]):
     def _history(self) -> History:
         return self.replica.history
 
-    def _tell_watches(self) -> None:
-        """Tell watches what is new; a defect there must not disturb anybody else."""
+    def _notify_watches(self) -> None:
+        """Send new changes to watches. An internal error closes only the watchers."""
         try:
             self.watches.turn()
         except Exception as error:
-            # What was told is uncertain: whoever watches has to ask anew from where he is.
+            # It is unknown what was delivered, so watchers must resume from their last revision.
             self.observer.event(
                 "watches_failed", error=repr(error), traceback=format_traceback(error)
             )
@@ -453,49 +448,47 @@ class Service(Generic[C]):
                     client.mailbox.forget_watches()
                     client.stream.break_off(error)
 
-    def _tell_tracked(self) -> None:
-        """Tell clients which keys to forget; a defect there must not disturb others either."""
+    def _send_invalidations(self) -> None:
+        """Send invalidations. An internal error closes only the tracking clients."""
         try:
             self.tracking.turn()
         except Exception as error:
             self.observer.event(
                 "tracking_failed", error=repr(error), traceback=format_traceback(error)
             )
-            # What they keep may be out of date: without their connection they forget it.
+            # Their caches may be stale; losing the connection makes them flush.
             for client in self.clients.all():
                 if self.tracking.of(client) is not None:
                     self.tracking.end(client)
                     client.stream.break_off(error)
 
     def _wake_watches(self, pause_s: float) -> None:
-        """Let the watches have a turn, once others had theirs and the pause is over."""
+        """Schedule a turn for the watches, after a delay of `pause_s` seconds."""
         if pause_s:
-            self._watches_rest = True
-            self.agenda.call_later(pause_s, self._end_rest)
+            self._watches_paused = True
+            self.agenda.call_later(pause_s, self._resume_watches)
         else:
             self.agenda.flush_soon()
 
-    def _end_rest(self) -> None:
-        self._watches_rest = False
+    def _resume_watches(self) -> None:
+        self._watches_paused = False
         self.agenda.flush_soon()
 
     # ------------------------------------------------------------ from the listener
 
     def peer_up(self, node: NodeId) -> None:
-        """A link to a member was established."""
         self.situation.peer_up(node)
         self._sentinel_events.peer_up(node)
         self.holding.retry()
         self.forwarder.peer_up(node)
 
     def peer_down(self, node: NodeId) -> None:
-        """A link to a member was lost."""
         self.situation.peer_down(node)
         self._sentinel_events.peer_down(node)
         self.forwarder.peer_down(node)
 
     def drain(self) -> None:
-        """Take no new work; every connection ends once it is answered."""
+        """Accept no new requests, and close each connection after its last reply."""
         self.situation.draining = True
         self.pauses.end()
         self.holding.retry()
@@ -507,9 +500,9 @@ class Service(Generic[C]):
             client.stream.finish()
 
     def tick(self) -> None:
-        """Look after everything that waits for time to pass; called every 50 ms."""
+        """Run all timeouts and periodic work; called every 50 ms."""
         now_ms = self.clock.now_ms()
-        self._send_redirected_away(now_ms)
+        self._close_redirected(now_ms)
         self.pauses.tick(now_ms)
         self.holding.retry()
         self.holding.refuse_late(now_ms)
@@ -531,8 +524,8 @@ class Service(Generic[C]):
             self.clients.second_passed(now_ms)
             self.quotas.second_passed(now_ms)
 
-    def _send_redirected_away(self, now_ms: int) -> None:
-        """Close clients that were redirected a moment ago, unless this node leads by now."""
+    def _close_redirected(self, now_ms: int) -> None:
+        """Close recently redirected clients, unless this node has become the leader."""
         due = self.parting.take_due(now_ms)
         if due and not self.replica.is_leader:
             for client in self.clients.all():

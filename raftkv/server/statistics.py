@@ -1,15 +1,14 @@
-"""Counters of the front-end, as plain integers for INFO and /metrics.
+"""The server's counters for INFO and /metrics, as plain integers.
 
-Owned by the service of one listener; changed only on the thread that owns the
-state. `reset` is CONFIG RESETSTAT. No names of metrics here: observe.metrics
-and handlers_info choose them.
+They change only on the thread that owns the state. `observe.metrics` and `commands.info` choose the
+names under which they are reported.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, fields
 
-# What `ClientListener.counters` returns, for /metrics and its page.
+# Help texts for /metrics and its reference page, one per key of `ClientListener.counters`.
 MEANINGS = {
     "connections": "Open client connections.",
     "connections_blocked": "Clients that wait on this node for a key (leader only).",
@@ -49,36 +48,7 @@ MEANINGS = {
 
 @dataclass(slots=True)
 class Statistics:
-    """What happened since the start, or since the counters were reset.
-
-    Attributes:
-        connections_accepted: Clients that connected and were let in.
-        connections_refused: Clients turned away because of `limits.clients_max`, or for want
-            of descriptors.
-        connections_limited: Turned away because of `limits.address_clients_max` or
-            `limits.user_clients_max`.
-        connections_closed_slow: Closed because of `limits.output_buffer_bytes_max` or
-            `limits.push_buffer_bytes_max`.
-        connections_evicted: Disconnected because of `limits.maxmemory_clients`, or of the
-            buffers of a user or an address.
-        connections_closed_idle: Closed because of `limits.idle_seconds_max`.
-        protocol_errors: Closed because of bytes that are not the protocol.
-        error_replies: Requests refused before they reached the store.
-        requests_limited: Refused because their user or address was a second behind a rate.
-        reads_delayed: Times that a client was not read for a while because of a rate.
-        denied_logins: Wrong passwords.
-        denied_commands: Refused because the user may not use the command.
-        denied_keys: Refused because the user may not use a key.
-        denied_channels: Refused because the user may not use a channel.
-        forwards_sent: Batches of requests sent to the leader for a client.
-        forwards_received: Batches of requests carried out for another node.
-        messages_published: By clients of this node.
-        messages_received: Published by clients of other nodes.
-        messages_dropped: Not sent to one of the other nodes, whose link was down or full.
-        messages_pushed: To subscribers and watchers.
-        bytes_received: From clients.
-        bytes_sent: To clients.
-    """
+    """Counters since startup or the last reset. `MEANINGS` describes each field."""
 
     connections_accepted: int = 0
     connections_refused: int = 0
@@ -104,27 +74,20 @@ class Statistics:
     bytes_sent: int = 0
 
     def reset(self) -> None:
-        """Set all counters to zero."""
+        """Set all counters to zero (CONFIG RESETSTAT)."""
         for counter in fields(self):
             setattr(self, counter.name, 0)
 
 
 class Rates:
-    """How much there was a second, lately.
-
-    Attributes:
-        commands: Commands a second.
-        bytes_received: Bytes from clients a second.
-        bytes_sent: Bytes to clients a second.
-    """
+    """Commands and client bytes per second, measured between the last two samples."""
 
     def __init__(self) -> None:
-        """Start with nothing, and the first look to come."""
         self.commands = self.bytes_received = self.bytes_sent = 0
         self._before = (0, 0, 0, 0)
 
     def note(self, now_ms: int, commands: int, statistics: Statistics) -> None:
-        """Look at the counters; called about once a second."""
+        """Sample the counters; called about once per second."""
         now = (now_ms, commands, statistics.bytes_received, statistics.bytes_sent)
         before, self._before = self._before, now
         if before[0]:

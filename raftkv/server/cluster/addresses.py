@@ -1,8 +1,8 @@
-"""Where clients reach each member, by the kind of their connection.
+"""The client addresses of the members, for TLS and for plain connections.
 
-The log knows one address of each member. Which port is for TLS, and whether there is one
-without, each node says of itself on its links to the others. So a member that this node has not
-met since its start has no known address for clients with TLS, if it has a port of both kinds.
+The log stores one client address per member. Each node advertises its TLS address, and whether it
+has a plain port, on its peer links. So if a member has both kinds of port, its TLS address is
+unknown until it has linked to this node since startup.
 
 Called only on the thread that owns the state.
 """
@@ -13,32 +13,31 @@ from raftkv.types import Member, NodeId
 
 
 class ClientAddresses:
-    """What this node and the others have said."""
+    """The addresses that this node and its peers have advertised."""
 
     def __init__(self) -> None:
-        """Start with the addresses of the log, which are without TLS."""
-        self._encrypted: dict[NodeId, str] = {}
-        self._only_encrypted: set[NodeId] = set()
+        self._tls_addresses: dict[NodeId, str] = {}
+        self._tls_only: set[NodeId] = set()
 
     def learn(self, node: NodeId, encrypted: str, *, is_plain: bool) -> None:
-        """Remember what a node says.
+        """Record a node's advertised addresses.
 
         Args:
-            node: Itself.
-            encrypted: Where its clients with TLS connect; empty if nowhere.
-            is_plain: Whether others may connect at the address that the log knows.
+            node: The advertising node.
+            encrypted: Its TLS client address; empty if it has none.
+            is_plain: Whether its address in the log accepts plain connections.
         """
         if encrypted:
-            self._encrypted[node] = encrypted
+            self._tls_addresses[node] = encrypted
         else:
-            self._encrypted.pop(node, None)
+            self._tls_addresses.pop(node, None)
         if is_plain:
-            self._only_encrypted.discard(node)
+            self._tls_only.discard(node)
         else:
-            self._only_encrypted.add(node)
+            self._tls_only.add(node)
 
     def of(self, member: Member, *, tls: bool) -> str:
-        """Return where a client of that kind reaches a member; empty if it cannot."""
+        """Return the member's TLS or plain client address; empty if it has none that is known."""
         if tls:
-            return self._encrypted.get(member.id, "")
-        return "" if member.id in self._only_encrypted else member.client
+            return self._tls_addresses.get(member.id, "")
+        return "" if member.id in self._tls_only else member.client

@@ -1,7 +1,7 @@
-"""Snapshots of this node that its clients ask for, in the words of Redis: SAVE and BGSAVE.
+"""Snapshots requested by SAVE and BGSAVE, and the time that LASTSAVE reports.
 
-The replica writes none where the newest holds everything already. Whoever waits for a later
-LASTSAVE would wait for ever then, so what counts is when it was last known that nothing is missing.
+The replica skips a snapshot if the newest one is up to date. A client polling LASTSAVE would then
+wait forever, so LASTSAVE reports when a snapshot was last known to be up to date.
 
 Called only on the thread that owns the state.
 """
@@ -15,42 +15,39 @@ from raftkv.server.ports import Replica
 
 
 class Saves:
-    """Begins snapshots, and remembers when one was known to hold everything."""
+    """Starts snapshots and records when one was last up to date."""
 
     def __init__(self, replica: Replica, clock: Clock) -> None:
-        """Start without any."""
         self._replica = replica
         self._clock = clock
-        self._answered_ms = 0
+        self._completed_ms = 0
 
     @property
     def last_ms(self) -> int:
-        """Wall clock time at which a snapshot last held everything."""
-        return max(self._answered_ms, self._replica.status().saving.saved_ms)
+        """Wall clock time at which a snapshot was last known to be up to date."""
+        return max(self._completed_ms, self._replica.status().saving.saved_ms)
 
     def begin(self, slot: Slot | None = None) -> None:
-        """Take a snapshot; a slot is told `OK` when it is written."""
+        """Take a snapshot, and resolve `slot`, if given, with `OK` once it is written."""
         self._replica.take_snapshot(_Save(self, slot))
 
-    def answered(self) -> None:
-        """Note that a snapshot holds everything now."""
-        self._answered_ms = self._clock.wall_ms()
+    def completed(self) -> None:
+        """Record that the newest snapshot is up to date now."""
+        self._completed_ms = self._clock.wall_ms()
 
 
 class _Save:
-    """Takes the answer of the replica."""
+    """Receives the result of one snapshot request and passes it on to the client."""
 
     def __init__(self, saves: Saves, slot: Slot | None) -> None:
         self._saves = saves
         self._slot = slot
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Pass on that it is written."""
-        self._saves.answered()
+        self._saves.completed()
         if self._slot is not None:
             self._slot.resolve(["OK"])
 
     def fail(self, failure: Failure) -> None:
-        """Pass on why there is none."""
         if self._slot is not None:
             self._slot.fail(failure)

@@ -1,11 +1,11 @@
-"""How things are with this node, as far as its clients are concerned.
+"""Leadership and drain state of this node, as used to route client requests.
 
-The replica knows a leader until another one is elected. Clients must not be sent to one
-that has just died, so a leader whose link broke counts as gone for as long as an election
-takes. After that it is out of reach from here only, and is named again.
+The replica remembers a leader until another is elected. Clients must not be redirected to one that
+has just crashed, so a leader whose link broke counts as gone for as long as an election takes. If
+it is still the leader after that, only this node cannot reach it, and clients are redirected to it
+again.
 
-Owns which links are up, when the others broke, and whether the node is about to stop. Does
-no I/O; called only on the thread that owns the state.
+Does no I/O; called only on the thread that owns the state.
 """
 
 from __future__ import annotations
@@ -15,26 +15,25 @@ from raftkv.server.cluster.addresses import ClientAddresses
 from raftkv.server.ports import Replica
 from raftkv.types import Member, NodeId
 
-# Election timeouts for which a leader whose link broke is taken to be gone, and a
-# new one may not be known everywhere.
+# For this many election timeouts, a leader whose link broke counts as gone, and a new leader may
+# not be known to every node.
 _ELECTIONS = 2
 
 
 class Situation:
-    """What one node makes of what its replica and its links know; implements `router.Node`.
+    """Combines the replica's view with the state of the peer links; implements `router.Node`.
 
     Attributes:
-        replica: Knows the members, and which of them leads.
-        linked: Members to which a link is up.
-        draining: No new work is taken; the node is about to stop.
-        is_catching_up: It leads, and has not applied all that was in its log when it began,
-            or newer formats are about to begin.
-        awaits_level: A request is held until they have begun.
-        addresses: Where clients reach the members.
+        replica: Provides the members and the leader.
+        linked: Members with a working link.
+        draining: The node is about to stop and accepts no new work.
+        is_catching_up: This node is a new leader that has not yet applied its whole initial log, or
+            the cluster version is about to rise.
+        awaits_level: A request is held until the cluster version has risen.
+        addresses: The members' client addresses.
     """
 
     def __init__(self, replica: Replica, clock: Clock, election_timeout_ms_max: int) -> None:
-        """Start without links."""
         self.replica = replica
         self.linked: set[NodeId] = set()
         self.draining = False
@@ -43,7 +42,7 @@ class Situation:
         self._own_index = self._leads_since_ms = 0
         self.addresses = ClientAddresses()
         self._clock = clock
-        self._patience_ms = _ELECTIONS * election_timeout_ms_max
+        self._grace_ms = _ELECTIONS * election_timeout_ms_max
         self._lost_links_ms: dict[NodeId, int] = {}
         self._was_leader = False
         self._leader_id: NodeId | None = None
@@ -53,25 +52,25 @@ class Situation:
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, and knows all that was decided before.
+        """Whether this node is the leader and has applied all earlier entries.
 
-        Until then it could let pass what a user may do no longer.
+        Until then, it could allow a request by permissions that have been revoked.
         """
         return self.replica.is_leader and not self.is_catching_up
 
     @property
     def is_full(self) -> bool:
-        """Whether commands that may make the dataset larger would be refused now."""
+        """Whether commands that may grow the dataset would be rejected now."""
         return self.replica.dataset_is_full
 
     @property
     def can_read_by_index(self) -> bool:
-        """Whether this node's store can answer once the leader says how far it has to be."""
+        """Whether this node can serve reads locally, given a read index from the leader."""
         return self.replica.can_read_by_index
 
     @property
     def leader(self) -> Member | None:
-        """Another node that is believed to lead, as far as one is known."""
+        """The leader, if it is another node and believed to be alive."""
         replica = self.replica
         if not replica.has_leader:
             return None
@@ -81,7 +80,7 @@ class Situation:
         return leader
 
     def leader_address(self, *, tls: bool) -> str:
-        """Return where a client of that kind reaches this leader; empty if it cannot."""
+        """Return the leader's TLS or plain client address; empty if none is known."""
         leader = self.leader
         return "" if leader is None else self.addresses.of(leader, tls=tls)
 
@@ -89,27 +88,25 @@ class Situation:
 
     @property
     def is_settling(self) -> bool:
-        """Whether the leader is so new that not every node may know it yet."""
+        """Whether the leader is so new that some nodes may not know it yet."""
         since_ms = self._leader_since_ms
-        return since_ms is not None and self._clock.now_ms() - since_ms < self._patience_ms
+        return since_ms is not None and self._clock.now_ms() - since_ms < self._grace_ms
 
     def is_just_lost(self, node: NodeId) -> bool:
-        """Whether the link to a node broke so lately that the node is probably gone."""
+        """Whether the link to `node` broke so recently that the node is probably down."""
         lost_ms = self._lost_links_ms.get(node)
-        return lost_ms is not None and self._clock.now_ms() - lost_ms < self._patience_ms
+        return lost_ms is not None and self._clock.now_ms() - lost_ms < self._grace_ms
 
     def peer_up(self, node: NodeId) -> None:
-        """A link to a member was established."""
         self._lost_links_ms.pop(node, None)
         self.linked.add(node)
 
     def peer_down(self, node: NodeId) -> None:
-        """A link to a member was lost."""
         self._lost_links_ms[node] = self._clock.now_ms()
         self.linked.discard(node)
 
     def leader_changed(self) -> bool:
-        """Look who leads; return whether this node did until now and does no longer."""
+        """Record the current leader; return whether this node has just stepped down."""
         leads = self.replica.is_leader
         leader = self.leader
         if leader is not None and leader.id != self._leader_id:
@@ -125,11 +122,11 @@ class Situation:
         return stepped_down
 
     def catch_up(self) -> bool:
-        """Look whether a new leader has applied enough by now; return whether that is news."""
+        """Clear `is_catching_up` and return True if this new leader has now caught up."""
         if self.replica.store.applied_index < self._own_index:
             return False
-        # Not for ever: with a full disk the formats stay as they are, and reads must go on.
-        is_new = self._clock.now_ms() - self._leads_since_ms < self._patience_ms
+        # The wait is bounded: a full disk blocks the version change, and reads must continue.
+        is_new = self._clock.now_ms() - self._leads_since_ms < self._grace_ms
         if is_new and self.replica.is_raising_level:
             return False
         self.is_catching_up = False

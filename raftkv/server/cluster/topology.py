@@ -1,10 +1,8 @@
-"""The cluster in the words of Redis Cluster and Sentinel: one shard, one master.
+"""The cluster as Redis Cluster and Sentinel clients expect it: one shard with one master.
 
-Turns members, which have short names, into what clients of Redis expect: ids of
-40 hex digits, host and port apart, a bus port, the last known leader as master
-of all slots. Never empty and never without a master once a configuration is
-known: clients refuse to start otherwise. Used by the CLUSTER, SENTINEL and INFO
-handlers.
+Each member gets an id of 40 hex digits, a separate host and port, and a bus port. The last known
+leader is the master of all slots. Once a configuration is known, the list is never empty and always
+has a master, because clients refuse to start otherwise.
 """
 
 from __future__ import annotations
@@ -18,17 +16,16 @@ from raftkv.types import Member
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardNode:
-    """One member as clients of Redis see it.
+    """One member as Redis clients see it.
 
     Attributes:
-        member: The member itself.
         cluster_id: 40 hex digits, the same on every node and after restarts.
-        host: Advertised host for clients, without brackets.
-        port: Advertised port for clients.
+        host: Advertised client host, without brackets.
+        port: Advertised client port.
         bus_port: Port of the peer protocol.
-        is_master: The leader, or the last known one.
-        is_self: This node.
-        is_reachable: This node, or believed to be up.
+        is_master: It is the leader, or the last known one.
+        is_self: It is this node.
+        is_reachable: It is this node, or is believed to be up.
     """
 
     member: Member
@@ -42,28 +39,26 @@ class ShardNode:
 
 
 def cluster_node_id(node_id: str) -> str:
-    """Return the id of 40 hex digits under which a node appears."""
+    """Return a node's Redis Cluster id of 40 hex digits."""
     return hashlib.sha1(f"raftkv node {node_id}".encode(), usedforsecurity=False).hexdigest()
 
 
 def split_host_port(address: str) -> tuple[str, int]:
-    """Split an advertised `host:port`; brackets of IPv6 are dropped."""
+    """Split an advertised `host:port`, dropping IPv6 brackets."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 def redis_address(address: str) -> str:
-    """Spell an advertised address as Redis does: its clients take all before the last colon."""
+    """Format an address without IPv6 brackets, since Redis clients split at the last colon."""
     host, port = split_host_port(address)
     return f"{host}:{port}"
 
 
 def shard_nodes(situation: Situation, *, tls: bool | None = None) -> list[ShardNode]:
-    """Return every member that clients of a kind can reach, the master first, then by name.
+    """Return the members that a client can reach, master first and then by id.
 
-    Args:
-        situation: What this node knows.
-        tls: Whether the clients come over TLS; None for all members, as the log names them.
+    `tls` selects TLS or plain addresses. None returns all members with their addresses in the log.
     """
     replica = situation.replica
     status = replica.status()
@@ -75,16 +70,15 @@ def shard_nodes(situation: Situation, *, tls: bool | None = None) -> list[ShardN
     if master_id is not None and situation.is_just_lost(master_id):
         master_id = None
     if master_id is None and members:
-        # Nobody has led yet, or the leader has just been lost. Naming this node
-        # keeps the answer well-formed; its clients are held until there is a
-        # leader, or redirected to it.
+        # There is no leader yet, or it was just lost. Naming this node keeps the reply well-formed;
+        # requests sent here are held until there is a leader, or redirected to it.
         own = replica.configuration.member(replica.node_id)
         master_id = (own or members[0]).id
     addresses = {member.id: member.client for member in members}
     if tls is not None:
         addresses = {member.id: situation.addresses.of(member, tls=tls) for member in members}
         if master_id is not None and not addresses.get(master_id):
-            # This node passes on what such a client sends.
+            # The client cannot reach the leader, so this node forwards its requests.
             master_id = replica.node_id
     connected = {peer.id: peer.connected for peer in status.peers}
     nodes = []

@@ -1,4 +1,4 @@
-"""ACL, as far as a node answers by itself; users are changed and described by the store."""
+"""The ACL subcommands that a node handles locally. The store handles those that manage users."""
 
 from __future__ import annotations
 

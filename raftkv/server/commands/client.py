@@ -1,4 +1,4 @@
-"""CLIENT: look at, name and close the connections of this node."""
+"""CLIENT: list, name, unblock and close this node's connections."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftkv.types import NoList
 _NAME_ERROR = "ERR Client names cannot contain spaces, newlines or special characters."
 _INFO_ERROR = "ERR {} cannot contain spaces, newlines or special characters."
 _UNBLOCKED = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
-_UNBLOCK_WORDS = (
+_UNBLOCK_ARITY = (
     "ERR unknown subcommand or wrong number of arguments for 'UNBLOCK'. Try CLIENT HELP."
 )
 _TYPES = (b"normal", b"master", b"replica", b"slave", b"pubsub")
@@ -70,22 +70,22 @@ def check_client_name(name: bytes) -> None:
         raise CommandError(_NAME_ERROR)
 
 
-def _parse_number(word: bytes, error: str) -> int:
-    number = parse_integer(word.lstrip(b"0"))
+def _parse_number(arg: bytes, error: str) -> int:
+    number = parse_integer(arg.lstrip(b"0"))
     if number is None or number < 0:
         raise CommandError(error)
     return number
 
 
-def _check_type(word: bytes) -> bytes:
-    if word.lower() not in _TYPES:
-        raise CommandError(f"ERR Unknown client type '{word.decode('utf-8', 'surrogateescape')}'")
-    return word.lower()
+def _check_type(arg: bytes) -> bytes:
+    if arg.lower() not in _TYPES:
+        raise CommandError(f"ERR Unknown client type '{arg.decode('utf-8', 'surrogateescape')}'")
+    return arg.lower()
 
 
-def _of_type(clients: list[ClientHandle], word: bytes) -> list[ClientHandle]:
-    """Return those of a type of CLIENT LIST: subscribers, or the others; none is of a third."""
-    kind = _check_type(word)
+def _of_type(clients: list[ClientHandle], arg: bytes) -> list[ClientHandle]:
+    """Filter clients by type. Only `normal` and `pubsub` clients exist."""
+    kind = _check_type(arg)
     if kind not in (b"normal", b"pubsub"):
         return []
     subscribed = kind == b"pubsub"
@@ -138,7 +138,7 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
         if option == b"type" and len(arguments) == 4:
             clients = _of_type(clients, arguments[3])
         elif option == b"id" and len(arguments) > 3:
-            numbers = [_parse_number(word, "ERR Invalid client ID") for word in arguments[3:]]
+            numbers = [_parse_number(arg, "ERR Invalid client ID") for arg in arguments[3:]]
             found = map(context.node.clients.find, numbers)
             clients = [other for other in found if other is not None]
         else:
@@ -147,8 +147,8 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
     return Verbatim(b"".join(lines))
 
 
-def handle_idle_switch(context: CommandContext, arguments: list[bytes]) -> object:
-    """CLIENT NO-EVICT | NO-TOUCH ON | OFF; what either would keep from happening never does."""
+def handle_ignored_switch(context: CommandContext, arguments: list[bytes]) -> object:
+    """CLIENT NO-EVICT | NO-TOUCH ON | OFF; accepted for compatibility, without effect."""
     if arguments[2].lower() not in (b"on", b"off"):
         raise CommandError("ERR syntax error")
     return "OK"
@@ -157,7 +157,7 @@ def handle_idle_switch(context: CommandContext, arguments: list[bytes]) -> objec
 def handle_unblock(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT UNBLOCK client-id [TIMEOUT | ERROR]"""
     if len(arguments) > 4:
-        raise CommandError(_UNBLOCK_WORDS)
+        raise CommandError(_UNBLOCK_ARITY)
     reason = arguments[3].lower() if len(arguments) == 4 else b"timeout"
     if reason not in (b"timeout", b"error"):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
@@ -226,7 +226,7 @@ HANDLERS = {
     "client|list": handle_list,
     "client|kill": handle_kill,
     "client|unblock": handle_unblock,
-    "client|no-evict": handle_idle_switch,
-    "client|no-touch": handle_idle_switch,
+    "client|no-evict": handle_ignored_switch,
+    "client|no-touch": handle_ignored_switch,
     "client|help": handle_help,
 }

@@ -1,7 +1,7 @@
-"""CLUSTER, READONLY, READWRITE, ASKING: the cluster as Redis Cluster's clients read it.
+"""CLUSTER, READONLY, READWRITE and ASKING, for Redis Cluster clients.
 
-One shard owns all 16384 slots; its master is the leader, or the last known one
-while there is none. Slots never move, so ASKING changes nothing.
+One shard owns all 16384 slots. Its master is the leader, or the last known leader during an
+election. Slots never move, so ASKING does nothing.
 """
 
 from __future__ import annotations

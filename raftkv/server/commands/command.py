@@ -1,7 +1,7 @@
-"""COMMAND: the command table, in the forms that clients ask for.
+"""COMMAND: describes the command table in the reply formats of Redis 7.
 
-Cluster-aware clients learn from it where the keys of a command are; redis-cli
-shows hints from COMMAND DOCS. The shapes are those of Redis 7.
+Cluster-aware clients use it to find a command's keys, and redis-cli builds its hints from COMMAND
+DOCS.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ GETKEYS <full-command>
     Return the keys from a full command.
 HELP
     Print this help."""
-# Groups of commands that have keys only in some forms.
+# Command groups in which only some forms have keys.
 _KEYS_OPTIONAL = ("kv", "sessions")
 
 
@@ -41,7 +41,7 @@ def _key_specs(spec: CommandSpec) -> list[object]:
         found: dict[bytes, object] = {b"lastkey": last, b"keystep": spec.key_step, b"limit": 0}
         specs.append(_key_spec(spec.key_flags, spec.first_key, b"range", found))
     if spec.key_count_at:
-        # The keys behind the one that is stored to are only read.
+        # The keys after the destination key are only read.
         flags = ("RO", "access") if specs else spec.key_flags
         counted: dict[bytes, object] = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
         specs.append(_key_spec(flags, spec.key_count_at, b"keynum", counted))
@@ -75,7 +75,7 @@ def describe(spec: CommandSpec) -> list[object]:
 
 
 def _describe(argument: Argument) -> dict[bytes, object]:
-    """Return the map of an argument, of which redis-cli makes its hints."""
+    """Return the COMMAND DOCS map for one argument."""
     is_token = argument.kind == "token"
     described: dict[bytes, object] = {
         b"name": argument.name.lower().encode(),
@@ -112,11 +112,11 @@ def document(spec: CommandSpec) -> dict[bytes, object]:
 
 
 def _find(context: CommandContext, name: bytes) -> CommandSpec | None:
-    words = name.split(b"|")
-    if len(words) > 2:
+    args = name.split(b"|")
+    if len(args) > 2:
         return None
-    spec = context.node.table.find(words)
-    return spec if spec is None or len(words) == 1 or "|" in spec.name else None
+    spec = context.node.table.find(args)
+    return spec if spec is None or len(args) == 1 or "|" in spec.name else None
 
 
 def handle_command(context: CommandContext, arguments: list[bytes]) -> object:
@@ -149,19 +149,19 @@ def handle_docs(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_getkeys(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND GETKEYS command [argument ...]"""
-    words = arguments[2:]
-    spec = context.node.table.find(words)
-    if spec is None or (spec.subcommands and len(words) > 1):
+    args = arguments[2:]
+    spec = context.node.table.find(args)
+    if spec is None or (spec.subcommands and len(args) > 1):
         raise CommandError("ERR Invalid command specified")
-    if not takes_keys(name_of(words)):
+    if not takes_keys(name_of(args)):
         raise CommandError("ERR The command has no key arguments")
-    if not spec.low <= len(words) <= spec.high:
+    if not spec.low <= len(args) <= spec.high:
         raise CommandError("ERR Invalid number of arguments specified for command")
-    keys = [words[place] for place in key_places(words)]
+    keys = [args[position] for position in key_places(args)]
     if spec.key_count_at:
         # Only some of the announced keys are there, or the count is invalid.
         count = len(keys) - bool(spec.first_key)
-        if not count or count != parse_integer(words[spec.key_count_at]):
+        if not count or count != parse_integer(args[spec.key_count_at]):
             keys = []
     if not keys and "no_mandatory_keys" not in spec.flags and spec.group not in _KEYS_OPTIONAL:
         raise CommandError("ERR Invalid arguments specified for command")

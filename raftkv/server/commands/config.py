@@ -1,6 +1,6 @@
-"""CONFIG: settings under the names that Redis' clients and tools ask for.
+"""CONFIG: get and set parameters by their Redis names, which `config_parameters` defines.
 
-What each name means is in `redis_settings`. All new values of a request are put in force, or none.
+CONFIG SET applies either all values of a request or none.
 """
 
 from __future__ import annotations

@@ -1,16 +1,15 @@
-"""Settings under the names of Redis: what each is here, and what becomes of another value.
+"""The parameters of CONFIG GET and CONFIG SET, by their Redis names.
 
-A name appears only where something here corresponds to it, and its value is the truth. There are
+A parameter is listed only if raftkv has an equivalent, and it reports the real value. There are
 four kinds:
 
-* numbers that change while the node runs, until it stops, as no file is rewritten;
-* those that change nothing that a client could notice: any value that Redis takes is accepted, and
-  what is in force stays as it is;
-* those that somebody would rely on: only the value in force is accepted, and the error says what
-  decides instead;
-* those that Redis itself does not change.
+* mutable: changes last until the node stops, because no file is rewritten;
+* ignored: clients cannot observe them, so any value valid in Redis is accepted and has no effect;
+* derived: clients may rely on them, so only the current value is accepted, and the error names what
+  controls it;
+* immutable, as in Redis.
 
-Redis has no limits for single users and addresses. Theirs have the names of the config, with `-`.
+Redis has no per-user or per-address limits. They use raftkv's setting names, with `-` for `_`.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from raftkv.server.diagnostics.slowlog_sampler import SlowRuns
 from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.keyspace_events import KeyspaceEvents, parse_flags, show_flags
 
-# Puts a new value in force.
+# Applies a validated value.
 Change = Callable[[], None]
 _LONG_MAX: Final = 2**63 - 1
 _SLOW_LOG_MAX: Final = 100_000
@@ -70,23 +69,23 @@ class ConfigParameters:
 
 
 class Setting(NamedTuple):
-    """One name.
+    """One parameter.
 
     Attributes:
-        value: Returns what is in force.
-        prepare: Checks another value and returns what puts it in force; raises ValueError
-            with the reason why it is refused.
+        value: Returns the current value.
+        prepare: Validates a new value and returns the function that applies it. Raises ValueError
+            with the reason for a rejection.
     """
 
     value: Callable[[ParameterOwners], str]
     prepare: Callable[[ParameterOwners, str], Change]
 
 
-# Python does not convert thousands of digits.
+# Python refuses to convert integers with thousands of digits.
 _DIGITS_MAX: Final = 100
 
 
-def _keep() -> None:
+def _no_change() -> None:
     """Change nothing."""
 
 
@@ -101,7 +100,7 @@ def _parse_number(text: str, low: int, high: int) -> int:
 def _number(
     owner: Callable[[ParameterOwners], object], attribute: str, low: int, high: int
 ) -> Setting:
-    """Return a number that is an attribute of a part of the service."""
+    """Return a mutable integer parameter that is stored in an attribute of its owner."""
 
     def prepare(owners: ParameterOwners, text: str) -> Change:
         number = _parse_number(text, low, high)
@@ -110,40 +109,40 @@ def _number(
     return Setting(lambda owners: str(getattr(owner(owners), attribute)), prepare)
 
 
-def _idle_number(value: int, low: int = 0, high: int = _LONG_MAX) -> Setting:
-    """Return a number without meaning here."""
+def _ignored_number(value: int, low: int = 0, high: int = _LONG_MAX) -> Setting:
+    """Return an integer parameter that is validated and then ignored."""
 
     def prepare(_: ParameterOwners, text: str) -> Change:
         _parse_number(text, low, high)
-        return _keep
+        return _no_change
 
     return Setting(lambda _: str(value), prepare)
 
 
-def _idle_switch(value: str) -> Setting:
-    """Return a switch without meaning here."""
+def _ignored_switch(value: str) -> Setting:
+    """Return a yes/no parameter that is validated and then ignored."""
 
     def prepare(_: ParameterOwners, text: str) -> Change:
         if text.lower() not in ("yes", "no"):
             raise ValueError("argument must be 'yes' or 'no'")
-        return _keep
+        return _no_change
 
     return Setting(lambda _: value, prepare)
 
 
-def _given(value: Callable[[ParameterOwners], str], reason: str) -> Setting:
-    """Return a setting that clients may rely on, and that something else decides."""
+def _derived(value: Callable[[ParameterOwners], str], reason: str) -> Setting:
+    """Return a parameter that accepts only its current value, and otherwise fails with `reason`."""
 
     def prepare(owners: ParameterOwners, text: str) -> Change:
         if text.lower() != value(owners).lower():
             raise ValueError(reason)
-        return _keep
+        return _no_change
 
     return Setting(value, prepare)
 
 
-def _fixed(value: Callable[[ParameterOwners], str]) -> Setting:
-    """Return a setting that does not change in Redis either."""
+def _immutable(value: Callable[[ParameterOwners], str]) -> Setting:
+    """Return a parameter that is immutable in Redis too."""
 
     def prepare(_owners: ParameterOwners, _text: str) -> Change:
         raise ValueError("can't set immutable config")
@@ -156,8 +155,8 @@ def _listen_host(owners: ParameterOwners) -> str:
 
 
 def _sync(owners: ParameterOwners) -> str:
-    words = {"always": "always", "interval": "everysec", "never": "no"}
-    return words[owners.config.durability.sync]
+    names = {"always": "always", "interval": "everysec", "never": "no"}
+    return names[owners.config.durability.sync]
 
 
 def _buffer_limits(owners: ParameterOwners) -> str:
@@ -186,8 +185,10 @@ def _change_events(owners: ParameterOwners, text: str) -> Change:
     return lambda: owners.set_notify_flags(flags)
 
 
-_OF_DATASET: Final = "set limits.maxmemory in the config file; the leader's value applies"
-_OF_LOG: Final = "every write is logged before its reply and synced according to durability.sync"
+_MAXMEMORY_REASON: Final = "set limits.maxmemory in the config file; the leader's value applies"
+_LOG_REASON: Final = (
+    "every write is logged before its reply and synced according to durability.sync"
+)
 
 
 def _change_exceptions(owners: ParameterOwners, text: str) -> Change:
@@ -196,7 +197,7 @@ def _change_exceptions(owners: ParameterOwners, text: str) -> Change:
 
 
 def _cap(owner: str, name: str) -> Setting:
-    """Return a limit of every user or address, which Redis does not have."""
+    """Return a per-user or per-address limit."""
     high = 1_000_000 if name == "clients_max" else 1 << 50
 
     def prepare(owners: ParameterOwners, text: str) -> Change:
@@ -207,87 +208,91 @@ def _cap(owner: str, name: str) -> Setting:
 
 
 SETTINGS: Final[dict[str, Setting]] = {
-    "activedefrag": _given(lambda _: "no", "active defragmentation is not supported"),
-    "activerehashing": _idle_switch("no"),
-    "aof-rewrite-incremental-fsync": _idle_switch("yes"),
-    "appendfsync": _given(_sync, "set durability.sync in each node's config file"),
-    # Every write is in a log on disk before it is acknowledged as `appendfsync` says.
-    "appendonly": _given(lambda _: "yes", _OF_LOG),
-    "auto-aof-rewrite-min-size": _idle_number(0),
-    "auto-aof-rewrite-percentage": _idle_number(0),
-    "bind": _fixed(_listen_host),
-    # No command holds up others until it is ended by hand.
-    "busy-reply-threshold": _idle_number(0),
-    "client-output-buffer-limit": _given(
+    "activedefrag": _derived(lambda _: "no", "active defragmentation is not supported"),
+    "activerehashing": _ignored_switch("no"),
+    "aof-rewrite-incremental-fsync": _ignored_switch("yes"),
+    "appendfsync": _derived(_sync, "set durability.sync in each node's config file"),
+    # Every write is logged before it is acknowledged, and synced according to `appendfsync`.
+    "appendonly": _derived(lambda _: "yes", _LOG_REASON),
+    "auto-aof-rewrite-min-size": _ignored_number(0),
+    "auto-aof-rewrite-percentage": _ignored_number(0),
+    "bind": _immutable(_listen_host),
+    # No command can block the node until it is killed by hand.
+    "busy-reply-threshold": _ignored_number(0),
+    "client-output-buffer-limit": _derived(
         _buffer_limits,
         "set limits.output_buffer_bytes_max and limits.push_buffer_bytes_max in the config file",
     ),
-    "cluster-allow-reads-when-down": _fixed(lambda _: "no"),
-    "cluster-enabled": _fixed(lambda _: "yes"),
-    "cluster-node-timeout": _fixed(lambda owners: str(owners.config.timing.election_timeout_ms[0])),
-    "cluster-require-full-coverage": _fixed(lambda _: "yes"),
-    "databases": _fixed(lambda _: str(DATABASES)),
-    "dir": _fixed(lambda owners: owners.config.node.data_dir),
-    "dynamic-hz": _idle_switch("no"),
-    "hash-max-listpack-entries": _idle_number(LISTPACK_ENTRIES_MAX),
-    "hash-max-listpack-value": _idle_number(LISTPACK_BYTES_MAX),
-    "hash-max-ziplist-entries": _idle_number(LISTPACK_ENTRIES_MAX),
-    "hash-max-ziplist-value": _idle_number(LISTPACK_BYTES_MAX),
-    "hll-sparse-max-bytes": _idle_number(0),
-    # Timers that fire 20 times a second.
-    "hz": _idle_number(20, 1, 2**31 - 1),
-    "io-threads": _fixed(lambda _: "1"),
+    "cluster-allow-reads-when-down": _immutable(lambda _: "no"),
+    "cluster-enabled": _immutable(lambda _: "yes"),
+    "cluster-node-timeout": _immutable(
+        lambda owners: str(owners.config.timing.election_timeout_ms[0])
+    ),
+    "cluster-require-full-coverage": _immutable(lambda _: "yes"),
+    "databases": _immutable(lambda _: str(DATABASES)),
+    "dir": _immutable(lambda owners: owners.config.node.data_dir),
+    "dynamic-hz": _ignored_switch("no"),
+    "hash-max-listpack-entries": _ignored_number(LISTPACK_ENTRIES_MAX),
+    "hash-max-listpack-value": _ignored_number(LISTPACK_BYTES_MAX),
+    "hash-max-ziplist-entries": _ignored_number(LISTPACK_ENTRIES_MAX),
+    "hash-max-ziplist-value": _ignored_number(LISTPACK_BYTES_MAX),
+    "hll-sparse-max-bytes": _ignored_number(0),
+    # The server's timer fires 20 times per second.
+    "hz": _ignored_number(20, 1, 2**31 - 1),
+    "io-threads": _immutable(lambda _: "1"),
     "latency-monitor-threshold": _number(lambda owners: owners.slow_runs, "spike_ms", 0, _LONG_MAX),
-    "latency-tracking": _given(
+    "latency-tracking": _derived(
         lambda _: "no", "commands run in batches and are not timed individually"
     ),
-    "lazyfree-lazy-eviction": _idle_switch("yes"),
-    "lazyfree-lazy-expire": _idle_switch("yes"),
-    "lazyfree-lazy-server-del": _idle_switch("yes"),
-    "lazyfree-lazy-user-del": _idle_switch("yes"),
-    "lazyfree-lazy-user-flush": _idle_switch("yes"),
-    "list-compress-depth": _idle_number(0),
-    "list-max-listpack-size": _idle_number(LISTPACK_ENTRIES_MAX, -(2**31)),
-    "list-max-ziplist-size": _idle_number(LISTPACK_ENTRIES_MAX, -(2**31)),
-    "lua-time-limit": _idle_number(0),
+    "lazyfree-lazy-eviction": _ignored_switch("yes"),
+    "lazyfree-lazy-expire": _ignored_switch("yes"),
+    "lazyfree-lazy-server-del": _ignored_switch("yes"),
+    "lazyfree-lazy-user-del": _ignored_switch("yes"),
+    "lazyfree-lazy-user-flush": _ignored_switch("yes"),
+    "list-compress-depth": _ignored_number(0),
+    "list-max-listpack-size": _ignored_number(LISTPACK_ENTRIES_MAX, -(2**31)),
+    "list-max-ziplist-size": _ignored_number(LISTPACK_ENTRIES_MAX, -(2**31)),
+    "lua-time-limit": _ignored_number(0),
     "maxclients": Setting(lambda owners: str(owners.clients.places), _change_clients_max),
-    # The one in force, which the log has set; another leader may have another setting.
-    "maxmemory": _given(lambda owners: str(owners.replica.status().dataset_bytes_max), _OF_DATASET),
+    # The effective limit, set through the log; another leader may be configured differently.
+    "maxmemory": _derived(
+        lambda owners: str(owners.replica.status().dataset_bytes_max), _MAXMEMORY_REASON
+    ),
     "maxmemory-clients": _number(lambda owners: owners.clients, "clients_memory_max", 0, 1 << 50),
-    "maxmemory-policy": _given(
+    "maxmemory-policy": _derived(
         lambda _: "noeviction",
         "eviction is not supported: writes are rejected above limits.maxmemory",
     ),
-    "maxmemory-samples": _idle_number(5, 1, 2**31 - 1),
-    "min-replicas-to-write": _given(
+    "maxmemory-samples": _ignored_number(5, 1, 2**31 - 1),
+    "min-replicas-to-write": _derived(
         lambda owners: str(owners.replica.configuration.quorum - 1),
         "a write is always acknowledged once a majority of the voters has it",
     ),
-    "no-appendfsync-on-rewrite": _idle_switch("no"),
+    "no-appendfsync-on-rewrite": _ignored_switch("no"),
     "notify-keyspace-events": Setting(
         lambda owners: show_flags(owners.keyspace_events.flags), _change_events
     ),
-    "port": _fixed(lambda owners: str(owners.info.port)),
-    "proto-max-bulk-len": _fixed(lambda owners: str(owners.config.limits.request_bytes_max)),
-    "rdb-save-incremental-fsync": _idle_switch("yes"),
-    "rdbchecksum": _fixed(lambda _: "yes"),
-    "rdbcompression": _idle_switch("yes"),
-    "repl-backlog-size": _idle_number(0),
-    "save": _given(lambda _: "", f"{_OF_LOG}; limits.snapshot_log_bytes controls snapshots"),
-    "set-max-intset-entries": _idle_number(512),
+    "port": _immutable(lambda owners: str(owners.info.port)),
+    "proto-max-bulk-len": _immutable(lambda owners: str(owners.config.limits.request_bytes_max)),
+    "rdb-save-incremental-fsync": _ignored_switch("yes"),
+    "rdbchecksum": _immutable(lambda _: "yes"),
+    "rdbcompression": _ignored_switch("yes"),
+    "repl-backlog-size": _ignored_number(0),
+    "save": _derived(lambda _: "", f"{_LOG_REASON}; limits.snapshot_log_bytes controls snapshots"),
+    "set-max-intset-entries": _ignored_number(512),
     "slowlog-log-slower-than": _number(
         lambda owners: owners.slow_runs, "log_slower_than_us", -1, _LONG_MAX
     ),
     "slowlog-max-len": _number(lambda owners: owners.slow_runs.log, "length_max", 0, _SLOW_LOG_MAX),
-    "stream-node-max-bytes": _idle_number(0),
-    "stream-node-max-entries": _idle_number(0),
-    # Linux takes no more than 32,767 seconds.
+    "stream-node-max-bytes": _ignored_number(0),
+    "stream-node-max-entries": _ignored_number(0),
+    # Linux accepts at most 32,767 seconds.
     "tcp-keepalive": _number(lambda owners: owners.clients, "keepalive_seconds", 0, 32_767),
     "timeout": _number(lambda owners: owners.clients, "idle_seconds_max", 0, 31_536_000),
-    "zset-max-listpack-entries": _idle_number(LISTPACK_ENTRIES_MAX),
-    "zset-max-listpack-value": _idle_number(LISTPACK_BYTES_MAX),
-    "zset-max-ziplist-entries": _idle_number(LISTPACK_ENTRIES_MAX),
-    "zset-max-ziplist-value": _idle_number(LISTPACK_BYTES_MAX),
+    "zset-max-listpack-entries": _ignored_number(LISTPACK_ENTRIES_MAX),
+    "zset-max-listpack-value": _ignored_number(LISTPACK_BYTES_MAX),
+    "zset-max-ziplist-entries": _ignored_number(LISTPACK_ENTRIES_MAX),
+    "zset-max-ziplist-value": _ignored_number(LISTPACK_BYTES_MAX),
 }
 SETTINGS["user-exceptions"] = Setting(lambda owners: owners.quotas.exceptions, _change_exceptions)
 SETTINGS.update(

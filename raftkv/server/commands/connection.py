@@ -1,8 +1,4 @@
-"""Commands about the connection itself: HELLO, AUTH, PING, ECHO, SELECT, RESET, QUIT.
-
-A handler takes the connection and the words of the request, changes the connection's own state at
-most, and returns the reply, or what will have it: passwords are checked by `logins`.
-"""
+"""Connection commands: HELLO, AUTH, PING, ECHO, SELECT, RESET and QUIT."""
 
 from __future__ import annotations
 
@@ -30,12 +26,12 @@ _NOT_LOGGED_IN = (
 )
 
 
-def parse_integer(word: bytes) -> int:
-    """Return a whole number, or raise Redis' error for what is none."""
+def parse_integer(arg: bytes) -> int:
+    """Parse an integer, or raise Redis' error."""
     try:
-        if not word or word[:1] not in b"-0123456789" or b"_" in word:
+        if not arg or arg[:1] not in b"-0123456789" or b"_" in arg:
             raise ValueError
-        return int(word)
+        return int(arg)
     except ValueError:
         raise CommandError("ERR value is not an integer or out of range") from None
 
@@ -67,7 +63,7 @@ def handle_reset(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_select(context: CommandContext, arguments: list[bytes]) -> object:
-    """SELECT index; a client that is refused must not go on in another database"""
+    """SELECT index; an error closes the connection, so no request runs in the wrong database."""
     try:
         database = parse_database(arguments[1])
         if database and context.node.replica.status().level < cluster_version.SAID:

@@ -1,8 +1,8 @@
-"""INFO, ROLE and TIME: facts and counters of this node in the form of Redis.
+"""INFO, ROLE and TIME: this node's state and counters in Redis' formats.
 
-A section is a function that returns its fields in order. Fields of Redis appear
-only where something here corresponds to them; what monitoring tools insist on
-(`loading`, `maxmemory`, ...) is answered truthfully. `INFO raft` holds our own.
+Each section is a function that returns its fields in order. A Redis field appears only if raftkv
+has an equivalent, or if monitoring tools require it (`loading`, `maxmemory`, ...), and its value is
+always truthful. `INFO raft` holds raftkv's own fields.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Fields = dict[str, object]
 
 
 def _human(size: int) -> str:
-    """Show a size as Redis does: 942.91K, 11.73M."""
+    """Format a size as Redis does: 942.91K, 11.73M."""
     if size < 1024:
         return f"{size}B"
     power = min((size.bit_length() - 1) // 10, 4)
@@ -85,7 +85,7 @@ def _memory(context: CommandContext) -> Fields:
         "maxmemory_policy": "noeviction",
         "total_system_memory": SYSTEM_BYTES,
         "total_system_memory_human": _human(SYSTEM_BYTES),
-        # Both are what the system says; Python does not tell what it has asked for.
+        # Used and resident memory both come from the OS; Python does not report its allocations.
         "mem_fragmentation_ratio": "1.00",
         "mem_clients_normal": node.info.client_gauges().buffer_bytes,
     }
@@ -99,7 +99,7 @@ def _persistence(context: CommandContext) -> Fields:
         "loading": 0,
         "aof_enabled": 1,
         "aof_last_write_status": "err" if status.disk_full else "ok",
-        # The snapshots of this node.
+        # The rdb_ fields describe this node's snapshots.
         "rdb_changes_since_last_save": saving.changes,
         "rdb_bgsave_in_progress": int(saving.in_progress),
         "rdb_last_save_time": node.saves.last_ms // 1000,
@@ -163,7 +163,7 @@ def _replication(context: CommandContext) -> Fields:
             peer = matches.get(node.member.id)
             state = "online" if peer is not None and peer.connected else "offline"
             offset = peer.match_index if peer is not None else 0
-            # Seconds, as in Redis: monitoring takes it for that. Entries are in `raftkv status`.
+            # In seconds, as monitoring tools expect. `raftkv status` shows the lag in entries.
             lag = peer.silent_ms // 1000 if peer is not None else 0
             host, port = _host_and_port(context, node.member)
             fields[f"slave{position}"] = (
@@ -188,7 +188,7 @@ def _cpu(_: CommandContext) -> Fields:
 
 
 def _commandstats(context: CommandContext) -> Fields:
-    # Why no durations: a command has none of its own, it is carried out in batches.
+    # Durations are 0: commands run in batches and are not timed individually.
     return {
         f"cmdstat_{spec.name}": f"calls={spec.total_calls},usec=0,usec_per_call=0.00,"
         f"rejected_calls={spec.rejected},failed_calls=0"
@@ -232,11 +232,11 @@ _SECTIONS: dict[str, Callable[[CommandContext], Fields]] = {
 _DEFAULT = tuple(name for name in _SECTIONS if name != "commandstats")
 
 
-def _chosen(words: list[bytes]) -> list[str]:
-    """Return the sections asked for, each once, in the order of the table."""
+def _requested_sections(args: list[bytes]) -> list[str]:
+    """Return the requested sections without duplicates, in the order of `_SECTIONS`."""
     wanted: set[str] = set()
-    for word in words:
-        name = word.decode("utf-8", "surrogateescape").lower()
+    for arg in args:
+        name = arg.decode("utf-8", "surrogateescape").lower()
         if name in ("all", "everything"):
             wanted |= set(_SECTIONS)
         elif name == "default":
@@ -249,7 +249,7 @@ def _chosen(words: list[bytes]) -> list[str]:
 def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     """INFO [section ...]"""
     sections = []
-    for name in _chosen(arguments[1:] or [b"default"]):
+    for name in _requested_sections(arguments[1:] or [b"default"]):
         fields = _SECTIONS[name](context)
         lines = "".join(f"{field}:{value}\r\n" for field, value in fields.items())
         title = "CPU" if name == "cpu" else name.capitalize()
@@ -286,7 +286,7 @@ def handle_role(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def _host_and_port(context: CommandContext, member: Member) -> tuple[str, int]:
-    """Return where this client reaches a member, or what the log says if it cannot."""
+    """Return the member's address for this client, or else its address in the log."""
     return split_host_port(context.address_of(member) or member.client)
 
 

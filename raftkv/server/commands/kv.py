@@ -1,14 +1,12 @@
-"""KV: what the data model has beyond Redis - revisions, ranges, transactions, leases.
+"""KV: raftkv's additions to the Redis data model (revisions, ranges, transactions, leases).
 
-`KV TXN` is etcd's if/then/else; `KV EXEC` is a whole MULTI in one request, which
-is what the server itself makes of EXEC, so that a transaction is proposed, held,
-redirected and forwarded as the one command that it is. Both count what follows, so
-that any client can send them, and hold commands of the store that do not look at
-every key, and those with the trait `inside`.
+`KV TXN` is etcd's if/then/else. `KV EXEC` is a whole MULTI in one request; the server converts EXEC
+to it, so a transaction is proposed, held, redirected and forwarded as a single command. Both prefix
+their lists with counts, so any client can send them. They may contain store commands that do not
+scan all keys, and commands with the trait `inside`.
 
-Parsers are pure; the layouts are in `kv.apply.transactions`. What is about leases is in
-`handlers_leases`, and what is about sessions in `handlers_sessions`. Called by the
-command table.
+The parsers are pure, and `kv.apply.transactions` defines the command layouts. Leases are in
+`kv_lease`, and sessions in `kv_session`.
 """
 
 from __future__ import annotations
@@ -38,11 +36,11 @@ from raftkv.server.commands.kv_lease import HELP as LEASE_HELP
 from raftkv.server.commands.kv_lease import parse_lease, parse_leased_set
 from raftkv.server.commands.kv_session import parse_once, parse_outcome, parse_session
 
-# Encoding a word takes at most this much besides its bytes.
-_WORD_BYTES: Final = 9
-# Words of KV GET at present.
-_GET_WORDS: Final = 3
-# Keys on a page of KV RANGE without LIMIT.
+# Maximum encoding overhead per argument.
+_ARGUMENT_OVERHEAD: Final = 9
+# Argument count of KV GET without REV.
+_GET_ARGS: Final = 3
+# Default page size of KV RANGE.
 _RANGE_LIMIT: Final = 1000
 
 _TARGETS: Final = {
@@ -100,25 +98,25 @@ HELP
     Print this help."""
 
 
-def _answer_ping(words: list[bytes]) -> Command:
-    if len(words) > 2:
+def _answer_ping(args: list[bytes]) -> Command:
+    if len(args) > 2:
         raise CommandError("ERR wrong number of arguments for 'ping' command")
-    if len(words) == 2:
-        return _answer(AnswerKind.BYTES, words[1])
+    if len(args) == 2:
+        return _answer(AnswerKind.BYTES, args[1])
     return _answer(AnswerKind.TEXT, b"PONG")
 
 
-def _answer_echo(words: list[bytes]) -> Command:
-    return _answer(AnswerKind.BYTES, words[1])
+def _answer_echo(args: list[bytes]) -> Command:
+    return _answer(AnswerKind.BYTES, args[1])
 
 
-def _answer_select(words: list[bytes]) -> Command:
-    parse_database(words[1])
+def _answer_select(args: list[bytes]) -> Command:
+    parse_database(args[1])
     return _answer(AnswerKind.TEXT, b"OK")
 
 
-def _answer_unwatch(words: list[bytes]) -> Command:
-    # As in Redis, where it does nothing: EXEC forgets all watched keys anyway.
+def _answer_unwatch(args: list[bytes]) -> Command:
+    # A no-op, as in Redis: EXEC unwatches all keys anyway.
     return _answer(AnswerKind.TEXT, b"OK")
 
 
@@ -126,7 +124,7 @@ def _answer(kind: AnswerKind, text: bytes) -> Command:
     return (int(Opcode.ANSWER), int(kind), text)
 
 
-# By name, for all that have the trait `inside`.
+# Parsers for the commands with the trait `inside`, by name.
 _ANSWERS: Final[dict[str, Callable[[list[bytes]], Command]]] = {
     "ping": _answer_ping,
     "echo": _answer_echo,
@@ -135,23 +133,23 @@ _ANSWERS: Final[dict[str, Callable[[list[bytes]], Command]]] = {
 }
 
 
-class _Words:
-    """Reads the counted words of a request, in order."""
+class _ArgumentReader:
+    """Reads a request's count-prefixed arguments in order."""
 
-    def __init__(self, words: list[bytes]) -> None:
-        self._words = words
+    def __init__(self, args: list[bytes]) -> None:
+        self._args = args
         self._position = 2
 
     def take(self, count: int = 1) -> list[bytes]:
-        """Return the next words."""
-        words = self._words[self._position : self._position + count]
-        if len(words) < count:
+        """Return the next `count` arguments."""
+        args = self._args[self._position : self._position + count]
+        if len(args) < count:
             raise CommandError(f"{SYNTAX_ERROR}: fewer arguments than the counts specify")
         self._position += count
-        return words
+        return args
 
     def take_count(self, most: int, limit: str) -> int:
-        """Return the next word as a number from 0 to `most`."""
+        """Return the next argument as a count from 0 to `most`."""
         number = parse_integer(self.take()[0])
         if number is None or number < 0:
             raise CommandError(f"{SYNTAX_ERROR}: argument {self._position} must be a count")
@@ -160,8 +158,8 @@ class _Words:
         return number
 
     def end(self) -> None:
-        """Check that nothing is left."""
-        if self._position != len(self._words):
+        """Check that no arguments are left."""
+        if self._position != len(self._args):
             raise CommandError(f"{SYNTAX_ERROR}: more arguments than the counts specify")
 
 
@@ -169,23 +167,20 @@ class KvParser:
     """The parser of `KV`.
 
     Attributes:
-        table: Where the commands inside transactions are looked up; set once it exists.
+        table: Resolves the commands inside transactions; set after the table is built.
     """
 
     table: CommandTable
 
     def __call__(self, arguments: list[bytes], limits: Limits) -> Command:
-        """KV GET | SET | RANGE | HISTORY | REVISIONS | EXEC | TXN | LEASE | ONCE | OUTCOME
-
-        And KV SESSION; watches are the connection's own.
-        """
+        """Parse any KV subcommand except HELP and the watch commands, which have handlers."""
         subcommand = arguments[1].upper()
         if subcommand == b"ONCE":
             return parse_once(self.table, arguments, limits)
         if subcommand == b"TXN":
-            return self._parse_txn(_Words(arguments), limits)
+            return self._parse_txn(_ArgumentReader(arguments), limits)
         if subcommand == b"EXEC":
-            return self._parse_exec(_Words(arguments), limits)
+            return self._parse_exec(_ArgumentReader(arguments), limits)
         if subcommand == b"LEASE":
             return parse_lease(arguments, limits)
         if subcommand == b"SET":
@@ -198,7 +193,7 @@ class KvParser:
             return _parse_script(arguments, limits)
         if subcommand == b"HISTORY":
             return (int(Opcode.HISTORY),)
-        if subcommand == b"GET" and len(arguments) > _GET_WORDS:
+        if subcommand == b"GET" and len(arguments) > _GET_ARGS:
             return _parse_get_at(arguments, limits)
         if subcommand == b"OUTCOME":
             return parse_outcome(arguments)
@@ -209,54 +204,63 @@ class KvParser:
         opcode = Opcode.KV_GET if subcommand == b"GET" else Opcode.REVISIONS
         return (int(opcode), *arguments[2:])
 
-    def _parse_exec(self, words: _Words, limits: Limits) -> Command:
-        count = words.take_count(limits.request_arguments_max, "limits.request_arguments_max")
+    def _parse_exec(self, args: _ArgumentReader, limits: Limits) -> Command:
+        count = args.take_count(limits.request_arguments_max, "limits.request_arguments_max")
         command: list[object] = [int(Opcode.EXEC), count]
         for _ in range(count):
-            key, revision = words.take(2)
+            key, revision = args.take(2)
             check_key(key, limits)
             command += (key, _number(revision))
-        self._parse_commands(words, limits, command, answers_errors=True)
-        return _whole(words, command, limits)
+        self._parse_commands(args, limits, command, errors_as_results=True)
+        return _finish(args, command, limits)
 
-    def _parse_txn(self, words: _Words, limits: Limits) -> Command:
-        count = words.take_count(limits.request_arguments_max, "limits.request_arguments_max")
+    def _parse_txn(self, args: _ArgumentReader, limits: Limits) -> Command:
+        count = args.take_count(limits.request_arguments_max, "limits.request_arguments_max")
         command: list[object] = [int(Opcode.TXN), count]
         for _ in range(count):
-            command += _parse_compare(limits, *words.take(4))
-        self._parse_commands(words, limits, command, answers_errors=False)
-        self._parse_commands(words, limits, command, answers_errors=False)
-        return _whole(words, command, limits)
+            command += _parse_compare(limits, *args.take(4))
+        self._parse_commands(args, limits, command, errors_as_results=False)
+        self._parse_commands(args, limits, command, errors_as_results=False)
+        return _finish(args, command, limits)
 
     def _parse_commands(
-        self, words: _Words, limits: Limits, command: list[object], *, answers_errors: bool
+        self,
+        args: _ArgumentReader,
+        limits: Limits,
+        command: list[object],
+        *,
+        errors_as_results: bool,
     ) -> None:
-        """Append counted commands to a transaction.
+        """Append a count-prefixed list of commands to a transaction.
 
-        With `answers_errors` a wrong argument is the result of its command, as in
-        Redis; else it refuses the whole.
+        With `errors_as_results`, an invalid argument becomes the result of its command, as in
+        Redis. Otherwise it rejects the whole transaction.
         """
-        count = words.take_count(limits.transaction_commands_max, "limits.transaction_commands_max")
+        count = args.take_count(limits.transaction_commands_max, "limits.transaction_commands_max")
         command.append(count)
         for _ in range(count):
-            size = words.take_count(limits.request_arguments_max, "limits.request_arguments_max")
+            size = args.take_count(limits.request_arguments_max, "limits.request_arguments_max")
             if not size:
                 raise CommandError(f"{SYNTAX_ERROR}: a command's argument count must be at least 1")
-            inside = self._parse_inside(words.take(size), limits, answers_errors=answers_errors)
+            inside = self._parse_inside(
+                args.take(size), limits, errors_as_results=errors_as_results
+            )
             command.append(len(inside))
             command += inside
 
-    def _parse_inside(self, words: list[bytes], limits: Limits, *, answers_errors: bool) -> Command:
-        spec = self.table.resolve(words)
+    def _parse_inside(
+        self, args: list[bytes], limits: Limits, *, errors_as_results: bool
+    ) -> Command:
+        spec = self.table.resolve(args)
         check_inside(spec)
-        if spec.group == "scripting" and not answers_errors:
-            # Which branch it is in would decide whether it runs.
+        if spec.group == "scripting" and not errors_as_results:
+            # Whether the script runs would depend on the branch taken.
             raise CommandError("ERR scripts are not allowed in KV TXN; use MULTI or KV EXEC")
         try:
             answer = _ANSWERS.get(spec.name)
-            return spec.parse(words, limits) if answer is None else answer(words)
+            return spec.parse(args, limits) if answer is None else answer(args)
         except CommandError as error:
-            if not answers_errors:
+            if not errors_as_results:
                 raise
             return _answer(AnswerKind.ERROR, error.message.encode("utf-8", "replace"))
 
@@ -275,29 +279,29 @@ def _parse_script(arguments: list[bytes], limits: Limits) -> Command:
     reads = name.endswith(b"_RO")
     if name not in SCRIPT_COMMANDS or reads != arguments[1].upper().endswith(b"_RO"):
         raise CommandError(SYNTAX_ERROR)
-    opcode, kind, *words = PARSERS[name]([name, *arguments[4:]], limits)
-    return (opcode, kind | parse_database(arguments[2]) << SCRIPT_KIND_BITS, *words)
+    opcode, kind, *args = PARSERS[name]([name, *arguments[4:]], limits)
+    return (opcode, kind | parse_database(arguments[2]) << SCRIPT_KIND_BITS, *args)
 
 
 def _parse_get_at(arguments: list[bytes], limits: Limits) -> Command:
     """KV GET key REV revision"""
     key = arguments[2]
-    if len(arguments) != _GET_WORDS + 2 or arguments[3].upper() != b"REV":
+    if len(arguments) != _GET_ARGS + 2 or arguments[3].upper() != b"REV":
         raise CommandError(SYNTAX_ERROR)
     check_key(key, limits)
     return (int(Opcode.KV_GET_AT), key, _revision(arguments[4]))
 
 
-def _parse_range(words: list[bytes], limits: Limits) -> Command:
+def _parse_range(args: list[bytes], limits: Limits) -> Command:
     """KV RANGE start end | PREFIX prefix, and options"""
-    start, end = words[:2]
+    start, end = args[:2]
     if start.upper() == b"PREFIX":
         start, end = end, prefix_end(end)
-    rest = iter(words[2:])
+    rest = iter(args[2:])
     position, limit, flags = start, _RANGE_LIMIT, RangeReadFlag.ONE_DATABASE
     revision: int | None = None
-    for word in rest:
-        option = word.upper()
+    for arg in rest:
+        option = arg.upper()
         if option == b"KEYSONLY":
             flags |= RangeReadFlag.KEYS_ONLY
         elif option == b"COUNT":
@@ -320,10 +324,10 @@ def _parse_range(words: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.KV_RANGE), max(start, position), end, limit, revision, int(flags))
 
 
-def _revision(word: bytes) -> int:
-    number = parse_integer(word)
+def _revision(arg: bytes) -> int:
+    number = parse_integer(arg)
     if number is None or number < 0:
-        raise CommandError(f"ERR REV must be a non-negative integer, got '{printable(word)}'")
+        raise CommandError(f"ERR REV must be a non-negative integer, got '{printable(arg)}'")
     return number
 
 
@@ -331,34 +335,35 @@ def _parse_compare(
     limits: Limits, key: bytes, target: bytes, comparison: bytes, operand: bytes
 ) -> tuple[object, ...]:
     check_key(key, limits)
-    chosen = _TARGETS.get(target.upper())
-    if chosen is None:
+    compare_target = _TARGETS.get(target.upper())
+    if compare_target is None:
         raise CommandError(
             "ERR compare target must be VALUE, EXISTS, CREATE, MODIFY or VERSION, "
             f"got '{printable(target)}'"
         )
-    how = _COMPARISONS.get(comparison)
-    if how is None:
+    operator = _COMPARISONS.get(comparison)
+    if operator is None:
         raise CommandError(
             f"ERR compare operator must be =, !=, < or >, got '{printable(comparison)}'"
         )
-    value = operand if chosen is CompareTarget.VALUE else _number(operand)
-    return (key, int(chosen), int(how), value)
+    value = operand if compare_target is CompareTarget.VALUE else _number(operand)
+    return (key, int(compare_target), int(operator), value)
 
 
-def _number(word: bytes) -> int:
-    number = parse_integer(word)
+def _number(arg: bytes) -> int:
+    number = parse_integer(arg)
     if number is None or number < 0:
         # The operand is not shown: with the wrong target, it may be a stored value.
         raise CommandError("ERR a revision, version or EXISTS operand must be an integer >= 0")
     return number
 
 
-def _whole(words: _Words, command: list[object], limits: Limits) -> Command:
-    """Return a transaction that nothing follows and that fits into a log entry."""
-    words.end()
+def _finish(args: _ArgumentReader, command: list[object], limits: Limits) -> Command:
+    """Return the transaction, after checking that it is complete and fits into a log entry."""
+    args.end()
     size = sum(
-        _WORD_BYTES + len(word) if isinstance(word, bytes) else _WORD_BYTES for word in command
+        _ARGUMENT_OVERHEAD + len(arg) if isinstance(arg, bytes) else _ARGUMENT_OVERHEAD
+        for arg in command
     )
     most = limits.request_bytes_max + limits.batch_bytes_max
     if size > most:

@@ -1,10 +1,11 @@
-"""KV LEASE and KV SET: requests about leases to commands of the store.
+"""Parsers for KV LEASE and KV SET.
 
-All of them go through the log, those that only look, too: there lease time is that
-of the moment. Times stay relative; limits go into the command, so that nodes with
-other settings agree.
+All of these commands go through the log, even the read-only ones, because lease time is current
+only there. Times stay relative. Limits are copied into the command, so that nodes with different
+settings agree.
 
-Pure functions; the layouts are in `kv.commands.leases`. Called by `handlers_kv`.
+`kv.commands.leases` defines the command layouts. Inside a transaction, these parsers' errors become
+results of `apply`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode, ValueCondition
 from raftkv.kv.commands.strings import parse_set
 from raftkv.kv.state.leases import LEASE_ID_MAX, TTL_MS_MAX, TTL_MS_MIN
 
-# Limit: ids on one page of KV LEASE LIST.
+# Limit: ids per page of KV LEASE LIST.
 LIST_IDS_MAX: Final = 1000
 
 HELP: Final = """LEASE GRANT <ttl-ms> [ID <id>]
@@ -41,47 +42,47 @@ SET <key> <value> LEASE <id> [<option> ...]
     Atomically set a key and attach it to a lease. Takes the options of SET."""
 
 
-def _grant(words: list[bytes], limits: Limits) -> Command:
+def _grant(args: list[bytes], limits: Limits) -> Command:
     """GRANT ttl-ms [ID id]"""
-    ttl_ms = parse_integer(words[1])
+    ttl_ms = parse_integer(args[1])
     if ttl_ms is None or not TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
         raise CommandError(f"ERR a lease lives for {TTL_MS_MIN} to {TTL_MS_MAX} milliseconds")
     lease_id = None
-    if len(words) > 2:
-        if len(words) != 4 or words[2].upper() != b"ID":
+    if len(args) > 2:
+        if len(args) != 4 or args[2].upper() != b"ID":
             raise CommandError(SYNTAX_ERROR)
-        lease_id = parse_lease_id(words[3])
+        lease_id = parse_lease_id(args[3])
     return (int(Opcode.LEASE_GRANT), ttl_ms, lease_id, limits.leases_max)
 
 
-def _keep_alive(words: list[bytes], limits: Limits) -> Command:
+def _keep_alive(args: list[bytes], limits: Limits) -> Command:
     """KEEPALIVE id"""
-    return (int(Opcode.LEASE_KEEPALIVE), parse_lease_id(words[1]))
+    return (int(Opcode.LEASE_KEEPALIVE), parse_lease_id(args[1]))
 
 
-def _revoke(words: list[bytes], limits: Limits) -> Command:
+def _revoke(args: list[bytes], limits: Limits) -> Command:
     """REVOKE id"""
-    return (int(Opcode.LEASE_REVOKE), parse_lease_id(words[1]))
+    return (int(Opcode.LEASE_REVOKE), parse_lease_id(args[1]))
 
 
-def _describe(words: list[bytes], limits: Limits) -> Command:
+def _describe(args: list[bytes], limits: Limits) -> Command:
     """TTL id [KEYS]"""
-    if len(words) == 3 and words[2].upper() != b"KEYS":
+    if len(args) == 3 and args[2].upper() != b"KEYS":
         raise CommandError(SYNTAX_ERROR)
-    return (int(Opcode.LEASE_TTL), parse_lease_id(words[1]), int(len(words) == 3))
+    return (int(Opcode.LEASE_TTL), parse_lease_id(args[1]), int(len(args) == 3))
 
 
-def _list(words: list[bytes], limits: Limits) -> Command:
+def _list(args: list[bytes], limits: Limits) -> Command:
     """LIST [AFTER id] [COUNT n]"""
     after_id, count = 0, LIST_IDS_MAX
-    options = words[1:]
+    options = args[1:]
     if len(options) % 2:
         raise CommandError(SYNTAX_ERROR)
-    for name, word in zip(options[::2], options[1::2], strict=True):
+    for name, arg in zip(options[::2], options[1::2], strict=True):
         if name.upper() == b"AFTER":
-            after_id = parse_lease_id(word)
+            after_id = parse_lease_id(arg)
         elif name.upper() == b"COUNT":
-            number = parse_integer(word)
+            number = parse_integer(arg)
             if number is None or number < 1:
                 raise CommandError("ERR COUNT is a number from 1")
             count = min(number, LIST_IDS_MAX)
@@ -90,21 +91,21 @@ def _list(words: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.LEASE_LIST), after_id, count)
 
 
-def _attach(words: list[bytes], limits: Limits) -> Command:
+def _attach(args: list[bytes], limits: Limits) -> Command:
     """ATTACH id key [key ...]"""
-    lease_id = parse_lease_id(words[1])
-    check_keys(words[2:], limits)
-    return (int(Opcode.LEASE_ATTACH), lease_id, limits.lease_keys_max, *words[2:])
+    lease_id = parse_lease_id(args[1])
+    check_keys(args[2:], limits)
+    return (int(Opcode.LEASE_ATTACH), lease_id, limits.lease_keys_max, *args[2:])
 
 
-def _detach(words: list[bytes], limits: Limits) -> Command:
+def _detach(args: list[bytes], limits: Limits) -> Command:
     """DETACH key [key ...]"""
-    check_keys(words[1:], limits)
-    return (int(Opcode.LEASE_DETACH), *words[1:])
+    check_keys(args[1:], limits)
+    return (int(Opcode.LEASE_DETACH), *args[1:])
 
 
 _ANY: Final = 1 << 62
-# Name: parser, fewest and most words behind KV LEASE.
+# Subcommand -> parser, and the minimum and maximum number of arguments after KV LEASE.
 _PARSERS: Final[dict[bytes, tuple[Callable[[list[bytes], Limits], Command], int, int]]] = {
     b"GRANT": (_grant, 2, 4),
     b"KEEPALIVE": (_keep_alive, 2, 2),
@@ -118,24 +119,24 @@ _PARSERS: Final[dict[bytes, tuple[Callable[[list[bytes], Limits], Command], int,
 
 def parse_lease(arguments: list[bytes], limits: Limits) -> Command:
     """KV LEASE GRANT | KEEPALIVE | REVOKE | TTL | LIST | ATTACH | DETACH"""
-    words = arguments[2:]
-    parser = _PARSERS.get(words[0].upper())
+    args = arguments[2:]
+    parser = _PARSERS.get(args[0].upper())
     if parser is None:
-        shown = words[0][:128].decode("utf-8", "replace")
+        shown = args[0][:128].decode("utf-8", "replace")
         raise CommandError(f"ERR unknown subcommand '{shown}'. Try KV HELP.")
-    parse, words_min, words_max = parser
-    if not words_min <= len(words) <= words_max:
-        name = words[0].decode().lower()
+    parse, args_min, args_max = parser
+    if not args_min <= len(args) <= args_max:
+        name = args[0].decode().lower()
         raise CommandError(f"ERR wrong number of arguments for 'kv|lease|{name}' command")
-    return parse(words, limits)
+    return parse(args, limits)
 
 
 def parse_leased_set(arguments: list[bytes], limits: Limits) -> Command:
     """KV SET key value LEASE id [option of SET ...]"""
-    _, _, key, value, word, lease_word, *options = arguments
-    if word.upper() != b"LEASE":
+    _, _, key, value, arg, lease_arg, *options = arguments
+    if arg.upper() != b"LEASE":
         raise CommandError(SYNTAX_ERROR)
-    lease_id = parse_lease_id(lease_word)
+    lease_id = parse_lease_id(lease_arg)
     opcode, *rest = parse_set([b"SET", key, value, *options], limits)
     if opcode == Opcode.SET:
         rest = [ValueCondition.ALWAYS, None, key, value, 0, None, None, b"set"]
@@ -145,13 +146,9 @@ def parse_leased_set(arguments: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.LEASE_SET), lease_id, limits.lease_keys_max, *rest)
 
 
-def parse_lease_id(word: bytes) -> int:
-    """Read the id of a lease.
-
-    Raises:
-        CommandError: It is none.
-    """
-    lease_id = parse_integer(word)
+def parse_lease_id(arg: bytes) -> int:
+    """Parse a lease id, or raise `CommandError`."""
+    lease_id = parse_integer(arg)
     if lease_id is None or not 1 <= lease_id <= LEASE_ID_MAX:
         raise CommandError(f"ERR the id of a lease is a number from 1 to {LEASE_ID_MAX}")
     return lease_id

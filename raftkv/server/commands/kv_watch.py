@@ -1,7 +1,7 @@
-"""KV WATCH, KV UNWATCH, KV PROGRESS: watches of one connection.
+"""KV WATCH, KV UNWATCH and KV PROGRESS: a connection's watches.
 
-Answered by the node that is asked, leader or not. What a watch is told is in
-`watch_messages`, when in `watches`.
+Any node serves them, leader or not. `push.watch_messages` encodes the events, and
+`push.key_watches` decides when to send them.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from raftkv.server.commands.context import CommandContext
 _REVISION_MAX = 2**63 - 1
 
 
-def _parse_revision(word: bytes) -> int:
-    if not word.isdigit() or len(word) > 19 or not 1 <= int(word) <= _REVISION_MAX:
-        raise CommandError(f"ERR revision must be a positive integer, got '{printable(word)}'")
-    return int(word)
+def _parse_revision(arg: bytes) -> int:
+    if not arg.isdigit() or len(arg) > 19 or not 1 <= int(arg) <= _REVISION_MAX:
+        raise CommandError(f"ERR revision must be a positive integer, got '{printable(arg)}'")
+    return int(arg)
 
 
 def handle_watch(context: CommandContext, arguments: list[bytes]) -> object:
@@ -52,25 +52,25 @@ def handle_watch(context: CommandContext, arguments: list[bytes]) -> object:
     return {b"watch": number, b"revision": revision}
 
 
-def _chosen(context: CommandContext, words: list[bytes]) -> list[int]:
-    """Return the numbers of existing watches that a request names, or all."""
-    if not words:
+def _watch_ids(context: CommandContext, args: list[bytes]) -> list[int]:
+    """Return the ids of the existing watches that a request names, or of all if it names none."""
+    if not args:
         return list(context.client.mailbox.watches)
-    for word in words:
-        if not word.isdigit() or len(word) >= 19:
-            raise CommandError(f"ERR watch id must be a number, got '{printable(word)}'")
-    numbers = [number for number in map(int, words) if number in context.client.mailbox.watches]
+    for arg in args:
+        if not arg.isdigit() or len(arg) >= 19:
+            raise CommandError(f"ERR watch id must be a number, got '{printable(arg)}'")
+    numbers = [number for number in map(int, args) if number in context.client.mailbox.watches]
     return list(dict.fromkeys(numbers))
 
 
 def handle_unwatch(context: CommandContext, arguments: list[bytes]) -> object:
     """KV UNWATCH [number ...]"""
-    return sum(map(context.client.mailbox.end_watch, _chosen(context, arguments[2:])))
+    return sum(map(context.client.mailbox.end_watch, _watch_ids(context, arguments[2:])))
 
 
 def handle_progress(context: CommandContext, arguments: list[bytes]) -> object:
     """KV PROGRESS [number ...]"""
-    numbers = _chosen(context, arguments[2:])
+    numbers = _watch_ids(context, arguments[2:])
     for number in numbers:
         context.client.mailbox.tell_progress(number)
     return len(numbers)

@@ -1,7 +1,7 @@
-"""SLOWLOG and LATENCY: what took long on this node, as its clients saw it.
+"""SLOWLOG and LATENCY: request latency on this node, as clients experience it.
 
-`slow_runs` says what is measured. The histogram is that of all writes together, which the node
-keeps for its metrics: they are carried out in batches, so no command has times of its own.
+`diagnostics.slowlog_sampler` describes what is measured. The histogram is the one kept for metrics
+and covers all writes together: they run in batches, so commands are not timed individually.
 """
 
 from __future__ import annotations
@@ -81,8 +81,8 @@ def handle_latest(context: CommandContext, arguments: list[bytes]) -> object:
     return [[name.encode(), *numbers] for name, *numbers in latest]
 
 
-def _name(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
+def _name(arg: bytes) -> str:
+    return arg.decode("utf-8", "surrogateescape")
 
 
 def handle_history(context: CommandContext, arguments: list[bytes]) -> object:
@@ -107,7 +107,7 @@ def handle_histogram(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def _cumulative(times: WriteTimes) -> dict[int, int]:
-    """Return how many were done within each bound, from the first that any met to the last."""
+    """Return cumulative counts by upper bound in microseconds, skipping empty buckets."""
     found: dict[int, int] = {}
     before = 0
     for bound_ms, count in zip(times.bounds_ms, accumulate(times.counts), strict=False):
@@ -143,7 +143,7 @@ def handle_doctor(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def _bound_of(times: WriteTimes, wanted: float) -> str:
-    """Return the bound within which so many writes were done."""
+    """Return the lowest bucket bound that covers `wanted` writes, as text."""
     for bound_ms, count in zip(times.bounds_ms, accumulate(times.counts), strict=False):
         if count >= wanted:
             return f"{bound_ms:g} ms"

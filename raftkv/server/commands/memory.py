@@ -1,8 +1,8 @@
-"""MEMORY STATS, DOCTOR, PURGE and MALLOC-STATS: what this process takes, and what to do about it.
+"""MEMORY STATS, DOCTOR, PURGE and MALLOC-STATS: the memory use of this process.
 
-The names are those of Redis, because tools look for them. Its allocator counts, Python's does not
-tell; so what is allocated is what the system says that the process has, and the differences
-between the two are 0. MEMORY USAGE is a read of the store (`kv.commands.generic`).
+The field names are Redis', because tools look for them. Python's allocator reports no totals, so
+allocated memory is the resident size, and the differences between the two are 0. MEMORY USAGE is a
+store command (`kv.commands.generic`).
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ USAGE <key> [SAMPLES <count>]
 HELP
     Print this help."""
 
-# Below this nothing that the doctor could say would be worth a change.
+# Below this process size, MEMORY DOCTOR reports only a nearly full dataset.
 _SMALL_BYTES = 64 * 1024 * 1024
-# Shares of the memory, or of its limit, from which on the doctor speaks of them.
+# MEMORY DOCTOR's thresholds, as percentages of the limit (first) or of resident memory.
 _FULL_PERCENT = 90
 _CLIENTS_PERCENT = 25
 _PEAK_PERCENT = 150
@@ -78,7 +78,7 @@ def handle_stats(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def _findings(node: NodeContext) -> list[str]:
-    """Return a sentence for each thing that an operator may want to change."""
+    """Return one sentence per problem that an operator may want to fix."""
     status = node.replica.status()
     resident, peak = resident_bytes(), peak_bytes()
     clients, limit = node.info.client_gauges().buffer_bytes, status.dataset_bytes_max

@@ -1,4 +1,4 @@
-"""MODULE LIST and LOLWUT: what clients ask to learn what kind of server this is."""
+"""MODULE LIST and LOLWUT, which clients use to identify the server."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def handle_module_help(context: CommandContext, arguments: list[bytes]) -> objec
 
 
 def handle_lolwut(context: CommandContext, arguments: list[bytes]) -> object:
-    """LOLWUT [VERSION version]; the pictures of Redis are left out."""
+    """LOLWUT [VERSION version]; returns only the version line, without Redis' artwork."""
     from raftkv import __version__
 
     return Verbatim(f"Redis ver. {REDIS_VERSION}, raftkv {__version__}\n".encode())

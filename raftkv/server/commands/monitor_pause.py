@@ -1,4 +1,4 @@
-"""MONITOR, CLIENT PAUSE, UNPAUSE and REPLY: what goes in and out on this node's connections."""
+"""MONITOR, CLIENT PAUSE, CLIENT UNPAUSE and CLIENT REPLY."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def handle_unpause(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_reply(context: CommandContext, arguments: list[bytes]) -> object:
-    """CLIENT REPLY ON | OFF | SKIP; nothing before it is unanswered"""
+    """CLIENT REPLY ON | OFF | SKIP; runs only after all earlier requests have their replies."""
     kind = _REPLIES.get(arguments[2].lower())
     if kind is None:
         raise CommandError(SYNTAX_ERROR)

@@ -1,6 +1,6 @@
-"""MULTI, EXEC, DISCARD, WATCH and UNWATCH, as far as they are commands like others.
+"""Handlers for MULTI, EXEC, DISCARD and UNWATCH, and the parser of WATCH.
 
-What is between MULTI and EXEC, and what EXEC does, is in `server.clients.multi`.
+Queuing and executing a transaction is in `server.clients.multi` and `server.pipeline.dispatch`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def handle_multi(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_exec(context: CommandContext, arguments: list[bytes]) -> object:
-    """EXEC outside of MULTI; inside, the stream itself carries it out."""
+    """EXEC outside MULTI. Inside MULTI, the dispatcher executes it."""
     raise CommandError("ERR EXEC without MULTI")
 
 

@@ -1,9 +1,8 @@
-"""PUBLISH, SUBSCRIBE and their relatives, and PUBSUB.
+"""PUBLISH, PUBSUB, and the subscribe and unsubscribe commands.
 
-Subscriptions belong to a connection and are answered by the node it is connected
-to. A published message goes to the subscribers of all nodes; what is counted are
-those of this one, as in Redis Cluster. Shard channels are a name space of their own
-and otherwise no different, because one shard owns all slots.
+Subscriptions belong to a connection and are served by its node. A published message reaches the
+subscribers on all nodes, but the reply counts only this node's, as in Redis Cluster. Shard channels
+are just a separate namespace, because one shard owns all slots.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ HELP
 
 
 def _count(mailbox: Mailbox, kind: str) -> int:
-    """Return the number that Redis shows behind a change of subscriptions."""
+    """Return the subscription count that Redis reports after a subscribe or unsubscribe."""
     if kind == "shard_channels":
         return len(mailbox.shard_channels)
     return len(mailbox.channels) + len(mailbox.patterns)
@@ -40,7 +39,7 @@ def _count(mailbox: Mailbox, kind: str) -> int:
 def _subscribing(kind: str) -> Handler:
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
         replies = Series()
-        word = arguments[0].lower()
+        command = arguments[0].lower()
         limit = context.node.config.limits.key_bytes_max
         if any(len(name) > limit for name in arguments[1:]):
             raise CommandError(f"ERR channel exceeds limits.key_bytes_max ({limit} bytes)")
@@ -51,7 +50,7 @@ def _subscribing(kind: str) -> Handler:
         for name in arguments[1:]:
             count += name not in known
             known.add(name)
-            replies.append(Push((word, name, count)))
+            replies.append(Push((command, name, count)))
         return replies
 
     return handle
@@ -60,14 +59,14 @@ def _subscribing(kind: str) -> Handler:
 def _unsubscribing(kind: str) -> Handler:
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
         mailbox = context.client.mailbox
-        word = arguments[0].lower()
+        command = arguments[0].lower()
         names = arguments[1:] or list(getattr(mailbox, kind))
         if not names:
-            return Push((word, None, _count(mailbox, kind)))
+            return Push((command, None, _count(mailbox, kind)))
         replies = Series()
         for name in names:
             mailbox.unsubscribe(kind, name)
-            replies.append(Push((word, name, _count(mailbox, kind))))
+            replies.append(Push((command, name, _count(mailbox, kind))))
         return replies
 
     return handle
@@ -86,7 +85,7 @@ def handle_spublish(context: CommandContext, arguments: list[bytes]) -> object:
 def _listing(kind: str) -> Handler:
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
         if len(arguments) > 3:
-            raise CommandError(_wrong_words(arguments))
+            raise CommandError(_arity_error(arguments))
         names = getattr(context.node.subscriptions, kind)
         if len(arguments) == 2:
             return list(names)
@@ -95,7 +94,7 @@ def _listing(kind: str) -> Handler:
     return handle
 
 
-def _wrong_words(arguments: list[bytes]) -> str:
+def _arity_error(arguments: list[bytes]) -> str:
     shown = arguments[1].lower().decode("utf-8", "surrogateescape")
     return f"ERR wrong number of arguments for 'pubsub|{shown}' command"
 

@@ -1,8 +1,8 @@
-"""RAFT: the replicated log, its members, and what this connection does with them.
+"""RAFT: cluster status and administration, and a connection's routing and read level.
 
-`RAFT STATUS` and the `raft` section of INFO are the same facts under the same
-names. Changes of the membership and a transfer of leadership are the leader's;
-another node answers MOVED, also in proxy routing, since they are for operators.
+`RAFT STATUS` and the `raft` section of INFO report the same fields. Only the leader changes the
+membership or transfers leadership. Other nodes reply MOVED even with proxy routing, because these
+commands are for operators.
 """
 
 from __future__ import annotations
@@ -67,12 +67,6 @@ HELP
 
 
 def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
-    """Return the facts of both, in order.
-
-    Args:
-        status: As the replica gives it.
-        leader_address: Where the client reaches the leader.
-    """
     return {
         "raft_node_id": status.node_id,
         "raft_role": status.role.value,
@@ -113,7 +107,7 @@ def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
 
 
 def status_of(context: CommandContext) -> dict[str, str | int]:
-    """Return the facts of INFO raft and RAFT STATUS for one client, in order."""
+    """Return the fields of INFO raft and RAFT STATUS, in order."""
     status = context.node.replica.status()
     address = "" if status.leader is None else context.address_of(status.leader)
     return _status_fields(status, address)
@@ -173,25 +167,25 @@ def handle_routing(context: CommandContext, arguments: list[bytes]) -> object:
 def handle_reads(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT READS [linearizable | lease | bounded ms | stale | default]"""
     reads = context.node.config.reads
-    words = [word.lower() for word in arguments[2:]]
-    if not words:
-        return _level(context.client.session)
-    if len(words) > (2 if words[0] == b"bounded" else 1):
+    args = [arg.lower() for arg in arguments[2:]]
+    if not args:
+        return _read_level(context.client.session)
+    if len(args) > (2 if args[0] == b"bounded" else 1):
         raise CommandError("ERR wrong number of arguments for 'raft|reads' command")
-    if words[0] == b"default":
+    if args[0] == b"default":
         context.client.session.choose_default_reads()
         return "OK"
-    if words[0] not in READ_LEVELS:
+    if args[0] not in READ_LEVELS:
         known = ", ".join(map(bytes.decode, READ_LEVELS))
         raise CommandError(
             f"ERR read level must be {known} or default, got '{printable(arguments[2])}'"
         )
-    bound_ms = _bound_ms(words[1]) if len(words) == 2 else reads.staleness_ms_max
-    context.client.session.choose_reads(words[0].decode(), bound_ms)
+    bound_ms = _bound_ms(args[1]) if len(args) == 2 else reads.staleness_ms_max
+    context.client.session.choose_reads(args[0].decode(), bound_ms)
     return "OK"
 
 
-def _level(session: Session) -> bytes:
+def _read_level(session: Session) -> bytes:
     if session.bound_ms is not None:
         return b"bounded %d" % session.bound_ms
     if session.stale_reads:
@@ -199,12 +193,10 @@ def _level(session: Session) -> bytes:
     return b"lease" if session.lease_reads else b"linearizable"
 
 
-def _bound_ms(word: bytes) -> int:
-    if not word.isdigit() or len(word) > 9 or int(word) == 0:
-        raise CommandError(
-            f"ERR staleness bound must be 1 to 999999999 ms, got '{printable(word)}'"
-        )
-    return int(word)
+def _bound_ms(arg: bytes) -> int:
+    if not arg.isdigit() or len(arg) > 9 or int(arg) == 0:
+        raise CommandError(f"ERR staleness bound must be 1 to 999999999 ms, got '{printable(arg)}'")
+    return int(arg)
 
 
 def handle_staleness(context: CommandContext, arguments: list[bytes]) -> object:
@@ -214,11 +206,11 @@ def handle_staleness(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_trace(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT TRACE next | last"""
-    word = arguments[2].lower()
-    if word == b"last":
+    arg = arguments[2].lower()
+    if arg == b"last":
         steps = context.client.trace_steps
         return [[step.name.encode(), step.at_us, step.detail.encode()] for step in steps]
-    if word != b"next":
+    if arg != b"next":
         raise CommandError(
             f"ERR RAFT TRACE option must be NEXT or LAST, got '{printable(arguments[2])}'"
         )
@@ -267,8 +259,8 @@ def handle_resetuser(context: CommandContext, arguments: list[bytes]) -> object:
     return Later(lambda slot: resets.begin(name, record, context.client.address, cast(Run, slot)))
 
 
-def _by_leader(context: CommandContext, start: Callable[[Slot], None]) -> Later:
-    """Let this node do it if it leads, or say who does."""
+def _on_leader(context: CommandContext, start: Callable[[Slot], None]) -> Later:
+    """Run `start` if this node is the leader; otherwise raise an error that names the leader."""
     if context.node.replica.is_leader:
         return Later(start)
     leader = context.node.situation.leader
@@ -295,7 +287,7 @@ def handle_transfer(context: CommandContext, arguments: list[bytes]) -> object:
             raise CommandError(f"ERR {target} is not a voter")
         if replica.is_leader and target == replica.node_id:
             raise CommandError(f"ERR {target} is already the leader")
-    return _by_leader(context, lambda slot: replica.transfer_leadership(target, slot))
+    return _on_leader(context, lambda slot: replica.transfer_leadership(target, slot))
 
 
 _CHANGES = {kind.value.encode(): kind for kind in ChangeKind}
@@ -312,7 +304,7 @@ def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
         )
     if len(arguments) != (6 if kind in _WITH_ADDRESSES else 4):
         raise CommandError("ERR wrong number of arguments for 'raft|member' command")
-    addresses = [_address(word) for word in arguments[4:]] or ["", ""]
+    addresses = [_address(arg) for arg in arguments[4:]] or ["", ""]
     change = MembershipChange(
         kind=kind, node=_node_id(arguments[3]), client=addresses[0], peer=addresses[1]
     )
@@ -322,22 +314,22 @@ def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
         and replica.status().level < cluster_version.SAID
     ):
         raise CommandError("ERR host names ending in a dot require all members to be upgraded")
-    return _by_leader(context, lambda slot: replica.change_membership(change, slot))
+    return _on_leader(context, lambda slot: replica.change_membership(change, slot))
 
 
-def _node_id(word: bytes) -> NodeId:
-    text = word.decode("utf-8", "replace")
+def _node_id(arg: bytes) -> NodeId:
+    text = arg.decode("utf-8", "replace")
     if not is_node_id(text):
         raise CommandError(
             "ERR node id must be 1 to 63 letters, digits, '-', '_' or '.', "
             "starting with a letter or digit, "
-            f"got '{printable(word)}'"
+            f"got '{printable(arg)}'"
         )
     return NodeId(text)
 
 
-def _address(word: bytes) -> str:
-    text = word.decode("utf-8", "replace")
+def _address(arg: bytes) -> str:
+    text = arg.decode("utf-8", "replace")
     try:
         split_address(text)
     except ValueError as error:

@@ -1,9 +1,8 @@
-"""All commands of this version, put together: the one place that knows every family.
+"""Builds the command table from the parsers and handlers of all command families.
 
-To add a command of the store: `kv.catalog.table`. To add a family of the server's own: its rows
-there, its handlers in a module `handlers_<family>`, and its name here. A test lists what was
-forgotten. The parser of KV is made with its table: it looks up the commands inside
-transactions.
+To add a store command, see `kv.catalog.table`. To add a family of server commands, add its rows
+there, put its handlers in a module of this package, and list that module here; a test reports
+anything missing. The KV parser gets the finished table, to look up commands inside transactions.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""SAVE, BGSAVE, LASTSAVE, WAIT: what clients do to be sure of their writes.
+"""SAVE, BGSAVE, LASTSAVE and WAIT, which Redis clients use to make writes durable.
 
-None needs it: a write is in the log of a majority before it is answered. So snapshots of the node
-that is asked only save work, and WAIT has nothing to wait for.
+None is needed here: a write is in a majority's logs before it is acknowledged. A snapshot only
+shortens log replay on this node, and WAIT has nothing to wait for.
 """
 
 from __future__ import annotations

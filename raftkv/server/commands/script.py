@@ -1,4 +1,4 @@
-"""What a node answers by itself about scripts; the rest is in `kv.scripts.eval`."""
+"""The SCRIPT and FUNCTION subcommands handled locally. The others are in `kv.scripts`."""
 
 from __future__ import annotations
 

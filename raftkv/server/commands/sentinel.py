@@ -1,9 +1,7 @@
-"""SENTINEL: every node answers as a Sentinel that watches this cluster.
+"""SENTINEL: every node acts as a Sentinel that monitors this cluster.
 
-Sentinel-mode clients ask for the address of a master by its name, which is
-`raftkv`; other names are unknown, as they are to a Sentinel. Such clients send no
-READONLY to replicas, hence they want `proxy` routing. `sentinel_events` tells them
-when to ask again.
+The only master name is `raftkv`. Sentinel clients do not send READONLY to replicas, so they need
+`proxy` routing. `push.sentinel_events` notifies them when the leader changes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""CLIENT TRACKING, TRACKINGINFO, CACHING and GETREDIR: for clients that keep what they read."""
+"""Client-side caching: CLIENT TRACKING, TRACKINGINFO, CACHING and GETREDIR."""
 
 from __future__ import annotations
 
@@ -36,35 +36,35 @@ def handle_tracking(context: CommandContext, arguments: list[bytes]) -> object:
     return context.client.start_tracking(modes, prefixes)
 
 
-def _parse(context: CommandContext, words: list[bytes]) -> tuple[Modes, list[bytes]]:
+def _parse(context: CommandContext, args: list[bytes]) -> tuple[Modes, list[bytes]]:
     redirect = 0
     options: dict[str, bool] = {}
     prefixes: list[bytes] = []
     position = 0
-    while position < len(words):
-        option = words[position].lower()
-        has_more = position + 1 < len(words)
+    while position < len(args):
+        option = args[position].lower()
+        has_more = position + 1 < len(args)
         if option in _OPTIONS:
             options[_OPTIONS[option]] = True
         elif option == b"prefix" and has_more:
             position += 1
-            prefixes.append(words[position])
+            prefixes.append(args[position])
         elif option == b"redirect" and has_more:
             position += 1
             if redirect:
                 raise CommandError("ERR A client can only redirect to a single other client")
-            redirect = integer_argument(words[position])
+            redirect = integer_argument(args[position])
             if context.node.clients.find(redirect) is None:
                 raise CommandError("ERR The client ID you want redirect to does not exist")
         else:
             raise CommandError(SYNTAX_ERROR)
         position += 1
-    # To itself is to nobody else.
+    # Redirecting to the client itself means no redirect.
     return Modes(redirect * (redirect != context.client.id), **options), prefixes
 
 
 def _check(tracked: TrackedClient | None, modes: Modes, prefixes: list[bytes]) -> None:
-    """Refuse modes that do not go together, in the order of Redis."""
+    """Reject incompatible modes, checking in the same order as Redis."""
     if prefixes and not modes.broadcasts:
         raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
     if tracked is not None and tracked.modes.broadcasts != modes.broadcasts:
@@ -104,7 +104,7 @@ def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_caching(context: CommandContext, arguments: list[bytes]) -> object:
-    """CLIENT CACHING YES | NO; the client was marked when its requests were read"""
+    """CLIENT CACHING YES | NO; only validates, since the request hook has already applied it."""
     tracked = context.client.tracking
     if tracked is None:
         raise CommandError(
@@ -115,9 +115,9 @@ def handle_caching(context: CommandContext, arguments: list[bytes]) -> object:
     if choice not in (b"yes", b"no"):
         raise CommandError(SYNTAX_ERROR)
     if not tracked.modes.accepts(choice):
-        word, mode = ("YES", "OPTIN") if choice == b"yes" else ("NO", "OPTOUT")
+        shown, mode = ("YES", "OPTIN") if choice == b"yes" else ("NO", "OPTOUT")
         raise CommandError(
-            f"ERR CLIENT CACHING {word} is only valid when tracking is enabled in {mode} mode."
+            f"ERR CLIENT CACHING {shown} is only valid when tracking is enabled in {mode} mode."
         )
     return "OK"
 

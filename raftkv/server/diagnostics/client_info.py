@@ -1,4 +1,4 @@
-"""The line of CLIENT LIST for one connection. ACL LOG shows it, too."""
+"""Formats a connection's line for CLIENT LIST, CLIENT INFO and ACL LOG."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from raftkv.server.push.tracked_client import TrackedClient
 
 
 class Buffers(NamedTuple):
-    """What one connection has in its buffers.
+    """The buffer sizes of one connection.
 
     Attributes:
-        descriptor: Of the socket; -1 for none.
-        request_bytes: Of a request that is not complete.
-        reply_bytes: Of replies that wait for an earlier one.
-        unsent_bytes: Handed to the socket, and not taken by the client.
-        is_read: More requests are read.
+        descriptor: The socket's file descriptor, or -1.
+        request_bytes: Size of the incomplete request.
+        reply_bytes: Replies waiting for an earlier one.
+        unsent_bytes: Written to the transport but not yet sent.
+        is_read: Reading is not paused.
     """
 
     descriptor: int
@@ -30,7 +30,7 @@ class Buffers(NamedTuple):
 
 
 class Described(Protocol):
-    """A connection, as far as it is shown."""
+    """The part of a connection that CLIENT LIST shows."""
 
     session: Session
     transaction: Transaction
@@ -47,16 +47,16 @@ class Described(Protocol):
     request_count: int
 
     def buffers(self) -> Buffers:
-        """Say what is in its buffers."""
+        """Return the current buffer sizes."""
         ...
 
     def held_bytes(self) -> int:
-        """Say what it takes in memory."""
+        """Return the memory that the connection uses."""
         ...
 
 
 def _flags(connection: Described, tracked: TrackedClient | None, *, is_monitor: bool) -> bytes:
-    """Return the letters that Redis has for the state of a client."""
+    """Return Redis' flag letters for the client's state."""
     session = connection.session
     states = {
         b"O": is_monitor,

@@ -1,22 +1,22 @@
-"""Spikes of latency: how long the slowest took, second by second, for LATENCY.
+"""The samples behind LATENCY: the peak latency of each event, per second.
 
-Bounded: of each kind, the last seconds that had any. Owner: `slow_runs`.
+Only the most recent seconds with a sample are kept. `slowlog_sampler` supplies them.
 """
 
 from __future__ import annotations
 
 from collections import deque
 
-# Limit: as many as Redis keeps of each kind.
+# Limit: samples per event, as in Redis.
 _SECONDS_KEPT = 160
 
 
-class _Kind:
-    """Spikes of one kind.
+class _Event:
+    """The samples of one latency event.
 
     Attributes:
-        seconds: Unix time and the longest of that second, in milliseconds.
-        longest_ms: Of all since the last reset.
+        seconds: Pairs of Unix time and that second's peak latency in milliseconds.
+        longest_ms: The peak since the last reset.
     """
 
     def __init__(self) -> None:
@@ -25,30 +25,31 @@ class _Kind:
 
 
 class Spikes:
-    """All kinds."""
+    """The samples of all latency events, by name."""
 
     def __init__(self) -> None:
-        """Start without any."""
-        self._kinds: dict[str, _Kind] = {}
+        self._events: dict[str, _Event] = {}
 
     def note(self, name: str, wall_seconds: int, taken_ms: int) -> None:
-        """Note that something of a kind took so long."""
-        kind = self._kinds.setdefault(name, _Kind())
-        kind.longest_ms = max(kind.longest_ms, taken_ms)
-        if kind.seconds and kind.seconds[-1][0] == wall_seconds:
-            taken_ms = max(taken_ms, kind.seconds.pop()[1])
-        kind.seconds.append((wall_seconds, taken_ms))
+        """Record a latency sample for the event `name`."""
+        event = self._events.setdefault(name, _Event())
+        event.longest_ms = max(event.longest_ms, taken_ms)
+        if event.seconds and event.seconds[-1][0] == wall_seconds:
+            taken_ms = max(taken_ms, event.seconds.pop()[1])
+        event.seconds.append((wall_seconds, taken_ms))
 
     def latest(self) -> list[tuple[str, int, int, int]]:
-        """Return for each kind its name, the last second, its longest, and the longest of all."""
-        return [(name, *kind.seconds[-1], kind.longest_ms) for name, kind in self._kinds.items()]
+        """Return each event's name, latest second, that second's peak, and overall peak."""
+        return [
+            (name, *event.seconds[-1], event.longest_ms) for name, event in self._events.items()
+        ]
 
     def history(self, name: str) -> list[tuple[int, int]]:
-        """Return the seconds of a kind and their longest, oldest first."""
-        kind = self._kinds.get(name)
-        return list(kind.seconds) if kind is not None else []
+        """Return an event's samples, oldest first."""
+        event = self._events.get(name)
+        return list(event.seconds) if event is not None else []
 
     def clear(self, names: list[str] | None = None) -> int:
-        """Forget some kinds, or all; return how many there were."""
-        chosen = list(self._kinds) if names is None else names
-        return sum(self._kinds.pop(name, None) is not None for name in chosen)
+        """Delete the named events, or all; return how many existed."""
+        chosen = list(self._events) if names is None else names
+        return sum(self._events.pop(name, None) is not None for name in chosen)

@@ -1,4 +1,4 @@
-"""What the system says that this process takes of memory."""
+"""This process's memory use, as reported by the operating system."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SYSTEM_BYTES: Final = _PAGE_BYTES * os.sysconf("SC_PHYS_PAGES") if hasattr(os, "
 
 
 def resident_bytes() -> int:
-    """Resident memory, or its peak where the kernel does not tell the present value."""
+    """Return the resident memory, or its peak if the kernel does not report the current value."""
     try:
         with open("/proc/self/statm", "rb") as statm:
             return int(statm.read().split()[1]) * _PAGE_BYTES
@@ -21,7 +21,7 @@ def resident_bytes() -> int:
 
 
 def peak_bytes() -> int:
-    """The most that it ever was."""
+    """Return the peak resident memory."""
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     # Linux counts kilobytes, macOS bytes.
     return peak if sys.platform == "darwin" else peak * 1024

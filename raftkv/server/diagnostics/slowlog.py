@@ -1,6 +1,6 @@
-"""The slow log: requests that took long, the newest in front.
+"""The entries behind SLOWLOG, newest first.
 
-Bounded by the number of entries, each of which is cut. Owner: `slow_runs`.
+Their number is bounded and each is truncated. `slowlog_sampler` supplies them.
 """
 
 from __future__ import annotations
@@ -13,35 +13,35 @@ from raftkv.kv.acl.checker import Judge
 from raftkv.server.clients.redaction import HIDDEN, inside, summary, without_secrets
 from raftkv.server.clients.visibility import may_see
 
-# Until CONFIG SET slowlog-max-len says otherwise; the default of Redis.
+# Default of `slowlog-max-len`, as in Redis.
 _LENGTH_MAX = 128
-# Limits: a request up to this size is kept whole, to decide later who may see it.
-_KEPT_WORDS_MAX = 256
+# Limits: a request up to this size is kept whole, for the ACL check when it is shown.
+_KEPT_ARGS_MAX = 256
 _KEPT_BYTES_MAX = 4096
 
 
 class SlowEntry(NamedTuple):
-    """What SLOWLOG GET shows of a run of requests.
+    """The SLOWLOG GET entry for one run of requests.
 
     Attributes:
-        number: Unique as long as the node runs.
-        wall_seconds: When it was answered, in Unix time.
-        taken_us: From its arrival to its answer.
-        words: Of the first request, cut.
-        address: Of its client.
-        name: That the client has given itself.
+        number: Unique until the node restarts.
+        wall_seconds: Unix time of the reply.
+        taken_us: Time from arrival to reply.
+        args: The first request's arguments, truncated.
+        address: The client's address.
+        name: The client's name.
     """
 
     number: int
     wall_seconds: int
     taken_us: int
-    words: list[bytes]
+    args: list[bytes]
     address: bytes
     name: bytes
 
 
-class _Kept(NamedTuple):
-    """An entry, and the request by which access to it is checked."""
+class _StoredEntry(NamedTuple):
+    """An entry, with the request used to check which users may see it."""
 
     entry: SlowEntry
     request: list[bytes]
@@ -50,15 +50,14 @@ class _Kept(NamedTuple):
     def shown_to(self, judge: Judge | None) -> SlowEntry:
         if may_see(judge, self.request, is_whole=self.is_whole):
             return self.entry
-        return self.entry._replace(words=[self.entry.words[0], HIDDEN])
+        return self.entry._replace(args=[self.entry.args[0], HIDDEN])
 
 
 class SlowLog:
-    """The newest entries."""
+    """A bounded list of the newest slow runs."""
 
     def __init__(self) -> None:
-        """Start empty."""
-        self._entries: deque[_Kept] = deque(maxlen=_LENGTH_MAX)
+        self._entries: deque[_StoredEntry] = deque(maxlen=_LENGTH_MAX)
         self._next_number = 0
 
     def __len__(self) -> int:
@@ -66,7 +65,7 @@ class SlowLog:
 
     @property
     def length_max(self) -> int:
-        """How many entries are kept."""
+        """Maximum number of entries."""
         assert self._entries.maxlen is not None
         return self._entries.maxlen
 
@@ -82,22 +81,22 @@ class SlowLog:
         address: str,
         name: bytes,
     ) -> None:
-        """Note a run; the oldest entry makes room for it."""
-        words = summary(requests)
+        """Add an entry for a run, dropping the oldest if the log is full."""
+        args = summary(requests)
         entry = SlowEntry(
-            self._next_number, wall_seconds, taken_us, words, address.encode(), name[:128]
+            self._next_number, wall_seconds, taken_us, args, address.encode(), name[:128]
         )
         self._next_number += 1
         request = inside(requests[0])
-        is_whole = len(request) <= _KEPT_WORDS_MAX and sum(map(len, request)) <= _KEPT_BYTES_MAX
+        is_whole = len(request) <= _KEPT_ARGS_MAX and sum(map(len, request)) <= _KEPT_BYTES_MAX
         self._entries.appendleft(
-            _Kept(entry, without_secrets(request) if is_whole else words, is_whole)
+            _StoredEntry(entry, without_secrets(request) if is_whole else args, is_whole)
         )
 
     def newest(self, count: int | None, judge: Judge | None) -> list[SlowEntry]:
-        """Return so many entries, or all, without the arguments that this user may not see."""
+        """Return up to `count` entries, or all, hiding arguments that the user may not see."""
         return [kept.shown_to(judge) for kept in islice(self._entries, count)]
 
     def clear(self) -> None:
-        """Forget all entries; their numbers are not used again."""
+        """Delete all entries. Their numbers are not reused."""
         self._entries.clear()

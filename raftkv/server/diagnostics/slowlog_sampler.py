@@ -1,16 +1,14 @@
-"""Which requests took long, found at the end of a turn.
+"""Finds slow requests at the end of each turn, for SLOWLOG and LATENCY.
 
-What is measured is a run: the requests that a client sent together and that were carried out
-together, from the moment when they were read to their answer, with all waits for the disk, for
-other nodes and for a leader. A client without a pipeline has one request in each.
+The unit of measurement is a run: requests that a client sent together and that were executed
+together. Without pipelining, a run is one request. It is timed from read to reply, including waits
+for the disk, other nodes and a leader.
 
-What is answered in one turn has been in the same batches, and so took about as long. So three of
-the answers say whether any of them is worth a look, and a fast request costs nothing.
+Runs that finish in the same turn were in the same batches and took about equally long. So three
+samples decide whether to inspect them all, and fast requests cost nothing.
 
-Not measured are the waits that a client asks for (`BLPOP`), and what this node answers at once,
-such as `PING`, and reads of the levels `lease`, `bounded` and `stale`.
-
-Owns the thresholds; `slow_log` and `spikes` keep what is found. Owner: service.
+Not measured: waits that the client asks for (`BLPOP`), and requests that this node answers at once,
+such as `PING` and reads at the levels `lease`, `bounded` and `stale`.
 """
 
 from __future__ import annotations
@@ -24,50 +22,49 @@ from raftkv.server.clients.session import Session
 from raftkv.server.diagnostics.latency_monitor import Spikes
 from raftkv.server.diagnostics.slowlog import SlowLog
 
-# The threshold of Redis.
+# Redis' default.
 _LOG_SLOWER_THAN_US = 10_000
 
 
 class SlowRuns:
-    """Looks at what a turn has answered.
+    """Holds the thresholds, and inspects the runs that finished in a turn.
 
     Attributes:
-        log: Of the slowest requests.
-        spikes: How long the slowest took, second by second.
-        slow_ms: What is worth a closer look; None for nothing.
+        log: The SLOWLOG entries.
+        spikes: The LATENCY samples.
+        slow_ms: The lowest enabled threshold; None if both are disabled.
     """
 
     def __init__(self, clock: Clock) -> None:
-        """Start with the thresholds of Redis."""
         self.log = SlowLog()
         self.spikes = Spikes()
         self.slow_ms: int | None = None
         self._clock = clock
         self._log_slower_than_us = _LOG_SLOWER_THAN_US
         self._spike_ms = 0
-        self._choose()
+        self._update_threshold()
 
     @property
     def log_slower_than_us(self) -> int:
-        """From how many microseconds on a run is logged; -1 for never."""
+        """The SLOWLOG threshold in microseconds; -1 disables it."""
         return self._log_slower_than_us
 
     @log_slower_than_us.setter
     def log_slower_than_us(self, threshold_us: int) -> None:
         self._log_slower_than_us = threshold_us
-        self._choose()
+        self._update_threshold()
 
     @property
     def spike_ms(self) -> int:
-        """From how many milliseconds on a run is a spike; 0 for never."""
+        """The LATENCY threshold in milliseconds; 0 disables it."""
         return self._spike_ms
 
     @spike_ms.setter
     def spike_ms(self, threshold_ms: int) -> None:
         self._spike_ms = threshold_ms
-        self._choose()
+        self._update_threshold()
 
-    def _choose(self) -> None:
+    def _update_threshold(self) -> None:
         thresholds = []
         if self._log_slower_than_us >= 0:
             thresholds.append(-(-self._log_slower_than_us // 1000))
@@ -76,7 +73,7 @@ class SlowRuns:
         self.slow_ms = min(thresholds, default=None)
 
     def look(self, writers: list[Writer]) -> None:
-        """Look for slow ones among the answers that are about to be written."""
+        """Record the slow runs among the replies that are about to be written."""
         assert self.slow_ms is not None
         now_ms = self._clock.now_ms()
         suspect_ms = now_ms - self.slow_ms // 2
@@ -87,7 +84,7 @@ class SlowRuns:
             if not queue:
                 continue
             head = queue[0]
-            # Encoded replies are in front where the client has not taken a large one yet.
+            # The head is already encoded if the client has not yet read a large reply.
             if head.__class__ is bytes or head.arrived_ms <= suspect_ms:
                 before_ms = now_ms - self.slow_ms
                 for each in writers:
@@ -97,13 +94,13 @@ class SlowRuns:
     def _note_slow(self, writer: Writer, before_ms: int) -> None:
         session = writer.session
         if session.is_relayed:
-            return  # The node that its client is connected to measures it.
+            return  # The client's own node measures it.
         for run in writer.replies.queue:
             if run.__class__ is bytes:
                 continue
             if not run.finished:
                 break
-            if run.arrived_ms <= before_ms and not run.is_noted and _counts(run):
+            if run.arrived_ms <= before_ms and not run.is_noted and _is_measured(run):
                 run.is_noted = True
                 self._note(run, session, writer.client.origin)
 
@@ -119,8 +116,8 @@ class SlowRuns:
             self.spikes.note("command", wall_seconds, taken_ms)
 
 
-def _counts(run: Run) -> bool:
-    """Whether a run is answered now, and did not wait because its client wanted to."""
+def _is_measured(run: Run) -> bool:
+    """Whether a run gets its reply now (is not rerouted) and was not a blocking command."""
     failure = run.failure
-    goes_on = failure is not None and failure.reason == NOT_LEADER.reason
-    return not goes_on and not isinstance(run, BlockedRun)
+    is_rerouted = failure is not None and failure.reason == NOT_LEADER.reason
+    return not is_rerouted and not isinstance(run, BlockedRun)

@@ -1,10 +1,8 @@
 """RAFT TRACE: the steps of one request on this node, from its first byte to its reply.
 
-A client traces only its own requests, and a step never holds a key or a value. The trace
-begins with the first bytes that find the stream idle, and ends when it is idle again, so a
-pipeline is traced as a whole. The steps inside the replica come from `replica.tracing`.
-
-Owner: the connection. Tests: tests/integration/page/test_traces.py.
+A client traces only its own requests, and a step never contains a key or value. A trace starts with
+the first bytes that arrive while the pipeline is idle, and ends when it is idle again, so pipelined
+requests are traced together. `replica.tracing` reports the steps inside the replica.
 """
 
 from __future__ import annotations
@@ -16,12 +14,12 @@ from raftkv.resp.parser import Request
 from raftkv.server.clients.runs import Run
 from raftkv.server.pipeline.request_pipeline import RequestStream
 
-# Limit: a client that always has a request on its way would be traced without end.
+# Limit: otherwise a client that always has a pending request would be traced forever.
 STEPS_MAX: Final = 64
 
 
 class Step(NamedTuple):
-    """What was done with a request, so many microseconds after its first byte was read."""
+    """One step of a request, `at_us` microseconds after its first byte was read."""
 
     name: str
     at_us: int
@@ -29,10 +27,9 @@ class Step(NamedTuple):
 
 
 class Trace:
-    """The steps of the next request of one stream."""
+    """Records the steps of a connection's next request."""
 
     def __init__(self, stream: RequestStream) -> None:
-        """Wait for the request."""
         self._stream = stream
         self._steps: list[Step] = []
         self._begun_ns: int | None = None
@@ -40,16 +37,16 @@ class Trace:
 
     @property
     def steps(self) -> list[Step]:
-        """All of them once the request is answered, and none before."""
+        """The recorded steps; empty until the request has its reply."""
         return self._steps if self._is_over else []
 
     def received(self) -> None:
-        """Bytes have arrived."""
+        """Start the trace when bytes arrive at an idle pipeline."""
         if self._begun_ns is None and self._stream.is_idle:
             self._begun_ns = time.perf_counter_ns()
 
     def take(self, requests: list[Request]) -> None:
-        """Hand requests to the stream, and note which way the first ones go."""
+        """Pass requests to the pipeline, and record how the first ones are routed."""
         stream = self._stream
         if self._begun_ns is None or self._steps or not requests:
             stream.take(requests)
@@ -65,14 +62,14 @@ class Trace:
             self._note("forwarded", replica.leader.id)
 
     def sent(self) -> None:
-        """Replies have gone to the socket."""
+        """End the trace once the last reply has been written to the socket."""
         if self._steps and not self._is_over and self._stream.is_idle:
             del self._steps[STEPS_MAX - 1 :]
             self._note("replied")
             self.end()
 
     def end(self) -> None:
-        """Follow the request no further."""
+        """Stop recording."""
         self._is_over = True
         self._stream.context.replica.follow(self._stream, None)
 

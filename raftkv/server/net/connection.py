@@ -1,18 +1,13 @@
-"""One client's socket: bytes in, requests to the stream, replies out.
+"""One client's socket: parses requests for the pipeline and writes its replies.
 
-`ClientConnection` is an asyncio protocol, and the only part that knows a socket. It lets
-its parser make requests of everything a read brought, hands them to its stream, and writes
-the replies of a turn with one call. Reading stops while requests wait, while the client does
-not take its replies, and while the replica has enough to do. Large replies are handed to
-the socket in pieces, as the client takes them; one that takes nothing while more
-than the limit waits is cut off.
+`ClientConnection` is an asyncio protocol, and the only part of a connection that touches the
+socket. It parses everything that a read returns, and writes a turn's replies with one call. Reading
+pauses while requests are waiting, while the client is not reading its replies, and while the
+replica is overloaded. Large replies are written in pieces as the client reads them; a client that
+reads nothing while its output exceeds the limit is disconnected.
 
-It is also what the handlers of the server's own commands get, because it holds the other
-parts of one client: `session` what it has set, `transaction` what it has queued, `mailbox`
-what it listens to, `stream` its requests and replies.
-
-A half-closed connection (`printf ... | nc`) is answered before it is closed,
-but requests held for a leader are dropped with it.
+A half-closed connection (`printf ... | nc`) gets its replies before it is closed, but requests
+waiting for a leader are dropped.
 """
 
 from __future__ import annotations
@@ -40,71 +35,71 @@ from raftkv.server.service import Service
 CLIENTS_MAX_REPLY = encode_error("ERR max number of clients reached")
 _EVICTED = "ERR client evicted: client buffers exceed {}; the incomplete request was not executed"
 
-# While requests are held or wait for a key, reading goes on so that a closed connection is
-# noticed, but only for this much more input.
+# While requests wait for a leader or a key, reading continues so that a disconnect is noticed, but
+# only up to this much input.
 _HELD_BYTES_MAX = 256 * 1024
-# Of the first word of a request, for CLIENT LIST.
+# Bytes of the last command name kept for CLIENT LIST.
 _SHOWN_BYTES = 64
-# From here on a read counts for what a pass of the loop takes in.
+# Reads of this size or more count toward the input budget of one event loop pass.
 LARGE_READ_BYTES = 16 * 1024
-# From here on the replica is told that a large request is coming.
+# Once an incomplete request reaches this size, the replica is warned of it.
 _LARGE_REQUEST_BYTES = 512 * 1024
-# What a client may leave unread before its requests are no longer read.
+# Reading pauses when a client has this many unread reply bytes.
 _HIGH_WATER_BYTES = 64 * 1024
-# How long a client may take nothing while more than the limit waits for it.
+# How long a client may read nothing while its output exceeds the limit.
 STALLED_MS = 5000
 _CHECK_INTERVAL_MS = 1000
-# Above this, parts are handed over one by one instead of being joined.
+# Larger output is written as separate parts instead of being joined.
 _JOINED_BYTES_MAX = 128 * 1024
-# More parts than this are joined in groups: uvloop drops a connection that is given millions.
+# More parts than this are joined in groups: uvloop drops a connection given millions.
 _PARTS_MAX = 4096
-# Input without either byte starts no reserved name; single bytes are the fastest to search for.
+# Input with neither byte cannot start a reserved key name, and single bytes are fastest to find.
 _MARK_START = MARK[0]
 _BACKSLASH = ord("\\")
 
 
 def _keep_alive(opened: socket.socket, idle_seconds: int) -> None:
-    """Have the operating system look for clients whose machine is gone, as Redis does.
+    """Enable TCP keepalive to detect dead client machines, as Redis does.
 
-    It probes after so many silent seconds, and gives up after three further thirds of them.
-    0: never. Without the options it probes when it likes, on Linux after two hours.
+    Probes start after `idle_seconds` and are sent three times, a third of that apart; 0 disables
+    them. Where the options are missing, the system's defaults apply (two hours on Linux).
     """
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, bool(idle_seconds))
     values = {
         "TCP_KEEPIDLE": idle_seconds,
-        "TCP_KEEPALIVE": idle_seconds,  # its name on macOS
+        "TCP_KEEPALIVE": idle_seconds,  # the macOS name for TCP_KEEPIDLE
         "TCP_KEEPINTVL": max(1, idle_seconds // 3),
         "TCP_KEEPCNT": 3,
     }
     for name, value in values.items():
         if idle_seconds and (option := getattr(socket, name, None)) is not None:
-            # A client that is gone already makes some systems refuse the options.
+            # Some systems reject the options if the client has already disconnected.
             with contextlib.suppress(OSError):
                 opened.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 class ClientConnection(asyncio.Protocol):
-    """The protocol object of one accepted socket; implements `client.Client`.
+    """The asyncio protocol of one accepted socket; implements `reply_sink.Client`.
 
     Attributes:
-        service: What the clients of this node share.
-        session: What this one has set.
-        transaction: What it has queued and watches.
-        stream: Its requests and their replies.
-        mailbox: What it listens to.
+        service: State shared by this node's clients.
+        session: The client's settings.
+        transaction: Its MULTI queue and watched keys.
+        stream: Its request pipeline.
+        mailbox: Its subscriptions and watches.
         number: CLIENT ID.
-        client_address: `host:port` of the client.
-        local_address: `host:port` of this side.
-        opened_second: Clock second of the connection's start.
+        client_address: The client's `host:port`.
+        local_address: The server's `host:port`.
+        opened_second: Clock second at which it connected.
         active_second: Clock second of the last input.
-        last_word: First word of the newest request.
-        bytes_received: Since it connected, as are `bytes_sent` and `request_count`.
-        writable: The client takes its replies.
-        resting: It is read again in the next pass of the loop only.
-        is_paused: It is read again when a pause is over.
-        quotas: What it counts for; none where its user and address have no limits.
-        trace: Of the request that it has asked to follow, if any.
-        certificate_name: Common name in the certificate that the client has shown, if any.
+        last_word: Command name of the latest request.
+        bytes_received: Total for this connection, like `bytes_sent` and `request_count`.
+        writable: The client is reading its replies.
+        resting: Reading is paused until the next pass of the event loop.
+        is_paused: Reading is paused by CLIENT PAUSE.
+        quotas: The user and address quotas that it is charged to, if any.
+        trace: The RAFT TRACE in progress or last completed, if any.
+        certificate_name: Common name in the client's certificate, if any.
     """
 
     certificate_name = ""
@@ -114,8 +109,8 @@ class ClientConnection(asyncio.Protocol):
         "_is_delayed",
         "_output_max",
         "_parser",
+        "_previous_tail",
         "_reading",
-        "_seam",
         "_stalled_bytes",
         "_stalled_checks",
         "_transport",
@@ -142,7 +137,6 @@ class ClientConnection(asyncio.Protocol):
     )
 
     def __init__(self, service: ClientService) -> None:
-        """Wait for `connection_made`."""
         self.service = service
         config = service.config
         limits = config.limits
@@ -155,11 +149,11 @@ class ClientConnection(asyncio.Protocol):
             request_arguments_max=limits.request_arguments_max,
         )
         self._output_max = limits.output_buffer_bytes_max
-        # While the transport has not paused us, it holds less than its high water
-        # mark; so much more needs no look at its buffer.
+        # Until the transport pauses writing, it buffers less than the high water mark, so a write
+        # of up to this size cannot exceed the limit and needs no check.
         self._unchecked_max = self._output_max - _HIGH_WATER_BYTES
         self._transport: asyncio.Transport | None = None
-        self._seam = b""  # the end of the last input that was searched
+        self._previous_tail = b""  # end of the previous input, for a prefix split across reads
         self._reading = True
         self.writable = True
         self.resting = self.is_paused = self._is_delayed = False
@@ -177,7 +171,7 @@ class ClientConnection(asyncio.Protocol):
     # ------------------------------------------------------------ socket events
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register, or turn the client away."""
+        """Register the client, or reject it if the node is full or draining."""
         clients = self.service.clients
         draining = self.service.situation.draining
         self._transport = cast(asyncio.Transport, transport)
@@ -194,15 +188,15 @@ class ClientConnection(asyncio.Protocol):
             _keep_alive(opened, clients.keepalive_seconds)
         self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES)
         self.service.connected(self)
-        # Later: uvloop begins to read when this returns, whether it was told to pause or not.
-        is_welcome = self.service.replica.accepting
-        if not is_welcome and self.service.agenda.call_soon(self.update_reading) is None:
+        # Deferred: uvloop starts reading when this method returns, even if told to pause.
+        is_accepting = self.service.replica.accepting
+        if not is_accepting and self.service.agenda.call_soon(self.update_reading) is None:
             self.update_reading()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Drop what was not carried out; answers that still come go nowhere."""
+        """Drop requests that have not started, and discard results that arrive later."""
         self._transport = None
-        self._let_go()
+        self._release()
         if self.quotas:
             self.service.quotas.forget(self)
         self.mailbox.clear()
@@ -215,7 +209,7 @@ class ClientConnection(asyncio.Protocol):
         self.stream.part()
 
     def data_received(self, data: bytes) -> None:
-        """Carry out every request that is now whole."""
+        """Execute every request that is now complete."""
         clients = self.service.clients
         stream = self.stream
         trace = self.trace
@@ -238,7 +232,7 @@ class ClientConnection(asyncio.Protocol):
             if self.quotas:
                 requests = self.service.quotas.admit(self, requests, size)
             if requests:
-                # What is no command may be long.
+                # Truncated, because an unknown command name can be very long.
                 self.last_word = requests[-1][0][:_SHOWN_BYTES]
                 self.request_count += len(requests)
                 (trace or stream).take(requests)
@@ -251,21 +245,21 @@ class ClientConnection(asyncio.Protocol):
             clients.memory.holders.add(self)
             self.update_reading()
         if self._parser.carried:
-            self._keep_rest()
+            self._handle_incomplete()
 
     def _look_for_prefix(self, data: bytes) -> None:
-        """Begin to check key names once the input could hold a reserved one."""
+        """Start checking key names once the input may contain the reserved database prefix."""
         if self.session.selected is not None:
             return
-        seam = self._seam if self._parser.carried else b""
-        if may_hold_prefix(data) or (seam and may_hold_prefix(seam + data[:SEAM_BYTES])):
+        tail = self._previous_tail if self._parser.carried else b""
+        if may_hold_prefix(data) or (tail and may_hold_prefix(tail + data[:SEAM_BYTES])):
             backlog = self.stream.backlog
-            # A SELECT may be waiting there.
+            # The backlog may contain a SELECT.
             backlog[:] = self.translate_keys().rename(backlog)
-        self._seam = (seam + data[-SEAM_BYTES:])[-SEAM_BYTES:]
+        self._previous_tail = (tail + data[-SEAM_BYTES:])[-SEAM_BYTES:]
 
     def take(self, requests: list[Request]) -> None:
-        """Carry out requests that were read earlier, and held back."""
+        """Execute requests that were read earlier and held back."""
         stream = self.stream
         try:
             if isinstance(self._parser, StagedParser):
@@ -278,8 +272,8 @@ class ClientConnection(asyncio.Protocol):
         except Exception as error:
             stream.break_off(error)
 
-    def _keep_rest(self) -> None:
-        """A request did not end with what was read, or nothing more will."""
+    def _handle_incomplete(self) -> None:
+        """Account for an incomplete request, or close the connection after a protocol error."""
         if self._parser.error is None:
             self.service.clients.memory.holders.add(self)
         elif not self.stream.ending:
@@ -290,7 +284,10 @@ class ClientConnection(asyncio.Protocol):
             self.stream.finish()
 
     def eof_received(self) -> bool:
-        """Answer what was read, then close; what is held or waits for a key is dropped."""
+        """Send the pending replies, then close.
+
+        Requests waiting for a leader or key are dropped.
+        """
         stream = self.stream
         stream.ending = True
         if stream.waits_long:
@@ -298,16 +295,16 @@ class ClientConnection(asyncio.Protocol):
             stream.release()
         if stream.is_idle:
             if self.quotas:
-                # Its place is free for whoever comes next.
+                # Free its quota at once for the next connection.
                 self.service.quotas.forget(self)
-            # In its turn: when a thousand leave at once, all others wait for each of them.
+            # Queued: closing a thousand connections at once would stall all other clients.
             self.service.clients.close_soon(self)
         else:
             stream.flush()
         return True
 
     def pause_writing(self) -> None:
-        """The client does not take its replies: read no more of its requests."""
+        """Stop reading requests, because the client is not reading its replies."""
         self.writable = False
         self._stalled_checks = 0
         self._stalled_bytes = 0
@@ -316,7 +313,7 @@ class ClientConnection(asyncio.Protocol):
         self.update_reading()
 
     def resume_writing(self) -> None:
-        """The client took its replies."""
+        """Resume reading and sending, because the client has read its replies."""
         stream = self.stream
         self.writable = True
         self.service.clients.stalled.discard(self)
@@ -328,23 +325,23 @@ class ClientConnection(asyncio.Protocol):
             stream.flush()
 
     def check_taking(self) -> None:
-        """Cut off a client that takes nothing while more than the limit waits for it."""
+        """Disconnect a client that reads nothing while its output exceeds the limit."""
         transport = self._transport
         if transport is None:
             return
         buffered = transport.get_write_buffer_size()
-        # Checks are counted, not time: during a long command nothing is sent to any client.
+        # Count checks instead of time: during a long command, nothing is sent to any client.
         self._stalled_checks = 1 if buffered < self._stalled_bytes else self._stalled_checks + 1
         self._stalled_bytes = buffered
         if self._stalled_checks * _CHECK_INTERVAL_MS > STALLED_MS:
             waiting = self.stream.replies.finished_bytes()
             if self.mailbox.is_too_slow or buffered + waiting > self._output_max:
-                self._cut_off()
+                self._disconnect_slow()
 
-    # ------------------------------------------------------------ flow
+    # ---------------------------------------------------- flow control
 
     def update_reading(self) -> None:
-        """Read from the socket exactly while more input is welcome."""
+        """Pause or resume reading from the socket, depending on whether more input is wanted."""
         stream = self.stream
         waits_long = stream.waits_long
         wanted = (
@@ -367,42 +364,42 @@ class ClientConnection(asyncio.Protocol):
                 transport.pause_reading()
 
     def intake_changed(self) -> None:
-        """Look whether the stream takes more; one that waits for a key holds memory."""
+        """Update reading after the pipeline stopped or resumed; track a blocked client's memory."""
         if self.stream.blocked is not None:
             self.service.clients.memory.holders.add(self)
         self.update_reading()
 
     def set_stage(self, place: Place, stage: Stage | None) -> None:
-        """Let something see requests before they are carried out, or no longer."""
+        """Install a hook that sees requests before they are executed; None removes it."""
         self._parser = with_stage(self._parser, place, stage)
 
     def set_paused(self, paused: bool) -> None:
-        """Read no more requests, or go on."""
+        """Pause or resume reading for CLIENT PAUSE."""
         self.is_paused = paused
         self.update_reading()
 
     def set_delayed(self, delayed: bool) -> None:
-        """Do the same for the sake of a rate."""
+        """Pause or resume reading for a rate limit."""
         self._is_delayed = delayed
         self.update_reading()
 
     @property
-    def _is_told(self) -> bool:
-        """Whether messages may come."""
+    def _receives_pushes(self) -> bool:
+        """Whether the client is a subscriber, watcher or monitor."""
         return self.session.is_subscribed or self in self.service.monitors
 
     @property
     def is_unused(self) -> bool:
-        """Whether nothing waits for an answer, and no message may come."""
-        return self.stream.is_idle and not self._is_told
+        """Whether the client has no pending requests and expects no push messages."""
+        return self.stream.is_idle and not self._receives_pushes
 
     def send_away(self) -> None:
-        """This node does not lead: close a redirected client once it is answered.
+        """Close the connection after its last reply if this non-leader would redirect it.
 
-        Messages reach a subscriber through any node, and would be lost while it connects.
+        Subscribers stay: any node serves them, and they would miss messages while reconnecting.
         """
         session = self.session
-        if not session.proxied and not session.readonly and not self._is_told:
+        if not session.proxied and not session.readonly and not self._receives_pushes:
             self.stream.finish()
 
     # ------------------------------------------------------------ output
@@ -413,11 +410,11 @@ class ClientConnection(asyncio.Protocol):
         return self.client_address
 
     def describe(self) -> bytes:
-        """Return the line of CLIENT LIST, without its end."""
+        """Return the CLIENT LIST line, without the newline."""
         return self.service.client_services.describe(self).rstrip()
 
     def send(self, parts: Sequence[bytes]) -> None:
-        """Write replies, unless the client has left too many unread."""
+        """Write replies, or disconnect the client if they would exceed its output limit."""
         transport = self._transport
         if transport is None:
             return
@@ -434,7 +431,7 @@ class ClientConnection(asyncio.Protocol):
         if (
             size > self._unchecked_max or not self.writable
         ) and transport.get_write_buffer_size() + size > self._output_max:
-            self._cut_off()
+            self._disconnect_slow()
         elif data:
             transport.write(data)
         elif len(parts) <= _PARTS_MAX:
@@ -446,11 +443,11 @@ class ClientConnection(asyncio.Protocol):
             self.trace.sent()
 
     def messages_taken(self) -> None:
-        """Let the mailbox begin to count anew."""
+        """Reset the mailbox's count of unread messages."""
         self.mailbox.taken()
 
     def select(self, database: int) -> None:
-        """Let the keys of the requests from now on be those of a database."""
+        """Select the database for subsequent requests."""
         session = self.session
         session.database = database
         if database:
@@ -465,12 +462,12 @@ class ClientConnection(asyncio.Protocol):
         return session.selected
 
     def rename(self, name: bytes) -> None:
-        """Take a name, which may be as long as a request."""
+        """Set the client name, and track its memory: it can be as long as a request."""
         self.session.name = name
         self.service.clients.memory.holders.add(self)
 
     def buffers(self) -> Buffers:
-        """Say what CLIENT LIST shows of the socket."""
+        """Return the buffer sizes that CLIENT LIST shows."""
         transport = self._transport
         opened = None if transport is None else transport.get_extra_info("socket")
         unsent = 0 if transport is None else transport.get_write_buffer_size()
@@ -484,11 +481,11 @@ class ClientConnection(asyncio.Protocol):
 
     @property
     def is_busy(self) -> bool:
-        """Whether it takes its replies, and has sent something in the last second."""
+        """Whether the client is reading its replies and sent input within the last second."""
         return self.writable and self.active_second + 1 >= self.service.clients.seconds
 
     def held_bytes(self) -> int:
-        """What this client holds: a request that is not complete, others, and replies."""
+        """Return the memory used by this client's requests, replies and names."""
         transport = self._transport
         if transport is None:
             return 0
@@ -499,14 +496,14 @@ class ClientConnection(asyncio.Protocol):
             held += stream.blocked.size
         return held + transport.get_write_buffer_size()
 
-    # ------------------------------------------------------------ the end
+    # ------------------------------------------------------------ closing
 
     def evict(self) -> None:
-        """Disconnect because clients hold too much together."""
+        """Disconnect because all clients together use too much memory."""
         self.evict_for("limits.maxmemory_clients")
 
     def evict_for(self, limit: str) -> None:
-        """Disconnect because more than a limit is held, with a word if it can be heard."""
+        """Disconnect for exceeding `limit`, with an error reply if one can be delivered."""
         transport = self._transport
         if transport is not None and self.writable and self.stream.is_idle:
             transport.write(encode_error(_EVICTED.format(limit)))
@@ -517,7 +514,7 @@ class ClientConnection(asyncio.Protocol):
         else:
             self.abort()
 
-    def _cut_off(self) -> None:
+    def _disconnect_slow(self) -> None:
         self.service.statistics.connections_closed_slow += 1
         self.service.observer.event("client_too_slow", client=self.client_address)
         self.abort()
@@ -527,7 +524,7 @@ class ClientConnection(asyncio.Protocol):
         self.close()
 
     def fail(self) -> None:
-        """Cut the client off because of a defect."""
+        """Disconnect after an internal error."""
         self.abort()
 
     def close(self) -> None:
@@ -538,12 +535,12 @@ class ClientConnection(asyncio.Protocol):
     def abort(self) -> None:
         """Close the socket at once."""
         self.writable = False
-        self._let_go()
+        self._release()
         if self._transport is not None:
             self._transport.abort()
 
-    def _let_go(self) -> None:
-        """Keep nothing that only a client needs which is still there."""
+    def _release(self) -> None:
+        """Release everything that only a connected client needs."""
         self._parser.forget()
         if self.trace is not None:
             self.trace.end()
@@ -553,12 +550,12 @@ class ClientConnection(asyncio.Protocol):
         self.stream.release()
 
 
-# The front-end of a node, whose clients are such connections.
+# The service of a node whose clients are `ClientConnection` objects.
 ClientService: TypeAlias = Service[ClientConnection]
 
 
 def _address(name: object) -> str:
-    """Show a socket's name as `host:port`, IPv6 in brackets."""
+    """Format a socket address as `host:port`, with brackets for IPv6."""
     if not isinstance(name, tuple) or len(name) < 2:
         return "?:0"
     host, port = name[0], name[1]

@@ -1,6 +1,6 @@
-"""A client that came over TLS: the same connection, which knows by whom its certificate is.
+"""A client connection over TLS, which also knows the client's certificate.
 
-So a client without TLS pays nothing for those with it.
+It is a subclass so that plain connections pay nothing for TLS support.
 """
 
 from __future__ import annotations
@@ -12,28 +12,28 @@ from raftkv.transport.tls_certificates import common_name
 
 
 class EncryptedConnection(ClientConnection):
-    """The protocol object of one accepted socket, once its TLS handshake is done."""
+    """The asyncio protocol of an accepted socket whose TLS handshake is complete."""
 
     __slots__ = ("certificate_name",)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Learn who the client is, and go on as for every other."""
+        """Record the certificate's common name, then register the client as usual."""
         self.session.is_tls = True
         self.certificate_name = common_name(transport.get_extra_info("peercert"))
         super().connection_made(transport)
 
     @property
     def issuer(self) -> object:
-        """Name of the CA that has signed the client's certificate; None if it has shown none."""
+        """Name of the CA that signed the client's certificate; None without a certificate."""
         transport = self._transport
         certificate = None if transport is None else transport.get_extra_info("peercert")
         return (certificate or {}).get("issuer")
 
     def finish(self) -> None:
-        """Take no more requests, and end once all are answered."""
+        """Accept no more requests, and close after the last reply."""
         self.stream.finish_soon()
 
     def eof_received(self) -> bool:
-        """Answer what was read; TLS has no connection that is closed on one side only."""
+        """Handle EOF as usual, but return False: TLS connections cannot stay half-closed."""
         super().eof_received()
         return False

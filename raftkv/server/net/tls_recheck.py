@@ -1,10 +1,10 @@
-"""Clients whose certificate may not be accepted any more, because a CA was taken away.
+"""Disconnects TLS clients whose certificate may no longer be trusted after a CA was removed.
 
-Only a handshake tells for certain. So those in doubt are asked to connect again: all who have shown
-a certificate, unless a CA that stays has signed it. They go a few at a time, each once it has its
-answers, and whoever waits for longer is disconnected. Who is still trusted is back at once.
+Only a new handshake can tell for certain, so every client with a certificate must reconnect, unless
+a remaining CA signed it. Clients are closed a few at a time, each after its last reply or a
+timeout. A client that is still trusted can reconnect at once.
 
-Owner: the listener. Called only on the thread that owns the state.
+Called only on the thread that owns the state.
 """
 
 from __future__ import annotations
@@ -15,78 +15,75 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-# All have gone after this time, and the answers that the last ones wait for.
+# The closes are spread over SPREAD_S, and each waits up to ANSWERS_S for pending replies.
 SPREAD_S: Final = 30
 ANSWERS_S: Final = 10
 
 
 class Certified(Protocol):
-    """A connection, as far as its certificate is concerned."""
+    """The part of a TLS connection that the recheck uses."""
 
     @property
     def issuer(self) -> object:
-        """Name of the CA that has signed the certificate; None if it has shown none."""
+        """Name of the CA that signed the certificate; None without a certificate."""
         ...
 
     def finish(self) -> None:
-        """Take no more requests, and end once all are answered."""
+        """Accept no more requests, and close after the last reply."""
         ...
 
     def abort(self) -> None:
-        """Close the socket at once; harmless where that is done."""
+        """Close the socket at once; safe to call on a closed one."""
         ...
 
 
 class Recertified:
-    """Those of one node."""
+    """Watches one node's trusted CAs, and closes the clients affected by a removal."""
 
     def __init__(
         self, context: Callable[[], ssl.SSLContext], clients: Callable[[], Iterable[Certified]]
     ) -> None:
-        """Take what is in force now.
-
-        Args:
-            context: Returns that for the next client.
-            clients: Returns those that came over TLS.
-        """
+        """`context` returns the current SSL context, and `clients` the open TLS connections."""
         self._context = context
         self._clients = clients
-        self._in_force = context()
+        self._current = context()
         self._waiting: deque[Certified] = deque()
-        self._each_second = 0
-        # Those that go, by the second at which they are cut off.
-        self._going: deque[tuple[int, Certified]] = deque()
+        self._per_second = 0
+        # Clients being closed, each with the second at which it is aborted.
+        self._closing: deque[tuple[int, Certified]] = deque()
 
     def second_passed(self, second: int) -> None:
-        """Look whether a CA was taken away, and let the next clients go."""
+        """Check whether a CA was removed, and close the next group of clients."""
         context = self._context()
-        if context is not self._in_force:
-            before, self._in_force = self._in_force, context
-            self._doubt(before, context)
-        for _ in range(min(len(self._waiting), self._each_second)):
+        if context is not self._current:
+            before, self._current = self._current, context
+            self._queue_affected(before, context)
+        for _ in range(min(len(self._waiting), self._per_second)):
             client = self._waiting.popleft()
             client.finish()
-            self._going.append((second + ANSWERS_S, client))
-        while self._going and self._going[0][0] <= second:
-            self._going.popleft()[1].abort()
+            self._closing.append((second + ANSWERS_S, client))
+        while self._closing and self._closing[0][0] <= second:
+            self._closing.popleft()[1].abort()
 
-    def _doubt(self, before: ssl.SSLContext, now: ssl.SSLContext) -> None:
-        gone = set(before.get_ca_certs(binary_form=True)) - set(now.get_ca_certs(binary_form=True))
-        if not gone:
+    def _queue_affected(self, before: ssl.SSLContext, now: ssl.SSLContext) -> None:
+        removed = set(before.get_ca_certs(binary_form=True)) - set(
+            now.get_ca_certs(binary_form=True)
+        )
+        if not removed:
             return
-        staying = {repr(one["subject"]) for one in now.get_ca_certs()}
-        if len(staying) < len(now.get_ca_certs()) or staying & _names_gone(before, gone):
-            # Several CAs of one name: which of them has signed cannot be seen.
-            staying = set()
+        remaining = {repr(one["subject"]) for one in now.get_ca_certs()}
+        if len(remaining) < len(now.get_ca_certs()) or remaining & _removed_names(before, removed):
+            # Several CAs share a name, so the issuer does not identify which one signed.
+            remaining = set()
         self._waiting = deque(
             client
             for client in self._clients()
-            if client.issuer is not None and repr(client.issuer) not in staying
+            if client.issuer is not None and repr(client.issuer) not in remaining
         )
-        self._each_second = math.ceil(len(self._waiting) / SPREAD_S)
+        self._per_second = math.ceil(len(self._waiting) / SPREAD_S)
 
 
-def _names_gone(before: ssl.SSLContext, gone: set[bytes]) -> set[str]:
-    """Return the names of the CAs that are not trusted any more."""
+def _removed_names(before: ssl.SSLContext, removed: set[bytes]) -> set[str]:
+    """Return the names of the CAs that are no longer trusted."""
     pairs = zip(before.get_ca_certs(binary_form=True), before.get_ca_certs(), strict=True)
-    return {repr(one["subject"]) for raw, one in pairs if raw in gone}
+    return {repr(one["subject"]) for raw, one in pairs if raw in removed}

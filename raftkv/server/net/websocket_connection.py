@@ -1,7 +1,7 @@
-"""A client that is a page: the same connection, whose requests always reach the leader.
+"""A client connection from the live page, whose requests are always proxied to the leader.
 
-A browser cannot go where `MOVED` sends it: it may reach no other client port. Its bytes come over
-a WebSocket (`observe.console_socket`), which knows only what is here.
+A browser cannot follow `MOVED`, because it may be unable to reach any other node. Its bytes arrive
+over a WebSocket handled by `observe.console_socket`, which uses only this module.
 """
 
 from __future__ import annotations
@@ -14,62 +14,60 @@ from raftkv.server.auth.accounts import STRANGER
 from raftkv.server.net.connection import ClientConnection, ClientService
 
 TOO_SLOW: Final = "This page read its replies too slowly and exceeded the output buffer limit."
-TOO_MUCH: Final = "Client buffers exceeded {}, and this page used the most memory."
-DEFECT: Final = "The node closed this connection after an internal error. See the node's log."
+EVICTED: Final = "Client buffers exceeded {}, and this page used the most memory."
+INTERNAL_ERROR: Final = (
+    "The node closed this connection after an internal error. See the node's log."
+)
 
 
 class PageClient(ClientConnection):
-    """The protocol object of one page.
+    """The asyncio protocol of one page's connection.
 
     Attributes:
-        cut_off_because: What the page is told; empty while it was not cut off.
+        cut_off_because: The disconnect reason shown on the page; empty if there is none.
     """
 
     __slots__ = ("cut_off_because",)
 
     def __init__(self, service: ClientService) -> None:
-        """Wait for `connection_made`."""
         super().__init__(service)
         self.session.is_page = self.session.proxied = True
         self.cut_off_because = ""
 
     def evict_for(self, limit: str) -> None:
-        """Disconnect because more than a limit is held."""
-        self.cut_off_because = TOO_MUCH.format(limit)
+        self.cut_off_because = EVICTED.format(limit)
         super().evict_for(limit)
 
     def fail(self) -> None:
-        """Cut the page off because of a defect."""
-        self.cut_off_because = DEFECT
+        self.cut_off_because = INTERNAL_ERROR
         super().fail()
 
-    def _cut_off(self) -> None:
+    def _disconnect_slow(self) -> None:
         self.cut_off_because = TOO_SLOW
-        super()._cut_off()
+        super()._disconnect_slow()
 
 
 class PageEntrance:
-    """Lets pages in as clients; implements `observe.console_socket.Entrance`."""
+    """Accepts pages as clients; implements `observe.console_socket.Entrance`."""
 
     def __init__(self, service: ClientService) -> None:
-        """Take what the clients of this node share."""
         self._service = service
 
     def connect(self) -> asyncio.Protocol:
-        """Return the protocol of one more client."""
+        """Return the protocol object for a new client."""
         return PageClient(self._service)
 
     def is_stranger(self, client: asyncio.Protocol) -> bool:
-        """Whether a client has to log in before it may do anything."""
+        """Whether the client must log in before it can run commands."""
         return isinstance(client, PageClient) and client.session.judge is STRANGER
 
     def reason(self, client: asyncio.Protocol) -> str:
-        """Return why a client was cut off; empty if it was not."""
+        """Return why the server disconnected the client; empty if it did not."""
         return client.cut_off_because if isinstance(client, PageClient) else ""
 
     @property
     def is_open(self) -> bool:
-        """Whether everybody is somebody without a password."""
+        """Whether clients are logged in as `default` without a password."""
         return self._service.accounts.is_open
 
     @property
@@ -78,20 +76,14 @@ class PageEntrance:
         return self._service.situation.draining
 
     def needs_certificate(self, *, is_local: bool) -> bool:
-        """Whether a client would need one at every client port that it can reach.
-
-        Args:
-            is_local: It is on the node's own machine.
-        """
+        """Whether every client port that the client can reach requires a certificate."""
         return needs_certificate(self._service.config, is_local=is_local)
 
 
 def needs_certificate(config: Config, *, is_local: bool) -> bool:
-    """Whether all client ports ask for a certificate that can be reached from somewhere.
+    """Whether every reachable client port requires a certificate.
 
-    Args:
-        config: Of the node.
-        is_local: From its own machine.
+    `is_local` means that the client is on the node's machine, and can reach loopback ports.
     """
     plain = config.listen.client
     return config.tls.client_certificates == "required" and not (
