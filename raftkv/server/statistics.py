@@ -11,38 +11,38 @@ from dataclasses import dataclass, fields
 # Help texts for /metrics and its reference page, one per key of `ClientListener.counters`.
 MEANINGS = {
     "connections": "Open client connections.",
-    "connections_blocked": "Clients that wait on this node for a key (leader only).",
-    "held_bytes": "What clients hold of unfinished requests and unread replies.",
-    "connections_held": "Client connections with requests that wait for a leader.",
-    "watches": "Watches of all connections.",
-    "commands": "Commands carried out or proposed since the start.",
-    "connections_accepted": "Clients that connected and were let in.",
-    "connections_refused": "Clients turned away because of limits.clients_max, or for want "
-    "of descriptors.",
-    "connections_limited": "Clients turned away because of limits.address_clients_max or "
+    "connections_blocked": "Clients blocked on a key on this node (leader only).",
+    "held_bytes": "Bytes of incomplete requests and unread replies buffered for clients.",
+    "connections_held": "Client connections with requests waiting for a leader.",
+    "watches": "Active watches across all connections.",
+    "commands": "Commands executed or proposed since startup.",
+    "connections_accepted": "Client connections accepted.",
+    "connections_refused": "Connections rejected by limits.clients_max or the file descriptor "
+    "limit.",
+    "connections_limited": "Connections rejected by limits.address_clients_max or "
     "limits.user_clients_max.",
-    "connections_closed_slow": "Clients cut off because of limits.output_buffer_bytes_max or "
-    "limits.push_buffer_bytes_max.",
-    "connections_evicted": "Clients disconnected because of limits.maxmemory_clients, or of "
+    "connections_closed_slow": "Clients disconnected for exceeding limits.output_buffer_bytes_max "
+    "or limits.push_buffer_bytes_max.",
+    "connections_evicted": "Clients evicted by limits.maxmemory_clients, "
     "limits.address_buffer_bytes_max or limits.user_buffer_bytes_max.",
-    "connections_closed_idle": "Clients closed because of limits.idle_seconds_max.",
-    "protocol_errors": "Clients closed because of bytes that are not the protocol.",
-    "error_replies": "Requests refused before they reached the store.",
-    "requests_limited": "Requests refused because their user or address was a second behind a "
-    "rate of the limits.",
-    "reads_delayed": "Times that a client was not read for a while because of such a rate.",
-    "denied_logins": "Wrong passwords.",
-    "denied_commands": "Requests refused because their user may not use the command.",
-    "denied_keys": "Requests refused because their user may not use a key.",
-    "denied_channels": "Requests refused because their user may not use a channel.",
-    "forwards_sent": "Batches of requests sent to the leader for a client.",
-    "forwards_received": "Batches of requests carried out for another node.",
-    "messages_published": "Messages that clients of this node published.",
-    "messages_received": "Messages that clients of other nodes published.",
-    "messages_dropped": "Messages not sent to one of the other nodes, whose link was down or full.",
-    "messages_pushed": "Messages to subscribers and watchers.",
-    "bytes_received": "Bytes from clients.",
-    "bytes_sent": "Bytes to clients.",
+    "connections_closed_idle": "Clients disconnected by limits.idle_seconds_max.",
+    "protocol_errors": "Clients disconnected for a protocol error.",
+    "error_replies": "Requests rejected before they reached the store.",
+    "requests_limited": "Requests rejected because their user or address exceeded a rate limit by "
+    "one second's allowance.",
+    "reads_delayed": "Times that reading from a client was delayed by a rate limit.",
+    "denied_logins": "Logins rejected for a wrong password.",
+    "denied_commands": "Requests denied because the user may not run the command.",
+    "denied_keys": "Requests denied because the user may not access a key.",
+    "denied_channels": "Requests denied because the user may not access a channel.",
+    "forwards_sent": "Request batches forwarded to the leader.",
+    "forwards_received": "Forwarded request batches executed for other nodes.",
+    "messages_published": "Messages published by clients of this node.",
+    "messages_received": "Messages published by clients of other nodes.",
+    "messages_dropped": "Messages not relayed to a peer because its link was down or full.",
+    "messages_pushed": "Messages sent to subscribers and watchers.",
+    "bytes_received": "Bytes received from clients.",
+    "bytes_sent": "Bytes sent to clients.",
 }
 
 

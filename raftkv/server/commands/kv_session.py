@@ -1,10 +1,10 @@
-"""KV SESSION, KV ONCE and KV OUTCOME: writes that are executed once.
+"""Parsers for KV SESSION, KV ONCE and KV OUTCOME: exactly-once writes.
 
-A write is wrapped whole, `KV ONCE <session> <number> <lowest> SET a b`, so that any
-client can send it, and goes the way of any write: proposed, held, redirected or
-forwarded. What it wraps is one write about keys, a whole transaction included.
+`KV ONCE <session> <number> <lowest> SET a b` wraps a whole request, so any client can send it, and
+it is proposed, held, redirected or forwarded like any write. It wraps one write, which may be a
+transaction.
 
-Parsers are pure; the layouts are in `kv.apply.exactly_once`. Called by `handlers_kv`.
+`kv.apply.exactly_once` defines the command layouts.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from raftkv.server.command_table import CommandTable, Kind
 _ONCE: Final = int(Opcode.ONCE)
 _WRITE: Final = int(Kind.WRITE)
 _NEVER_WRAPPED: Final = ("acl|setuser", "acl|deluser", "kv|once")
-NOT_ONCE: Final = "ERR Command cannot be executed once"
+NOT_ONCE: Final = "ERR KV ONCE must wrap a write to keys or leases, got '{}'"
 _BY_ID: Final = {
     b"KEEPALIVE": Opcode.SESSION_KEEPALIVE,
     b"CLOSE": Opcode.SESSION_CLOSE,
@@ -31,43 +31,45 @@ _BY_ID: Final = {
 }
 
 
-def parse_once(table: CommandTable, words: list[bytes], limits: Limits) -> Command:
+def parse_once(table: CommandTable, args: list[bytes], limits: Limits) -> Command:
     """KV ONCE session number lowest command [argument ...]"""
-    session = _integer(words[2])
-    number = _number(words[3])
-    lowest = _number(words[4])
+    session = _integer(args[2])
+    number = _number(args[3])
+    lowest = _number(args[4])
     if lowest > number:
-        raise CommandError("ERR the lowest unfinished number is above that of the command")
-    inner = words[ONCE_WORDS:]
+        raise CommandError(
+            f"ERR lowest must not exceed the write's number ({number}), got {lowest}"
+        )
+    inner = args[ONCE_WORDS:]
     spec = table.by_word.get(inner[0])
     if spec is None or not spec.low <= len(inner) <= spec.high:
         spec = table.resolve(inner)
     if spec.kind != _WRITE or spec.name in _NEVER_WRAPPED:
-        raise CommandError(NOT_ONCE)
+        raise CommandError(NOT_ONCE.format(spec.name))
     command = spec.parse(inner, limits)
     if command[0] not in ONCE_OPCODES:
-        raise CommandError(NOT_ONCE)
+        raise CommandError(NOT_ONCE.format(spec.name))
     return (_ONCE, session, number, lowest, *command)
 
 
-def parse_outcome(words: list[bytes]) -> Command:
+def parse_outcome(args: list[bytes]) -> Command:
     """KV OUTCOME session number"""
-    return (int(Opcode.OUTCOME), _integer(words[2]), _number(words[3]))
+    return (int(Opcode.OUTCOME), _integer(args[2]), _number(args[3]))
 
 
-def parse_session(words: list[bytes]) -> Command:
+def parse_session(args: list[bytes]) -> Command:
     """KV SESSION OPEN [TTL ms] | KEEPALIVE id | CLOSE id | INFO id | LIST"""
-    action = words[2].upper()
+    action = args[2].upper()
     if action == b"OPEN":
-        return (int(Opcode.SESSION_OPEN), _ttl_ms(words[3:]))
+        return (int(Opcode.SESSION_OPEN), _ttl_ms(args[3:]))
     if action == b"LIST":
-        if len(words) > 3:
+        if len(args) > 3:
             raise CommandError(SYNTAX_ERROR)
         return (int(Opcode.SESSION_LIST),)
     opcode = _BY_ID.get(action)
-    if opcode is None or len(words) != 4:
+    if opcode is None or len(args) != 4:
         raise CommandError(SYNTAX_ERROR)
-    return (int(opcode), _integer(words[3]))
+    return (int(opcode), _integer(args[3]))
 
 
 def _ttl_ms(options: list[bytes]) -> int:
@@ -77,19 +79,19 @@ def _ttl_ms(options: list[bytes]) -> int:
         raise CommandError(SYNTAX_ERROR)
     ttl_ms = _integer(options[1])
     if not TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
-        raise CommandError(f"ERR TTL is from {TTL_MS_MIN} to {TTL_MS_MAX} ms")
+        raise CommandError(f"ERR TTL must be from {TTL_MS_MIN} to {TTL_MS_MAX} ms, got {ttl_ms}")
     return ttl_ms
 
 
-def _integer(word: bytes) -> int:
-    number = parse_integer(word)
+def _integer(arg: bytes) -> int:
+    number = parse_integer(arg)
     if number is None:
         raise CommandError(NOT_AN_INTEGER)
     return number
 
 
-def _number(word: bytes) -> int:
-    number = _integer(word)
+def _number(arg: bytes) -> int:
+    number = _integer(arg)
     if number < 1:
-        raise CommandError("ERR numbers of writes begin with 1")
+        raise CommandError(f"ERR write numbers must be at least 1, got {number}")
     return number

@@ -105,7 +105,7 @@ def _names_another_database(case: Case, context: Context) -> bool:
 _MINIMUM = b"%d" % -(2**63)
 _NOT_IN_MULTI = "ERR Command not allowed inside a transaction"
 _NOT_IN_SCRIPT = "ERR This Redis command is not allowed from script"
-_NOT_ONCE = "ERR Command cannot be executed once"
+_NOT_ONCE = "ERR KV ONCE must wrap a write"
 _DENIED = "NOPERM|ERR The user executing the script"
 _OOM = "OOM |EXECABORT .*OOM"
 

@@ -18,9 +18,9 @@ from tests.support.kv.driver import reload
 from tests.support.server.harness import Cluster, Node, encode, pipeline
 
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
-NOT_ONCE = "ERR Command cannot be executed once"
-FROM_ONE = "ERR numbers of writes begin with 1"
-TTL_RANGE = "ERR TTL is from 1000 to 86400000 ms"
+NOT_ONCE = "ERR KV ONCE must wrap a write to keys or leases, got '{}'"
+FROM_ONE = "ERR write numbers must be at least 1, got {}"
+TTL_RANGE = "ERR TTL must be from 1000 to 86400000 ms, got {}"
 EXPIRED = "UNKNOWN session expired"
 
 
@@ -36,28 +36,28 @@ BAD_INPUT = [
     ("KV ONCE 1 1 x INCR n", NOT_AN_INTEGER),
     ("KV ONCE 1 01 1 INCR n", NOT_AN_INTEGER),
     ("KV ONCE 1 9223372036854775808 1 INCR n", NOT_AN_INTEGER),
-    ("KV ONCE 1 0 0 INCR n", FROM_ONE),
-    ("KV ONCE 1 1 -1 INCR n", FROM_ONE),
+    ("KV ONCE 1 0 0 INCR n", FROM_ONE.format(0)),
+    ("KV ONCE 1 1 -1 INCR n", FROM_ONE.format(-1)),
     (
         "KV ONCE 1 1 2 INCR n",
-        "ERR the lowest unfinished number is above that of the command",
+        "ERR lowest must not exceed the write's number (1), got 2",
     ),
     ("KV ONCE 1 1 1 INCR", "ERR wrong number of arguments for 'incr' command"),
     ("KV ONCE 1 1 1 INCRBY n x", NOT_AN_INTEGER),
     ("KV ONCE 1 1 1 SET k v foo", "ERR syntax error"),
     ("KV ONCE 1 1 1 NOSUCH a", "ERR unknown command 'NOSUCH', with args beginning with: 'a' "),
-    ("KV ONCE 1 1 1 GET n", NOT_ONCE),
-    ("KV ONCE 1 1 1 KEYS *", NOT_ONCE),
-    ("KV ONCE 1 1 1 SCAN 0", NOT_ONCE),
-    ("KV ONCE 1 1 1 PING", NOT_ONCE),
-    ("KV ONCE 1 1 1 MULTI", NOT_ONCE),
-    ("KV ONCE 1 1 1 EXEC", NOT_ONCE),
-    ("KV ONCE 1 1 1 WATCH n", NOT_ONCE),
-    ("KV ONCE 1 1 1 RAFT STATUS", NOT_ONCE),
-    ("KV ONCE 1 1 1 KV GET n", NOT_ONCE),
-    ("KV ONCE 1 1 1 KV ONCE 1 2 1 INCR n", NOT_ONCE),
-    ("KV ONCE 1 1 1 KV OUTCOME 1 2", NOT_ONCE),
-    ("KV ONCE 1 1 1 KV SESSION OPEN", NOT_ONCE),
+    ("KV ONCE 1 1 1 GET n", NOT_ONCE.format("get")),
+    ("KV ONCE 1 1 1 KEYS *", NOT_ONCE.format("keys")),
+    ("KV ONCE 1 1 1 SCAN 0", NOT_ONCE.format("scan")),
+    ("KV ONCE 1 1 1 PING", NOT_ONCE.format("ping")),
+    ("KV ONCE 1 1 1 MULTI", NOT_ONCE.format("multi")),
+    ("KV ONCE 1 1 1 EXEC", NOT_ONCE.format("exec")),
+    ("KV ONCE 1 1 1 WATCH n", NOT_ONCE.format("watch")),
+    ("KV ONCE 1 1 1 RAFT STATUS", NOT_ONCE.format("raft|status")),
+    ("KV ONCE 1 1 1 KV GET n", NOT_ONCE.format("kv|get")),
+    ("KV ONCE 1 1 1 KV ONCE 1 2 1 INCR n", NOT_ONCE.format("kv|once")),
+    ("KV ONCE 1 1 1 KV OUTCOME 1 2", NOT_ONCE.format("kv|outcome")),
+    ("KV ONCE 1 1 1 KV SESSION OPEN", NOT_ONCE.format("kv|session")),
     ("KV ONCE 1 1 1 KV EXEC 0 1 1 INFO", "ERR Command not allowed inside a transaction"),
     ("KV ONCE 7 1 1 INCR n", EXPIRED),
     ("KV ONCE -1 1 1 INCR n", EXPIRED),
@@ -66,7 +66,7 @@ BAD_INPUT = [
     ("KV OUTCOME 1 1 1", arity("outcome")),
     ("KV OUTCOME x 1", NOT_AN_INTEGER),
     ("KV OUTCOME 1 x", NOT_AN_INTEGER),
-    ("KV OUTCOME 1 0", FROM_ONE),
+    ("KV OUTCOME 1 0", FROM_ONE.format(0)),
     ("KV OUTCOME 7 1", EXPIRED),
     ("KV SESSION", arity("session")),
     ("KV SESSION NOSUCH", "ERR syntax error"),
@@ -76,9 +76,9 @@ BAD_INPUT = [
     ("KV SESSION OPEN FOO 5000", "ERR syntax error"),
     ("KV SESSION OPEN TTL 5000 6000", "ERR syntax error"),
     ("KV SESSION OPEN TTL x", NOT_AN_INTEGER),
-    ("KV SESSION OPEN TTL 999", TTL_RANGE),
-    ("KV SESSION OPEN TTL 86400001", TTL_RANGE),
-    ("KV SESSION OPEN TTL -1", TTL_RANGE),
+    ("KV SESSION OPEN TTL 999", TTL_RANGE.format(999)),
+    ("KV SESSION OPEN TTL 86400001", TTL_RANGE.format(86400001)),
+    ("KV SESSION OPEN TTL -1", TTL_RANGE.format(-1)),
     ("KV SESSION KEEPALIVE", "ERR syntax error"),
     ("KV SESSION KEEPALIVE x", NOT_AN_INTEGER),
     ("KV SESSION KEEPALIVE 1 2", "ERR syntax error"),
