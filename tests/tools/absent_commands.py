@@ -1,6 +1,6 @@
-"""The commands of Redis 7.2 that are not here, and why: a part of docs/reference/commands.md.
+"""The Redis 7.2 commands that raftkv lacks, with the reasons, for docs/reference/commands.md.
 
-A test compares them and the command table with a real redis-server.
+A test checks this list and the command table against a real redis-server.
 """
 
 from __future__ import annotations
@@ -8,29 +8,27 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-# Names, and with `|` subcommands of the first of them -> why.
+# Space-separated commands, each optionally followed by `|subcommand`s -> the reason.
 ABSENT: Final = {
-    "BGREWRITEAOF": "the log loses by itself what a snapshot holds",
+    "BGREWRITEAOF": "the log is compacted automatically after each snapshot",
     "CLUSTER|ADDSLOTS|ADDSLOTSRANGE|BUMPEPOCH|COUNT-FAILURE-REPORTS|DELSLOTS|DELSLOTSRANGE"
     "|FLUSHSLOTS|GETKEYSINSLOT|LINKS|MYSHARDID|REPLICAS|SAVECONFIG|SET-CONFIG-EPOCH|SETSLOT"
-    "|SLAVES": "one shard has all slots; `CLUSTER NODES` and `CLUSTER SHARDS` show its nodes",
+    "|SLAVES": "one shard owns all slots; `CLUSTER NODES` and `CLUSTER SHARDS` show its nodes",
     "FAILOVER CLUSTER|FAILOVER|FORGET|MEET|REPLICATE|RESET": (
-        "`RAFT MEMBER` changes the members, `RAFT TRANSFER` the leader"
+        "use `RAFT MEMBER` to change members and `RAFT TRANSFER` to change the leader"
     ),
-    "COMMAND|GETKEYSANDFLAGS": "`COMMAND GETKEYS` finds the keys, `COMMAND INFO` has the flags",
-    "CONFIG|REWRITE": "the configuration file of a node belongs to its operator",
+    "COMMAND|GETKEYSANDFLAGS": "use `COMMAND GETKEYS` for keys and `COMMAND INFO` for flags",
+    "CONFIG|REWRITE": "a node never modifies its config file",
     "DEBUG PFDEBUG PFSELFTEST": "they test Redis itself",
-    "LATENCY|GRAPH": "`LATENCY HISTORY` has the numbers",
-    "MIGRATE RESTORE-ASKING": (
-        "nodes connect to nothing but their cluster; `DUMP` and `RESTORE` do the same"
-    ),
-    "MODULE|LOAD|LOADEX|UNLOAD": "nodes run no code but their own and scripts",
+    "LATENCY|GRAPH": "`LATENCY HISTORY` returns the same data",
+    "MIGRATE RESTORE-ASKING": ("nodes connect only to cluster members; use `DUMP` and `RESTORE`"),
+    "MODULE|LOAD|LOADEX|UNLOAD": "modules are not supported; use Lua scripts or functions",
     "PSYNC REPLCONF REPLICAOF SLAVEOF SYNC": "nodes replicate through Raft only",
-    "SHUTDOWN": "a node is ended by a signal, on its machine",
-    "WAITAOF": "a write is on the disks of a majority before it is answered",
+    "SHUTDOWN": "stop a node by sending its process a signal",
+    "WAITAOF": "by default, a majority syncs each write to disk before it is acknowledged",
 }
 
-# Of later versions of Redis, or our own.
+# Commands from Redis versions after 7.2.
 _LATER: Final = frozenset(
     (
         *("delex", "hgetdel", "hgetex", "hsetex"),
@@ -39,38 +37,34 @@ _LATER: Final = frozenset(
     )
 )
 _HEAD: Final = """
-## What is missing
+## Unsupported commands
 
-Of the {theirs} commands and subcommands of Redis 7.2, {here} are here. The others:
+raftkv supports {here} of the {theirs} commands and subcommands of Redis 7.2. It lacks these:
 
-| command | why not |
+| command | reason |
 |---|---|
 """
 
 
 def is_newer(name: str) -> bool:
-    """Whether Redis 7.2 does not have a command of ours."""
+    """Whether a raftkv command is missing from Redis 7.2."""
     return name in _LATER or name.split("|")[0] in ("raft", "sentinel", "kv")
 
 
 def names() -> set[str]:
-    """Return each of them as COMMAND LIST has it."""
+    """Return the unsupported commands, named as in COMMAND LIST."""
     found = set()
-    for word in " ".join(ABSENT).lower().split():
-        name, *subcommands = word.split("|")
+    for entry in " ".join(ABSENT).lower().split():
+        name, *subcommands = entry.split("|")
         found |= {f"{name}|{one}" for one in subcommands} or {name}
     return found
 
 
 def absent_section(ours: Collection[str]) -> str:
-    """Return the part of the page.
-
-    Args:
-        ours: Names of the commands that are here.
-    """
+    """Return the page's section on unsupported commands; `ours` names the supported ones."""
     here = len([name for name in ours if not is_newer(name)])
     rows = []
     for listed, reason in ABSENT.items():
-        words = [word.replace("|", " ", 1).replace("|", "`, `") for word in listed.split()]
-        rows.append(f"| {', '.join(f'`{word}`' for word in words)} | {reason} |\n")
+        entries = [entry.replace("|", " ", 1).replace("|", "`, `") for entry in listed.split()]
+        rows.append(f"| {', '.join(f'`{entry}`' for entry in entries)} | {reason} |\n")
     return _HEAD.format(here=here, theirs=here + len(names())) + "".join(rows)

@@ -1,4 +1,4 @@
-"""Makes docs/reference/commands.md from the command table, for `tests.tools.reference_pages`."""
+"""Generates docs/reference/commands.md from the command table, for `reference_pages`."""
 
 from __future__ import annotations
 
@@ -18,11 +18,12 @@ says who executes the command:
 * `log`: the leader, through the log.
 * `read`: a node that the [read level](../concepts/guarantees.md#read-levels) allows. After
   unanswered writes on the same connection, the read joins them in the log.
-* `slices`: as `read`, pausing for other clients. The connection's later requests wait.
+* `slices`: as `read`, in slices between which other clients are served. The connection's later
+  requests wait.
 * `alone`: as `read`, one at a time per connection, because it takes milliseconds.
 * `watch`: as `read`, always linearizable.
 * `waits`: as `log`, but it may [block](#blocking-pops).
-* `here`: the node that is asked.
+* `here`: the node that the client is connected to.
 
 ## Transactions
 
@@ -32,7 +33,7 @@ says who executes the command:
 Expiry counts as a change; creating and then deleting a missing key does not. While keys are
 watched, the connection's reads are linearizable.
 
-* Inside `MULTI`, a redirecting follower answers `MOVED`, then `EXECABORT`.
+* Inside `MULTI`, a redirecting follower replies `MOVED`, then `EXECABORT`.
 * Of the `here` commands, only `PING`, `ECHO`, `SELECT` of the current database, `UNWATCH`,
   `PUBLISH` and `SPUBLISH` may be queued. `KV EXEC`, `KV TXN` and session commands may not. Nor may
   `KEYS`, `SCAN`, `KV GET ... REV`, `KV RANGE` and `KV HISTORY`, which could stall every node.
@@ -47,7 +48,8 @@ KV TXN <compares> [<key> <target> <op> <operand>]...
        <commands> [<words> <word>...]...    otherwise
 ```
 
-Each list and command begins with its length. Targets are `VALUE`, `EXISTS` (1 or 0), `CREATE` and
+Each list starts with its length, and each command with its number of arguments, including its name.
+Targets are `VALUE`, `EXISTS` (1 or 0), `CREATE` and
 `MODIFY` (revisions) and `VERSION`; ops are `=`, `!=`, `<` and `>`. A missing key has revisions and
 version 0, and fails every `VALUE` compare. The reply holds 1 if all compares held (otherwise 0),
 the replies, and the resulting revision. Any syntax error rejects the whole request.
@@ -61,11 +63,12 @@ Each command, transaction or slice of expiries that changes the store gets the n
 `version` and `type`, or null. With `REV`, an expired key is visible until the revision that removed
 it.
 
-`KV RANGE` returns keys in byte order, excluding `end`; an empty bound is open. The reply maps
-`revision`, `more`, `next` and `items`. An item is key, value, create revision, modify revision and
-version, or with `KEYSONLY` the key. While `more` is 1, repeat with `FROM next REV revision` for
-consistent pages. A page has `LIMIT` keys (default 1000, at most 10,000), or fewer above 1 MiB.
-`COUNT` only counts the range. To start at a key named `PREFIX`, use `FROM`.
+`KV RANGE` returns keys in byte order, excluding `end`; an empty bound is open. The reply is a map
+of `revision`, `more`, `next` and `items`. An item has the key, value, create revision, modify
+revision and version, or just the key with `KEYSONLY`. While `more` is 1, repeat with
+`FROM next REV revision` for consistent pages. A page has `LIMIT` keys (default 1000, at most
+10,000), or fewer above 1 MiB. `COUNT` only counts the range. To start at a key named `PREFIX`, use
+`FROM`.
 
 The history is [bounded](config.md#limits), and `FLUSHALL` clears it. Reading outside it gives
 `ERR revision N is compacted` or `is in the future`, with the nearest available revision.
@@ -87,7 +90,7 @@ KV SESSION CLOSE 17
 ```
 
 `KV ONCE session number lowest` takes one write to keys or leases, including `KV EXEC` and `KV TXN`.
-Numbers start at 1 and may arrive in any order. The first copy is executed; later ones get the same
+Numbers start at 1 and may arrive in any order. The first attempt is executed; retries get the same
 reply, even an error. `lowest` is the lowest number whose reply the client still needs; only results
 below it are freed. `fenced` means that the write never was and never will be executed.
 
@@ -118,22 +121,22 @@ Nothing blocks inside a transaction.
 * `CLIENT UNBLOCK` affects only the same node's clients.
 * A key that changes its type during the wait counts as empty.
 
-## Streams and places
+## Streams and geospatial indexes
 
 * Generated ids and delivery times use log time.
 * `XREAD` asks the leader at every read level. When a proxied wait moves to a new leader, `$` is
   evaluated again: pass your last id to miss nothing.
 * Trimming with `~` is exact.
-* Distances are identical on all nodes, but their last digit may differ from Redis'.
+* Geo distances are identical on all nodes, but their last digit may differ from Redis'.
 
-## Fields that expire
+## Hash field expiration
 
 The `HEXPIRE` family follows Redis 7.4; `HGETEX`, `HSETEX` and `HGETDEL` follow Redis 8.0. Fields
 expire by log time, and watches see a `put` of the key. Argument errors take precedence over
 `WRONGTYPE`. If all fields have deadlines, `INFO` counts the hash as expiring, and events report the
 last deadline as the key's.
 
-## Dumps
+## DUMP and RESTORE
 
 `RESTORE` reads dumps of Redis up to 7.4. Reading raftkv's `DUMP` needs Redis 5, 7.0 for streams, or
 7.4 for expiring fields.
@@ -149,15 +152,16 @@ last deadline as the key's.
 including log, buffers and snapshots. So that all nodes refuse the same writes, data counts as its
 bytes plus a fixed overhead: 290 per key, 112 per deadline, 170 per hash field, 150 per field
 deadline, 42 per list element, 100 per set member, 220 per sorted set member, and 160 per stream
-entry, plus 41 per word and 220 if pending. Small values really take 0.8 to 1.2 times that.
+entry, plus 41 per field name or value and 220 if pending. Small values actually use 0.8 to 1.2
+times that.
 
 Nothing is evicted. Above the limit, commands that may need memory get `OOM`, and transactions
 containing one `EXECABORT`. The check comes first, so one command can overshoot. A transaction or
 script that would exceed the limit by more than 64 MiB is undone. Without the limit, nothing bounds
 the data.
 
-Scripts follow Redis' rules and are never cut in half. Above the limit, a script's first write is
-refused if it may need memory; after a write, the script goes on. A function, or a script that
+Scripts follow Redis' rules and are never partly applied. Above the limit, a script's first write is
+refused if it may need memory; after a write, the script continues. A function, or a script that
 begins with `#!lua`, is refused before it starts unless it has the flag `allow-oom` or `no-writes`.
 
 Changing a long string copies it. So once the commands of one log entry have written 64 MiB, they
@@ -173,7 +177,7 @@ given. Conditions exclude `NX` and `XX`, and require a string.
 ## Leases
 
 A [lease](../concepts/guarantees.md#leases) is a renewable time to live that keys share. When it
-expires or is revoked, they all vanish at once.
+expires or is revoked, they are all deleted at once.
 
 ```text
 KV LEASE GRANT 10000       -> 42, the id
@@ -191,7 +195,7 @@ KV LEASE KEEPALIVE 42      -> 10000, the remaining milliseconds
 * An ended lease's keys are removed in slices; only then can its id be reused.
 * A key has at most one lease. Replacing the key detaches it, just as it clears a time to live;
   `KEEPTTL`, partial updates, `EXPIRE` and `PERSIST` do not. `RENAME` keeps the lease, and a copy
-  has none. A key that also has a deadline ends with whichever comes first.
+  has none. A key that also has a TTL is deleted when either one ends.
 
 ## Scripts
 
@@ -199,11 +203,11 @@ Scripts run Lua 5.1 with Redis' libraries. Their effects are replicated,
 [not their code](../adr/0038-scripts-run-on-the-leader.md). Every node knows all functions, all
 loaded scripts, and the last 500 of `EVAL`.
 
-* A script, function or library load may take `timing.script_timeout_ms` and 64 MiB. Then it fails
-  without effect, so `SCRIPT KILL` never finds one. Other clients wait meanwhile. The scripts of one
-  transaction may take three times as long together.
-* A script, or all of a transaction, may change and publish `limits.request_bytes_max`. The replies
-  of pipelined scripts may have `limits.output_buffer_bytes_max` together. Inside `MULTI` and
+* A script, function or library load may use `timing.script_timeout_ms` and 64 MiB. Beyond that it
+  fails without effect, so `SCRIPT KILL` never finds one. Other clients wait meanwhile. The scripts
+  of one transaction may take three times as long together.
+* A script, or all scripts of a transaction, may write and publish up to `limits.request_bytes_max`.
+  The replies of pipelined scripts may total `limits.output_buffer_bytes_max`. Inside `MULTI` and
   `KV ONCE`, each is limited to 1 MiB. A script past one of these limits fails without effect.
 * `redis.call` accepts no `KV` commands, and of the `here` commands only `PING`, `ECHO`, `TIME` (log
   time), `PUBLISH` and `SPUBLISH`. Publishing reports 0 receivers, and happens after the script
@@ -230,17 +234,17 @@ sessions, revisions and users are shared.
 
 [Access rules](../security.md#users) differ from Redis in these ways:
 
-* `KV` and `RAFT` have their own categories. Wrappers such as `KV EXEC` are judged by their
+* `KV` and `RAFT` have their own categories. Wrappers such as `KV EXEC` are checked by their
   contents, and keys by name, in any database.
 * `KEYS`, `SCAN`, `MONITOR` and keyspace events omit keys that the user may not read. `RANDOMKEY`,
   `KV RANGE`, prefix watches and `BCAST` tracking need a rule covering every key they could reveal.
 * Changes affect open connections: they must log in once `default` needs a password, and close if
-  they listen to something now forbidden. One forbidden command fails the whole `EXEC`.
+  they subscribe to something now forbidden. One forbidden command fails the whole `EXEC`.
 * `ACL LIST` and `ACL GETUSER` show command rules in the order given, and passwords as `$` and a
   salted hash. `ACL SETUSER` accepts both that and Redis' `#` hash.
 * `ACL LOG` is per node. Refusals in scripts, and of sessions and leases, appear on the leader,
   without the client's address.
-* `ACL SAVE` and `ACL LOAD` do nothing.
+* `ACL SAVE` does nothing, and `ACL LOAD` returns an error: users are stored in the log.
 
 ## Watches
 
@@ -284,7 +288,7 @@ them while its link is down or has a quarter of `limits.peer_queue_bytes_max` qu
 such losses. `PUBLISH` and `PUBSUB` count only local subscribers.
 
 * Publishing and subscribing wait for the connection's earlier replies, so a subscriber can read the
-  write it hears about. Nothing is published after `UNKNOWN`, even from `MULTI`.
+  write that a message announces. Nothing is published after `UNKNOWN`, even from `MULTI`.
 * Every node serves shard channels.
 * A pattern has at most 1024 bytes, a channel `limits.key_bytes_max`.
 
@@ -297,16 +301,16 @@ Every node supports all modes of `CLIENT TRACKING`. Cached values may be as old 
   longest election timeout.
 * Unlike in Redis, databases are separate: `BCAST` covers those that the connection has selected
   since it turned tracking on.
-* `NOLOOP` has no effect, because the log does not record authors.
+* `NOLOOP` has no effect, because the log does not record which client made a change.
 * Above 64 MiB of tracked keys, a node invalidates the oldest.
 
 ## Slow requests
 
 `SLOWLOG` and `LATENCY` measure whole milliseconds from request to reply on the client's node,
 including waits for disks and peers. Requests executed together appear as the first of them.
-Blocking waits and immediate answers, such as `PING` and weaker reads, are not measured.
+Blocking waits and immediate replies, such as `PING` and weaker reads, are not measured.
 
-`LATENCY` knows one event, `command`, and one histogram, `write`, for writes that this node
+`LATENCY` has one event, `command`, and one histogram, `write`, for writes that this node
 proposed. Commands run in batches, so `INFO commandstats` has no durations. Statistics and `MONITOR`
 show `KV ONCE` as the write inside it.
 
@@ -317,7 +321,7 @@ show `KV ONCE` as the write inside it.
   `OBJECT FREQ` is refused, and `RESTORE` ignores both options.
 * `CLIENT NO-EVICT`, `CLIENT NO-TOUCH` and `ASKING` do nothing.
 * `MONITOR` and `CLIENT PAUSE` cover only this node's clients. `MONITOR` shows requests on arrival,
-  cuts words after 4096 bytes, and is subject to `limits.push_buffer_bytes_max`.
+  truncates arguments at 4096 bytes, and is subject to `limits.push_buffer_bytes_max`.
 * `CLIENT LIST` shows only the caller's subcommand. There and in `MEMORY STATS`, unknown sizes are 0
   and ratios 1.
 * `CONFIG SET` changes `maxclients`, `maxmemory-clients`, `timeout`, `tcp-keepalive`,
@@ -331,7 +335,7 @@ show `KV ONCE` as the write inside it.
 * `SENTINEL` names the leader as master `raftkv`. Every node publishes `+switch-master`, `+slave`,
   `+sdown` and `-sdown`. Sentinel clients need proxy routing, because they omit `READONLY`.
 * `SORT` compares bytes for ties and for `ALPHA`.
-* One shard owns all slots, so the server never answers `CROSSSLOT`.
+* One shard owns all slots, so the server never replies `CROSSSLOT`.
 """
 
 TITLES = {
@@ -342,21 +346,21 @@ TITLES = {
     "set": "Sets",
     "sorted-set": "Sorted sets",
     "stream": "Streams",
-    "geo": "Places",
-    "hyperloglog": "Approximate counts",
-    "bitmap": "Bits",
-    "transactions": "Transactions on a connection",
+    "geo": "Geospatial indexes",
+    "hyperloglog": "HyperLogLog",
+    "bitmap": "Bitmaps",
+    "transactions": "MULTI and WATCH",
     "kv": "Revisions, conditions and leases",
-    "pubsub": "Messages",
+    "pubsub": "Pub/Sub",
     "scripting": "Lua scripts",
-    "sessions": "Writes that are executed once",
+    "sessions": "Exactly-once writes",
     "server": "Server",
     "connection": "Connection",
     "cluster": "Cluster",
-    "raft": "raftkv",
+    "raft": "Raft",
     "sentinel": "Sentinel",
 }
-PLACES = {
+WHERE = {
     Kind.LOCAL: "here",
     Kind.READ: "read",
     Kind.WRITE: "log",
@@ -367,23 +371,20 @@ PLACES = {
 }
 
 
-def _place(spec: CommandSpec) -> str:
-    return "" if spec.subcommands and spec.low > 1 else PLACES[Kind(spec.kind)]
+def _where(spec: CommandSpec) -> str:
+    return "" if spec.subcommands and spec.low > 1 else WHERE[Kind(spec.kind)]
 
 
 def _row(spec: CommandSpec) -> str:
     name = spec.name.upper().replace("|", " ")
     usage = f"{name} {spec.syntax}".strip().replace("|", "\\|")
-    return f"| `{usage}` | {spec.arity} | {_place(spec)} | {spec.summary}. |\n"
+    return f"| `{usage}` | {spec.arity} | {_where(spec)} | {spec.summary}. |\n"
 
 
 def commands_page() -> str:
-    """The whole page."""
     specs = list(standard_commands().all())
     parts = [HEAD, absent_section({spec.name for spec in specs})]
     for group, title in TITLES.items():
-        parts.append(
-            f"\n## {title}\n\n| command | arity | where | what it does |\n|---|---|---|---|\n"
-        )
+        parts.append(f"\n## {title}\n\n| command | arity | where | summary |\n|---|---|---|---|\n")
         parts += [_row(spec) for spec in specs if spec.group == group]
     return "".join(parts)
