@@ -1,15 +1,10 @@
-"""The replicated store: committed batches in, results out.
+"""The replicated state machine: applies committed batches and returns their results.
 
-`KvStore` applies each log index exactly once and keeps the proof: a digest over
-everything that went in and came out. Whatever it does is a function of the log
-alone - no clock, no chance, no dependence on the process - so that equal logs
-give equal hashes on every node and for every way of getting there (applied,
-restored from an image, both).
+`KvStore` applies each log index exactly once, and keeps a rolling hash of all inputs and results.
+Its state is a function of the log alone, with no clock, randomness or I/O, so equal logs give equal
+hashes on every node, whether it applied them or loaded a snapshot.
 
-It binds opcodes to the handlers of all `families`, undoes a command that fails
-unexpectedly, and hands out images. It does not know sockets, disks or the
-consensus that feeds it. Called by the replica, from the one thread that owns
-the state.
+Only the replica's thread may call it. See docs/internals/store.md.
 """
 
 from __future__ import annotations
@@ -57,8 +52,8 @@ from raftkv.kv.state.hot_loops import get_run, set_run
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.node_local import KeyspaceStats
 
-# Limit: due keys removed in a batch beside one for each of its commands. A batch
-# creates at most one deadline a command, so what is due cannot pile up.
+# Limit: expired keys removed per batch, plus one per command. A command creates at most one
+# deadline, so expired keys cannot pile up.
 EXPIRE_SLICE_KEYS: Final = 512
 
 # Limit: alarms kept until the replica drains them.
@@ -67,7 +62,7 @@ ALARMS_MAX: Final = 100
 _SET: Final = int(Opcode.SET)
 _GET: Final = int(Opcode.GET)
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
-# Limit: memory that one turn may drop before it frees some at once.
+# Limit: memory that one turn may drop before some is freed immediately.
 _UNFREED_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
@@ -75,12 +70,12 @@ _HANDLERS: Final = handler_table()
 
 
 class KvStore:
-    """Keys and values as of one log index.
+    """The state of the store at one log index.
 
     Attributes:
-        applied_index: Last log index whose effects are inside.
-        state_hash: 16 bytes over everything applied, in order.
-        alarms: Unexpected failures since the replica last looked; it clears the list.
+        applied_index: The last log index applied.
+        state_hash: 16-byte rolling hash of everything applied.
+        alarms: Unexpected command failures; the replica reads and clears the list.
     """
 
     __slots__ = (
@@ -108,7 +103,7 @@ class KvStore:
 
     @classmethod
     def restored(cls, keyspace: Keyspace, meta: ImageMeta) -> KvStore:
-        """Return the store that an image stands for; called by `ImageLoader`."""
+        """Wrap a keyspace that was loaded from a snapshot."""
         store = cls()
         store._keyspace = keyspace
         store.applied_index = meta.applied_index
@@ -129,31 +124,31 @@ class KvStore:
 
     @property
     def revision(self) -> int:
-        """Number of the last change; grows by one with each."""
+        """Revision of the last change; each change increments it."""
         return self._keyspace.revision
 
     @property
     def level(self) -> int:
-        """What all members understand, as `levels` says."""
+        """The cluster version: the format version that all members support."""
         return self._keyspace.cluster_version
 
     @property
     def marks(self) -> list[bytes]:
-        """Names of the forwards whose requests were in the last entry."""
+        """Markers of the forwarded requests in the last batch."""
         return self._keyspace.local.forward_markers
 
     @property
     def users(self) -> Users:
-        """Who may log in, and what they may do; another value after each change."""
+        """The ACL users; an immutable value that is replaced on each change."""
         return self._keyspace.system.users
 
     def take_denied(self) -> list[tuple[bytes, Refusal]]:
-        """Return what users were refused here since the last call, with their names."""
+        """Return the ACL denials since the last call, as (user name, reason)."""
         return self._keyspace.local.take_denied()
 
     @property
     def history(self) -> History:
-        """The last changes; for reading only."""
+        """The recent changes; do not modify."""
         return self._keyspace.history
 
     @property
@@ -168,25 +163,24 @@ class KvStore:
 
     @property
     def dataset_bytes(self) -> int:
-        """What all keys count for, dead ones included, as `dataset` says."""
+        """Accounted size of all keys, including expired ones; see `memory_accounting`."""
         return self._keyspace.dataset_bytes
 
     @property
     def dataset_bytes_max(self) -> int:
-        """The limit of it, as of the log; 0 for none."""
+        """The replicated `maxmemory`, or 0 for none."""
         return self._keyspace.dataset_bytes_max
 
     @property
     def dataset_is_full(self) -> bool:
-        """Whether commands that may make it larger are refused."""
+        """Whether commands that may add data are refused."""
         return self._keyspace.dataset_bytes > self._keyspace.dataset_bound
 
     @property
     def next_deadline_ms(self) -> int | None:
-        """Earliest deadline of a key that is still held, dead ones included.
+        """Earliest key deadline; at or before `log_time_ms` while expired keys await removal.
 
-        At or below `log_time_ms` while dead keys wait for the next batch. Without such keys,
-        the time at which the parts of an unfinished command are forgotten.
+        If no key has a deadline, the time at which an incomplete chunked command is discarded.
         """
         deadline_ms = self._keyspace.next_deadline_ms
         if deadline_ms is not None:
@@ -196,9 +190,9 @@ class KvStore:
 
     @property
     def next_lease_deadline_ms(self) -> int | None:
-        """Earliest deadline of a lease or session that is still held, in lease time.
+        """Earliest deadline of a lease or session, in lease time.
 
-        Dead leases included; 0 where one was revoked and is not gone yet.
+        Includes expired ones that await removal; a revoked lease has deadline 0.
         """
         due = self._keyspace.leases.due
         session_ms = self._keyspace.system.sessions.next_deadline_ms
@@ -208,69 +202,68 @@ class KvStore:
 
     @property
     def has_parts(self) -> bool:
-        """Whether a large command has begun to come and is not whole yet."""
+        """Whether a chunked command is incomplete."""
         return bool(self._keyspace.system.chunks)
 
     @property
     def lease_count(self) -> int:
-        """Number of leases, dead ones included while their keys are being removed."""
+        """Number of leases, including expired ones whose keys are still being removed."""
         return len(self._keyspace.leases.held)
 
     @property
     def counts(self) -> KeyspaceStats:
-        """What happened to keys on this node since it started."""
+        """Hits, misses and expired keys on this node since it started."""
         local = self._keyspace.local
         return KeyspaceStats(local.hits, local.misses, local.expired_count)
 
     def count_on(self, before: KeyspaceStats) -> None:
-        """Take over the counts of the store that this one replaces."""
+        """Continue from the counters of the store that this one replaces."""
         local = self._keyspace.local
         local.hits, local.misses, local.expired_count = before
 
     @property
     def average_ttl_ms(self) -> int:
-        """About how long keys with a deadline still live."""
+        """Estimated average TTL of the keys that have one."""
         return self._keyspace.average_ttl_ms()
 
     @property
     def session_bytes(self) -> int:
-        """What the results that sessions remember count for."""
+        """Accounted size of the results stored in sessions."""
         return self._keyspace.system.sessions.size_bytes
 
     @property
     def is_expiring(self) -> bool:
-        """Whether dead keys are held, so that each batch removes many of them."""
+        """Whether expired keys await removal by the next batches."""
         return self._keyspace.has_due()
 
     def await_keys(self, keys: Container[bytes]) -> None:
-        """Note from now on which of these keys get a collection; not a part of the state.
+        """Track which of `keys` receive a collection, for blocking commands; not replicated.
 
-        Args:
-            keys: Looked at whenever a collection is put; the caller goes on changing it.
+        The caller keeps updating the container, which is consulted on every such write.
         """
         self._keyspace.local.awaited = keys
 
     def take_ready(self) -> Iterable[bytes]:
-        """Return the awaited keys that got a collection since the last call, in order."""
+        """Return the awaited keys that received a collection since the last call, in order."""
         return self._keyspace.local.take_ready()
 
     # ------------------------------------------------------------ scripts
 
     def run_scripts_with(self, scripting: Scripting) -> None:
-        """Answer from now on scripts that only read, by what runs them."""
+        """Set the engine that runs read-only scripts."""
         self._readers[int(Opcode.EVAL_RO)] = scripting.read
 
     def rehearse(self, scripting: Scripting, stamp: tuple[int, int, int], level: int) -> Rehearsal:
-        """Begin to find out what the scripts of the next entry do; nothing may come between.
+        """Start a dry run of the next entry; nothing else may use the store until it is closed.
 
         Args:
-            scripting: Runs them.
+            scripting: Runs the entry's scripts.
             stamp: Log time, lease time and seed of the entry.
-            level: At which it will be written.
+            level: Cluster version at which the entry will be written.
         """
         report = partial(self._raise_alarm, self.applied_index + 1)
         rehearsal = Rehearsal(self._keyspace, self._handlers, scripting, stamp, level, report)
-        # No more than `apply` will, whatever else is in the entry.
+        # `apply` removes at least this many, whatever else is in the entry.
         rehearsal.expire_due(EXPIRE_SLICE_KEYS)
         return rehearsal
 
@@ -278,7 +271,7 @@ class KvStore:
 
     @property
     def at_checkpoint(self) -> bool:
-        """Whether the last batch asked all nodes to compare their images of this index."""
+        """Whether the last batch asked all nodes to compare their snapshot hashes at this index."""
         return self._keyspace.local.at_checkpoint
 
     # ------------------------------------------------------------ the log
@@ -291,23 +284,22 @@ class KvStore:
     ) -> list[object]:
         """Execute one committed batch.
 
-        Times advance first and never go back; then a bounded number of due keys
-        is removed; then the commands run in order.
+        First the times advance (never backwards), then a bounded number of expired keys is removed,
+        then the commands run in order.
 
         Args:
             index: Must be `applied_index + 1`.
-            payload: What `encode_batch` returned.
-            commands: What it was given, where the caller still has it and they are
-                `decodes_alike`; spares the decoding.
+            payload: The output of `encode_batch`.
+            commands: The original commands, to skip decoding; they must satisfy `decodes_alike`.
 
         Returns:
-            One result a command: None, int, float, bytes, str (a simple string), list
-            or one of its kinds in `types`, or `ErrorReply`.
+            One result per command: None, int, float, bytes, str (a simple string), a list or one of
+            its subclasses in `raftkv.types`, or `ErrorReply`.
 
         Raises:
-            ProtocolError: The payload or an opcode is not known; the node must stop.
-            MemoryError, OSError, RecursionError: The machine failed; the node must stop.
-                The index has not advanced, and the store takes nothing more.
+            ProtocolError: The payload or an opcode is unknown; the node must stop.
+            MemoryError, OSError, RecursionError: The machine failed; the node must stop. The index
+            has not advanced, and the store accepts no further entries.
         """
         self._check_next(index)
         batch = decode_batch(payload, commands)
@@ -320,7 +312,8 @@ class KvStore:
         keyspace.begin_batch(batch.log_time_ms, batch.lease_time_ms, batch.seed, version)
         keyspace.expect_keys_in(payload)
         keyspace.expire_due(EXPIRE_SLICE_KEYS + len(batch.commands))
-        system.sessions.expire_due(keyspace.lease_time_ms)
+        if system.sessions.by_id:
+            system.sessions.expire_due(keyspace.lease_time_ms)
         if system.chunks:
             chunked_commands.forget_late(keyspace)
         if keyspace.undo:
@@ -329,7 +322,7 @@ class KvStore:
         hits, misses = local.hits, local.misses
         results = self._run(index, batch.commands)
         if commands is None:
-            # The reads in it were asked for at another node, which counts them.
+            # These reads were requested on another node, which counts them.
             local.hits, local.misses = hits, misses
         if batch.keeps_history:
             keyspace.history.enforce()
@@ -340,11 +333,7 @@ class KvStore:
         return results
 
     def skip(self, index: int) -> None:
-        """Pass an entry that is not for the store: a no-op or a configuration.
-
-        Args:
-            index: Must be `applied_index + 1`.
-        """
+        """Advance past entry `applied_index + 1`, which is a no-op or a configuration change."""
         self._check_next(index)
         self.state_hash = hash_skipped(self.state_hash, index)
         self.applied_index = index
@@ -356,7 +345,7 @@ class KvStore:
             raise AssertionError("the store failed within a batch and cannot go on")
 
     def _run(self, index: int, commands: Sequence[Command]) -> list[object]:
-        """Execute commands, undoing each that fails unexpectedly."""
+        """Execute commands, rolling back each one that fails unexpectedly."""
         keyspace, handlers, undo = self._keyspace, self._handlers, self._keyspace.undo
         lease_undo, history, usage = keyspace.leases.undo, keyspace.history, keyspace.batch.usage
         trims_from: int | None = None
@@ -405,15 +394,17 @@ class KvStore:
     def _trim_history(
         self, commands: Sequence[Command], position: int, trims_from: int | None
     ) -> int:
-        """Cut back the history in the middle of an entry; before level 4, only unnoticeably.
+        """Trim the history in the middle of an entry.
+
+        Before cluster version 4, trim only where no later command could observe it.
 
         Args:
-            commands: Of the entry.
-            position: Of the next one.
-            trims_from: What an earlier call for this entry returned.
+            commands: The entry's commands.
+            position: Position of the next command.
+            trims_from: The result of an earlier call for this entry, if any.
 
         Returns:
-            The position from which the history may be cut back.
+            The position from which the history may be trimmed.
         """
         if trims_from is None:
             is_old = self._keyspace.cluster_version < cluster_version.VERSION_4
@@ -423,7 +414,7 @@ class KvStore:
         return trims_from
 
     def _free_early(self) -> None:
-        """Free memory in the middle of a turn that has dropped a lot.
+        """Free memory in the middle of a turn that has dropped a lot of it.
 
         A single large flush or deletion is still freed in slices, between other requests.
         """
@@ -439,7 +430,7 @@ class KvStore:
         commands: Sequence[Command],
         results: list[object],
     ) -> None:
-        """Advance index and hash over what has been applied."""
+        """Advance the applied index and the state hash past an executed batch."""
         keyspace = self._keyspace
         digest = begin_digest(self.state_hash, index, keyspace, payload)
         before = digest.copy()
@@ -463,7 +454,7 @@ class KvStore:
     def _replace_unhashable(
         self, index: int, commands: Sequence[Command], results: list[object]
     ) -> None:
-        """Replace each result that cannot be hashed; the change of its command stays."""
+        """Replace each result that cannot be hashed; its command's changes remain."""
         for position, result in enumerate(results):
             try:
                 hash_results(len, [result], [])
@@ -474,10 +465,9 @@ class KvStore:
                 results[position] = RESULT_LOST
 
     def _check_opcode(self, command: Command) -> None:
-        """Tell a command of another version, which must not pass, from a failing one.
+        """Raise `ProtocolError` for an unknown opcode.
 
-        Raises:
-            ProtocolError: The first field is not an opcode.
+        It may come from a later version, so it must stop the node instead of just failing.
         """
         opcode = command[0] if command else None
         if not isinstance(opcode, int) or opcode not in self._handlers:
@@ -490,15 +480,11 @@ class KvStore:
     # ------------------------------------------------------------ reads
 
     def execute(self, command: Command) -> object:
-        """Answer a command that only reads, at the present log time.
-
-        Returns:
-            As one result of `apply`. A sliced read is run to its end.
-        """
+        """Execute a read-only command at the current log time; a sliced read runs to completion."""
         return self.execute_all((command,))[0]
 
     def execute_all(self, commands: Sequence[Command]) -> list[object]:
-        """Answer commands that only read; one result each, in order."""
+        """Execute read-only commands; return one result per command, as `apply` does."""
         keyspace, readers = self._keyspace, self._readers
         keyspace.batch.copied_bytes = 0
         results: list[object] = []
@@ -526,19 +512,19 @@ class KvStore:
         return results
 
     def sliced(self, command: Command) -> Generator[None, None, object]:
-        """Answer a read that looks at many keys or changes, as of one moment from this call on.
+        """Start a read of many keys or changes that sees a single point in time.
 
-        Each step does a bounded piece of work; writes may come between. Close
-        the generator when the answer is no longer wanted.
+        Each step does bounded work, and writes may happen between steps. Close the generator to
+        cancel the read.
 
         Returns:
-            A generator whose return value is the result, `ErrorReply` included.
+            A generator whose return value is the result, which may be an `ErrorReply`.
         """
         if command[0] not in SLICED_OPCODES:
             raise AssertionError(f"opcode {command[0]} has no sliced form")
         steps = self._sliced(command)
-        # The first step freezes the keys: a write, a flush or the retirement of
-        # this store may come before the second.
+        # The first step freezes the keys: before the second, they may be written or flushed, or
+        # this store may be retired.
         next(steps)
         return steps
 
@@ -555,32 +541,25 @@ class KvStore:
             yield
             return INTERNAL_ERROR
 
-    # ------------------------------------------------------------ images, memory
+    # ---- ------------------------------------------------------------ snapshots, memory
 
     def start_image(self) -> Image:
-        """Freeze the whole state for a snapshot; writes may go on meanwhile."""
+        """Freeze the whole state for a snapshot; writes may continue."""
         return Image.of(self._keyspace, self.applied_index, self.state_hash)
 
     def free_slice(self) -> bool:
-        """Free a bounded part of the memory that flushes, compactions and large values left.
-
-        Returns:
-            True while there is more to free.
-        """
+        """Free a bounded amount of memory (lazy free); return whether more is waiting."""
         self._unfreed_bytes = 0
         more_sessions = self._keyspace.system.sessions.free_slice()
         return self._keyspace.free_slice() or more_sessions
 
     @property
     def is_viewed(self) -> bool:
-        """Whether an image or a sliced read is open, for the end of which some memory waits."""
+        """Whether a snapshot or a sliced read is open, which delays some freeing."""
         return self._keyspace.is_viewed
 
     def retire(self) -> None:
-        """Give up the content, so that `free_slice` can free it piece by piece.
-
-        For a store that another one has replaced; it takes nothing more.
-        """
+        """Queue the content of a replaced store for `free_slice`; it accepts no further entries."""
         self._failed = True
         self._keyspace.retire()
         self._keyspace.system.sessions.retire()

@@ -137,8 +137,8 @@ def get_run(
             entry = buckets[crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK].get(key)
             if entry is None or 0 < entry[DEADLINE] <= log_time_ms:
                 add_result(None)
-            elif entry[VALUE].__class__ is bytes:
-                add_result(entry[VALUE])
+            elif (value := entry[VALUE]).__class__ is bytes:
+                add_result(value)
             else:
                 break
     except (TypeError, ValueError):

@@ -199,8 +199,8 @@ class Leases:
 
     def has_dead(self, lease_time_ms: int) -> bool:
         """Whether an expired lease awaits removal."""
-        due = self.due
-        return bool(due) and due[0][0] <= lease_time_ms
+        # Testing `held` is faster than testing the sorted list, which has the same length.
+        return bool(self.held) and self.due[0][0] <= lease_time_ms
 
     def dead_ids(self, lease_time_ms: int, after_ms: int = -1) -> list[int]:
         """Return the ids of expired leases, in the order in which their keys are removed.
