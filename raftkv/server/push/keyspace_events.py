@@ -17,6 +17,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.commands.generic import type_name
 from raftkv.kv.commands.stream_value import Stream
+from raftkv.kv.state.entries import DEADLINE, VALUE
 from raftkv.kv.state.history import DELETE, EXPIRE, Change
 from raftkv.server.push.pubsub import Subscriptions
 
@@ -96,18 +97,18 @@ def events_of(change: Change) -> list[tuple[str, bytes]]:
         return [("x", b"expired")]
     if kind == DELETE or after is None:
         return [("g", b"del")]
-    flag, grown, shrunk = _TYPES[type_name(after[0])]
+    flag, grown, shrunk = _TYPES[type_name(after[VALUE])]
     events = [("n", b"new")] if before is None else []
-    same_type = before is not None and type(before[0]) is type(after[0])
-    if before is None or not same_type or before[0] is not after[0]:
-        grown_by = len_of(after[0]) - (len_of(before[0]) if same_type and before else 0)
+    same_type = before is not None and type(before[VALUE]) is type(after[VALUE])
+    if before is None or not same_type or before[VALUE] is not after[VALUE]:
+        grown_by = len_of(after[VALUE]) - (len_of(before[VALUE]) if same_type and before else 0)
         # A change to a stream's consumer groups alone causes no event.
         if flag != "t" or grown_by:
             events.append((flag, shrunk if grown_by < 0 else grown))
-    if after[1] != (0 if before is None else before[1]):
-        if after[1]:
+    if after[DEADLINE] != (0 if before is None else before[DEADLINE]):
+        if after[DEADLINE]:
             events.append(("g", b"expire"))
-        elif before is not None and before[0] is after[0]:
+        elif before is not None and before[VALUE] is after[VALUE]:
             events.append(("g", b"persist"))
     return events
 

@@ -21,7 +21,7 @@ from typing import Final
 
 from raftkv.kv.catalog.databases import client_name
 from raftkv.kv.commands.generic import type_name
-from raftkv.kv.state.entries import Value
+from raftkv.kv.state.entries import VALUE, Value
 from raftkv.kv.state.history import Change
 from raftkv.resp.encoder import NULL_2, NULL_3, encode_bulk
 
@@ -96,10 +96,10 @@ def _head(protocol: int, number: int, count: int) -> bytes:
 def _values_bytes(changes: list[Change], *, previous: bool) -> int:
     size = 0
     for _, _, _, before, after in changes:
-        if after is not None and type(after[0]) is bytes:
-            size += len(after[0])
-        if previous and before is not None and type(before[0]) is bytes:
-            size += len(before[0])
+        if after is not None and type(after[VALUE]) is bytes:
+            size += len(after[VALUE])
+        if previous and before is not None and type(before[VALUE]) is bytes:
+            size += len(before[VALUE])
     return size
 
 
@@ -114,7 +114,7 @@ def _encode_event(change: Change, protocol: int, *, values: bool, previous: bool
         parts.append(encode_bulk(type_name(value).encode()))
         parts.append(_encode_string(value, null) if values else null)
         parts.append(b":%d\r\n:%d\r\n:%d\r\n" % (deadline_ms, create_revision, version))
-    parts.append(null if before is None or not previous else _encode_string(before[0], null))
+    parts.append(null if before is None or not previous else _encode_string(before[VALUE], null))
     return b"".join(parts)
 
 
