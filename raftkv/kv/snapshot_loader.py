@@ -22,10 +22,9 @@ from raftkv.kv.snapshot_history import HistoryLoader
 from raftkv.kv.snapshot_writer import (
     CONTINUED,
     FORMAT_VERSION,
-    FORMAT_WITH_LEVEL,
+    FORMAT_WITH_CLUSTER_VERSION,
     FORMAT_WITH_OWNERS,
     FORMAT_WITHOUT_HISTORY,
-    IMAGE_HASH_BYTES,
     PIECE_END,
     PIECE_HEADER,
     PIECE_HISTORY,
@@ -37,20 +36,21 @@ from raftkv.kv.snapshot_writer import (
     PIECE_SESSIONS,
     PIECE_USERS,
     SCRIPT_LIBRARY,
+    SNAPSHOT_HASH_BYTES,
     TYPE_STRING,
-    ImageMeta,
+    StateHeader,
 )
 from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
 from raftkv.kv.state.collection import Collection
 from raftkv.kv.state.entries import Bucket
 from raftkv.kv.state.history import History
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.leases import Lease, is_possible
+from raftkv.kv.state.leases import Lease, fits_snapshot
 from raftkv.kv.state.script_cache import digest_of, unpack_library
 from raftkv.kv.state.sessions import Session, unpack_result
 from raftkv.kv.store import KvStore
 
-_META: Final = msgspec.msgpack.Decoder(ImageMeta)
+_META: Final = msgspec.msgpack.Decoder(StateHeader)
 _SECTIONS: Final = msgspec.msgpack.Decoder(list[tuple[int, int, msgspec.Raw]])
 _STRINGS: Final = msgspec.msgpack.Decoder(dict[bytes, tuple[bytes, int, int, int, int]])
 _COLLECTIONS: Final = msgspec.msgpack.Decoder(
@@ -91,14 +91,14 @@ class ImageLoader:
     def __init__(self) -> None:
         self._keyspace = Keyspace()
         self._history = HistoryLoader(self._keyspace.held)
-        self._digest = blake2b(digest_size=IMAGE_HASH_BYTES)
+        self._digest = blake2b(digest_size=SNAPSHOT_HASH_BYTES)
         self._buffer = bytearray()
         self._ended = False
         # An incomplete collection: bucket, type code, key, size, entry so far.
         self._unfinished: tuple[int, int, bytes, int, tuple[Any, ...]] | None = None
         # The last session read; its results may continue in the next piece.
         self._session: Session | None = None
-        self.meta: ImageMeta | None = None
+        self.meta: StateHeader | None = None
 
     @property
     def image_hash(self) -> bytes:
@@ -194,7 +194,7 @@ class ImageLoader:
         except (msgspec.DecodeError, UnicodeDecodeError, TypeError, ValueError) as error:
             raise ProtocolError(f"cannot decode snapshot piece: {error}") from error
 
-    def _take_meta(self, meta: ImageMeta) -> None:
+    def _take_meta(self, meta: StateHeader) -> None:
         if not FORMAT_WITHOUT_HISTORY <= meta.format <= FORMAT_VERSION:
             raise ProtocolError(f"snapshot format {meta.format} is not known to this version")
         if (meta.dataset_bytes is None) != (meta.format == FORMAT_WITHOUT_HISTORY):
@@ -208,7 +208,7 @@ class ImageLoader:
                 f"history is missing or unexpected in snapshot format {meta.format}"
             )
         if (meta.level > cluster_version.NEWEST) or (meta.level != 0) != (
-            meta.format >= FORMAT_WITH_LEVEL
+            meta.format >= FORMAT_WITH_CLUSTER_VERSION
         ):
             raise ProtocolError(f"unsupported cluster version {meta.level} in snapshot")
         self.meta = meta
@@ -238,7 +238,7 @@ class ImageLoader:
             newest = leases.ids[-1] if leases.ids else 0
             if lease_id == newest and keys and leases.held[lease_id] == lease:
                 pass  # The lease continues from the previous piece.
-            elif lease_id > newest and is_possible(lease_id, lease):
+            elif lease_id > newest and fits_snapshot(lease_id, lease):
                 leases.load(lease_id, lease)
             else:
                 raise ProtocolError(f"lease {lease_id} in snapshot is invalid or out of order")

@@ -4,7 +4,7 @@ A snapshot is a sequence of *pieces*. Each has a little-endian header (body leng
 byte; three zero bytes) and a MessagePack body, so a reader may receive the bytes split anywhere.
 The pieces are, in order:
 
-* Meta, once: a map; see `ImageMeta`.
+* Meta, once: a map; see `StateHeader`.
 * Keys: an array of sections `[bucket number, type code, {key: [value, deadline, create revision,
   modify revision, version]}]`.
 * History: an array of changes `[revision, kind, key, type code, entry before]`, newest first.
@@ -48,7 +48,7 @@ from raftkv.kv.state.views import View
 
 FORMAT_VERSION: Final = 4
 # The first formats with a cluster version and with session owners.
-FORMAT_WITH_LEVEL: Final = 3
+FORMAT_WITH_CLUSTER_VERSION: Final = 3
 FORMAT_WITH_OWNERS: Final = 4
 # Has no history, leases, sessions or dataset size.
 FORMAT_WITHOUT_HISTORY: Final = 1
@@ -74,7 +74,7 @@ TYPE_NOTHING: Final = 0
 TYPE_STRING: Final = 1
 # Added to the type code when a section continues the previous collection.
 CONTINUED: Final = 64
-IMAGE_HASH_BYTES: Final = 16
+SNAPSHOT_HASH_BYTES: Final = 16
 
 # Limit: content of one piece, unless a single value is larger. Encoding it takes well under 2 ms.
 PIECE_KEYS_MAX: Final = 1024
@@ -109,7 +109,7 @@ class HistoryMeta(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     byte_count: int
 
 
-class ImageMeta(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A snapshot's header, the body of its first piece.
 
     Attributes:
@@ -154,12 +154,12 @@ class Image:
 
     __slots__ = ("_chunks", "_digest", "_leased", "_view", "image_hash", "meta")
 
-    def __init__(self, meta: ImageMeta, view: View, chunks: list[Chunk]) -> None:
+    def __init__(self, meta: StateHeader, view: View, chunks: list[Chunk]) -> None:
         """Take ownership of a view and of the history chunks frozen with it."""
         self.meta = meta
         self._view = view
         self._chunks = chunks
-        self._digest = blake2b(digest_size=IMAGE_HASH_BYTES)
+        self._digest = blake2b(digest_size=SNAPSHOT_HASH_BYTES)
         self._leased: dict[int, list[bytes]] = {}  # keys by lease, filled by `_sections`
         self.image_hash: bytes | None = None
 
@@ -167,7 +167,7 @@ class Image:
     def of(cls, keyspace: Keyspace, applied_index: int, state_hash: bytes) -> Image:
         """Freeze a keyspace between two batches."""
         history = keyspace.history
-        meta = ImageMeta(
+        meta = StateHeader(
             format=cluster_version.image_format(keyspace.cluster_version),
             level=keyspace.cluster_version,
             applied_index=applied_index,

@@ -45,7 +45,7 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.lua.dry_run import Rehearsal
 from raftkv.kv.lua.effects import Scripting
-from raftkv.kv.snapshot_writer import Image, ImageMeta
+from raftkv.kv.snapshot_writer import Image, StateHeader
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.history import HARD_BOUND_FACTOR, History
 from raftkv.kv.state.hot_loops import get_run, set_run
@@ -102,7 +102,7 @@ class KvStore:
         self.alarms: list[Alarm] = []
 
     @classmethod
-    def restored(cls, keyspace: Keyspace, meta: ImageMeta) -> KvStore:
+    def restored(cls, keyspace: Keyspace, meta: StateHeader) -> KvStore:
         """Wrap a keyspace that was loaded from a snapshot."""
         store = cls()
         store._keyspace = keyspace

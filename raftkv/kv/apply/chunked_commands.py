@@ -150,7 +150,7 @@ def whole_with(handlers: Mapping[int, Handler]) -> Handler:
         keyspace.system.chunks = {
             number: one for number, one in keyspace.system.chunks.items() if number != command[1]
         }
-        keyspace.garbage.command_chunks = list(kept[1])
+        keyspace.lazy_free.command_chunks = list(kept[1])
         whole = kept[2].finish()
         opcode = whole[0]
         handler = None if opcode in _NEVER_WHOLE else handlers.get(opcode)

@@ -38,7 +38,7 @@ from raftkv.kv.state.entries import (
 )
 from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX, SMALL_BYTES, Usage
 from raftkv.kv.state.history import DELETE, PUT, History
-from raftkv.kv.state.lazyfree import Garbage
+from raftkv.kv.state.lazyfree import LazyFree
 from raftkv.kv.state.leases import Leases
 from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.state.node_local import NodeLocal
@@ -77,7 +77,7 @@ class Keyspace:
         undo: Undo records of the running command, oldest first.
         leases: Leases and the keys bound to them.
         history: Recent changes.
-        garbage: Memory that awaits lazy free.
+        lazy_free: Memory that awaits lazy free.
         system: Users, scripts, sessions and command chunks.
         batch: Scratch state of the current batch.
         local: Counters and notifications that are not replicated.
@@ -103,7 +103,7 @@ class Keyspace:
         "dataset_bytes",
         "dataset_bytes_max",
         "expired",
-        "garbage",
+        "lazy_free",
         "history",
         "lease_time_ms",
         "leases",
@@ -124,7 +124,7 @@ class Keyspace:
         self.undo: list[UndoRecord] = []
         self.leases = Leases(BUCKET_COUNT)
         self.history = History()
-        self.garbage = Garbage()
+        self.lazy_free = LazyFree()
         self.system = SystemState()
         self.batch = BatchState()
         self.local = NodeLocal()
@@ -188,7 +188,7 @@ class Keyspace:
         leases = self.leases
         if not leases.bound or not leases.has_dead(self.lease_time_ms):
             return frozenset()
-        return frozenset().union(*map(leases.keys_of, leases.dead_ids(self.lease_time_ms)))
+        return frozenset().union(*map(leases.keys_of, leases.expired_ids(self.lease_time_ms)))
 
     @property
     def indexes_databases(self) -> bool:
@@ -239,16 +239,21 @@ class Keyspace:
     def open_view(self, kind: type[ViewT]) -> ViewT:
         leases = self.leases.view(self.lease_time_ms)
         view = kind(
-            self.buckets, self.log_time_ms, leases, self.system, self.garbage, self._on_view_closed
+            self.buckets,
+            self.log_time_ms,
+            leases,
+            self.system,
+            self.lazy_free,
+            self._forget_view,
         )
         self.views = [*self.views, view]
         return view
 
-    def _on_view_closed(self, view: View, buckets: list[Bucket]) -> None:
+    def _forget_view(self, view: View, buckets: list[Bucket]) -> None:
         self.views = [other for other in self.views if other is not view]
         if buckets and buckets is not self.buckets:
             # After a flush, the view held the last reference to the whole old dataset.
-            self.garbage.discard_flushed(buckets, SortedList(), [], {})
+            self.lazy_free.discard_flushed(buckets, SortedList(), [], {})
 
     @property
     def is_viewed(self) -> bool:
@@ -367,7 +372,7 @@ class Keyspace:
             bucket[key] = (value, deadline_ms, create_revision, revision, version + 1)
             self.dataset_bytes += size - bytes_of(key, old_value, old_deadline_ms)
             if not shares and type(old_value) is not bytes and old_value is not value:
-                self.garbage.discard(old_value)
+                self.lazy_free.discard(old_value)
             if old_deadline_ms != deadline_ms:
                 if old_deadline_ms:
                     self.deadlines.remove((old_deadline_ms, key))
@@ -425,7 +430,7 @@ class Keyspace:
             self.databases.remove(key)
         self.dataset_bytes -= bytes_of(key, value, deadline_ms)
         if type(value) is not bytes and not keeps_value:
-            self.garbage.discard(value)
+            self.lazy_free.discard(value)
         if has_deadline and deadline_ms:
             self.deadlines.remove((deadline_ms, key))
         if self.expiring_hashes:
@@ -464,7 +469,7 @@ class Keyspace:
                 self.databases = DatabaseIndex()
             bindings, lease_keys = self.leases.release_all()
             # Pass a copy of the list of bindings: open views still read the original.
-            self.garbage.discard_flushed(self.buckets, self.deadlines, list(bindings), lease_keys)
+            self.lazy_free.discard_flushed(self.buckets, self.deadlines, list(bindings), lease_keys)
             self.buckets = [{} for _ in range(BUCKET_COUNT)]
             self.deadlines = SortedList()
             self.field_deadlines, self.expiring_hashes = SortedList(), 0
@@ -475,7 +480,7 @@ class Keyspace:
     def flush_keys(self, keys: list[bytes]) -> None:
         """Remove existing keys as a flush, which truncates the history."""
         self._begin_flush()
-        self.garbage.discard_flushed([], SortedList(), [], {})
+        self.lazy_free.discard_flushed([], SortedList(), [], {})
         for key in keys:
             self.remove(key)
 
@@ -501,7 +506,7 @@ class Keyspace:
                 self.leases.unbind(number, key)
             buckets.append(kept)
             gone.append(going)
-        self.garbage.discard_flushed(gone, SortedList(), [], {})
+        self.lazy_free.discard_flushed(gone, SortedList(), [], {})
         self.buckets = buckets
         self.deadlines = SortedList(one for one in self.deadlines if not goes(one[1]))
         self.field_deadlines = SortedList(one for one in self.field_deadlines if not goes(one[1]))
@@ -607,13 +612,13 @@ class Keyspace:
                 # Created and removed by one transaction; see `drop_intermediate`.
                 history.revision = revision
         elif not move_to_history(undo, history, revision, self.held, self.dataset_bytes):
-            self.garbage.exempt_from_backlog(history.change_count)
+            self.lazy_free.exempt_from_backlog(history.change_count)
             history.cut(revision)
 
     def drop_intermediate(self, undo: list[UndoRecord]) -> None:
         """Shorten a list of undo records, and free the values that only it held."""
         if drop_intermediate(undo):
-            self.garbage.free_nodes()
+            self.lazy_free.free_nodes()
 
     def roll_back(self, revision: int) -> None:
         """Revert all changes in `undo`, and reset the revision to `revision`."""
@@ -623,7 +628,7 @@ class Keyspace:
                 self.deadlines, self.field_deadlines = before.deadlines, before.field_deadlines
                 self.expiring_hashes = len(self.field_deadlines)
                 self.dataset_bytes = before.dataset_bytes
-                self.garbage.flushed.pop()
+                self.lazy_free.flushed.pop()
                 self.orders.clear()
             else:
                 self._restore(key, before)
@@ -691,7 +696,7 @@ class Keyspace:
         self.flush()
         self.undo.clear()
         self.leases.undo.clear()
-        self.garbage.exempt_from_backlog(self.history.change_count)
+        self.lazy_free.exempt_from_backlog(self.history.change_count)
         # Compacting past the revision makes reads in progress fail.
         self.history.cut(self.revision + 1)
 
@@ -701,12 +706,12 @@ class Keyspace:
         if order is not None and order[0] < self.history.compacted:
             # The history can no longer bring this order up to date.
             self.key_order = None
-            self.garbage.nodes += order[1]
+            self.lazy_free.nodes += order[1]
         # Lazy free skips objects that are still referenced.
         del order
         history = self.history
         history.dropped_bytes = 0
-        return self.garbage.free_slice(
+        return self.lazy_free.free_slice(
             history.dropped, history.dropped_plain, is_viewed=bool(self.views)
         )
 
@@ -717,6 +722,6 @@ class Keyspace:
             everything: Also free large collections and flushed keys, which takes longer.
         """
         history = self.history
-        self.garbage.free_now(history.dropped, history.dropped_plain, everything=everything)
+        self.lazy_free.free_now(history.dropped, history.dropped_plain, everything=everything)
         if everything:
             history.dropped_bytes = 0

@@ -45,7 +45,7 @@ _REFERENCES_OF_A_LOCAL: Final = 2
 _REFERENCES_OF_AN_ELEMENT: Final = 3
 
 
-class Garbage:
+class LazyFree:
     """Queues of memory dropped by flushes, by the removal of large values and by the history.
 
     Attributes:

@@ -46,7 +46,7 @@ class Lease(NamedTuple):
     deadline_ms: int
 
 
-def is_possible(lease_id: int, lease: Lease) -> bool:
+def fits_snapshot(lease_id: int, lease: Lease) -> bool:
     """Whether the id and the times are in the range that a snapshot can hold."""
     times_fit = 0 < lease.ttl_ms <= _TIME_MS_MAX and 0 <= lease.deadline_ms <= _TIME_MS_MAX
     return 0 < lease_id <= LEASE_ID_MAX and times_fit
@@ -202,7 +202,7 @@ class Leases:
         # Testing `held` is faster than testing the sorted list, which has the same length.
         return bool(self.held) and self.due[0][0] <= lease_time_ms
 
-    def dead_ids(self, lease_time_ms: int, after_ms: int = -1) -> list[int]:
+    def expired_ids(self, lease_time_ms: int, after_ms: int = -1) -> list[int]:
         """Return the ids of expired leases, in the order in which their keys are removed.
 
         Args:
@@ -240,7 +240,7 @@ class Leases:
         """
         if {*map(type, (lease_id, *lease))} != {int} or not lease.deadline_ms:
             raise TypeError("a lease of a wrong type")
-        if not is_possible(lease_id, lease):
+        if not fits_snapshot(lease_id, lease):
             raise TypeError("a lease that cannot be")
         self._change(lease_id, lease)
 

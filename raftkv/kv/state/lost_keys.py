@@ -19,7 +19,7 @@ def count(
         return 0, 0
     before = leases.counted or LostCount(-1, log_ms, 0, 0)
     lost, expiring = before.keys, before.expiring
-    for lease_id in leases.dead_ids(lease_ms, before.lease_time_ms):
+    for lease_id in leases.expired_ids(lease_ms, before.lease_time_ms):
         more, more_expiring = _count_lease(leases, buckets, lease_id, before.log_time_ms)
         lost += more
         expiring += more_expiring

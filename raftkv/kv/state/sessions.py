@@ -151,7 +151,7 @@ class Sessions:
 
     __slots__ = (
         "_due",
-        "_garbage",
+        "_retired",
         "_saved",
         "by_id",
         "expired",
@@ -169,7 +169,7 @@ class Sessions:
         # Heap with at least one (time, id) per session, where the time is not after its deadline.
         # Deadlines move with every write, so an item is updated only when it reaches the top.
         self._due: list[tuple[int, int]] = []
-        self._garbage: list[Session] = []
+        self._retired: list[Session] = []
         # During a dry run: the previous state of each changed session, or None for a new one.
         self._saved: dict[int, Session | None] | None = None
 
@@ -316,15 +316,15 @@ class Sessions:
 
     def retire(self) -> None:
         """Queue all sessions for `free_slice`."""
-        self._garbage += self.by_id.values()
+        self._retired += self.by_id.values()
         self.by_id = {}
         self._due = []
 
     def free_slice(self) -> bool:
         """Free one retired session; return whether more are waiting."""
-        if self._garbage:
-            self._garbage.pop()
-        return bool(self._garbage)
+        if self._retired:
+            self._retired.pop()
+        return bool(self._retired)
 
 
 # ---------------------------------------------------------------- results

@@ -12,7 +12,7 @@ from typing import Final
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.entries import VALUE, Bucket, Entry
 from raftkv.kv.state.history import Chunk
-from raftkv.kv.state.lazyfree import Garbage
+from raftkv.kv.state.lazyfree import LazyFree
 from raftkv.kv.state.leases import LeaseView
 from raftkv.kv.state.system import SystemState
 
@@ -45,7 +45,7 @@ class View:
 
     __slots__ = (
         "_buckets",
-        "_garbage",
+        "_lazy_free",
         "_next_bucket",
         "_on_close",
         "_replaced",
@@ -65,11 +65,11 @@ class View:
         log_time_ms: int,
         leases: LeaseView,
         system: SystemState,
-        garbage: Garbage,
+        lazy_free: LazyFree,
         on_close: Callable[[View, list[Bucket]], None],
     ) -> None:
         self._buckets = buckets
-        self._garbage = garbage
+        self._lazy_free = lazy_free
         self._on_close = on_close
         self._next_bucket = 0
         self._replaced: dict[int, dict[bytes, Entry | None]] = {}
@@ -120,7 +120,7 @@ class View:
         return bool(self._buckets) and (
             self.noted >= NOTED_ENTRIES_MAX
             or self.noted_bytes >= NOTED_BYTES_MAX
-            or len(self._garbage.withheld) >= WITHHELD_CHANGES_MAX
+            or len(self._lazy_free.withheld) >= WITHHELD_CHANGES_MAX
         )
 
     def frontier(self, buckets: list[Bucket]) -> int:
@@ -129,7 +129,7 @@ class View:
 
     def discard_history(self, chunks: list[Chunk]) -> None:
         """Queue history chunks for lazy free that were frozen with this view but never read."""
-        self._garbage.unread += chunks
+        self._lazy_free.unread += chunks
 
     def close(self) -> None:
         """Release everything; idempotent."""

@@ -57,7 +57,7 @@ def test_the_parts_of_a_whole_command_are_freed_in_slices() -> None:
     node = Node()
     node.take(*cut(set_to(b"x" * 3000), 7, lambda: 30), whole(7))
     assert len(list(iter(node.store.free_slice, False))) > 10
-    assert not node.store._keyspace.garbage.command_chunks
+    assert not node.store._keyspace.lazy_free.command_chunks
 
 
 def test_others_write_between_the_parts() -> None:

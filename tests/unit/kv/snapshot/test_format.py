@@ -56,7 +56,7 @@ KEYSPACE_DERIVED = {
     "dataset_bound",  # from the limit
     *("deadlines", "expiring_hashes", "field_deadlines"),  # from the entries
     "expired",  # empty between batches
-    "garbage",  # memory to be freed
+    "lazy_free",  # memory to be freed
     *("key_order", "orders"),  # caches
     "local",  # not replicated
     "undo",  # empty between batches
@@ -74,7 +74,7 @@ LOCAL_DERIVED = {
 SESSIONS_IN_IMAGE = {"by_id", "last_id"}
 SESSIONS_DERIVED = {
     "_due",  # from the sessions
-    "_garbage",  # memory to be freed
+    "_retired",  # memory to be freed
     "_saved",  # only in a rehearsal
     "expired",  # empty between batches
     "size_bytes",  # from the sessions

@@ -99,7 +99,7 @@ def test_a_transaction_keeps_only_two_versions_of_a_collection():
     store = leader_at().store
     apply(store, [command("SADD", "s", *range(5000))], at_ms=1000)
     peak, _ = peak_mib(lambda: apply(store, [multi(*[command("SUNIONSTORE", "d", "s", "s")] * 50)]))
-    assert len(store._keyspace.garbage.nodes) < 45
+    assert len(store._keyspace.lazy_free.nodes) < 45
     assert peak < 20
 
 

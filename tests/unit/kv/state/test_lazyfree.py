@@ -53,7 +53,7 @@ def test_old_values_are_freed_while_an_image_is_open_but_large_collections() -> 
     apply(store, [(DEL, b"large"), (DEL, b"small")])
     forget_history(store)
     free_all(store)
-    held = store._keyspace.garbage
+    held = store._keyspace.lazy_free
     for left in (store.history.dropped, store.history.dropped_plain, held.small):
         assert not left
     assert [change[2] for change in held.withheld] == [b"large"]
@@ -91,7 +91,7 @@ def test_an_image_that_is_given_up_leaves_its_history_in_slices() -> None:
     forget_history(store)
     free_all(store)
     image.close()
-    unread = store._keyspace.garbage.unread
+    unread = store._keyspace.lazy_free.unread
     assert len(unread) == 20
     store.free_slice()
     assert 10 <= len(unread) < 20
@@ -140,7 +140,7 @@ def test_versions_of_a_large_collection_are_freed_in_slices(
         pass
     slices = free_all(store)
     assert slices >= ELEMENTS / SLICE_KEYS / 4
-    assert not store._keyspace.garbage.nodes
+    assert not store._keyspace.lazy_free.nodes
 
 
 @pytest.mark.parametrize("elements", [10, 60, 200, 3000])
@@ -149,7 +149,7 @@ def test_what_busy_collections_leave_behind_goes_as_fast_as_it_comes(elements: i
     store = KvStore()
     keys = [b"h%d" % number for number in range(10)]
     apply(store, [(HSET, key, 0, *fields(elements)) for key in keys])
-    held = store._keyspace.garbage
+    held = store._keyspace.lazy_free
     most = 0
     for batch in range(40):
         writes = [
@@ -177,7 +177,7 @@ def test_a_flushed_store_is_freed_under_writes_and_the_history_of_strings_as_it_
         store.history.compact(store.revision - 100)
         store.free_slice()
         waiting.append(sum(map(len, store.history.dropped_plain)))
-    assert not store._keyspace.garbage.flushed
+    assert not store._keyspace.lazy_free.flushed
     # What the flush dropped of the history came in one piece.
     assert max(waiting) < 4 * size + 20_000
     assert max(waiting[100:]) < 3 * size + 1000
@@ -217,12 +217,12 @@ def test_a_flush_in_every_turn_does_not_put_off_what_earlier_ones_left() -> None
         apply(store, [(SET, b"key", b"v"), (int(Opcode.FLUSH),)])
         for _ in range(3):
             store.free_slice()
-    assert len(store._keyspace.garbage.flushed) < 5
+    assert len(store._keyspace.lazy_free.flushed) < 5
 
 
 def test_the_turn_of_every_flush_in_a_row_frees_but_the_first() -> None:
     store = KvStore()
-    held = store._keyspace.garbage
+    held = store._keyspace.lazy_free
     left = []
     for _ in range(3):
         apply(store, [*((SET, b"key%d" % n, b"v") for n in range(3000)), (int(Opcode.FLUSH),)])
@@ -237,11 +237,11 @@ def test_flushes_of_a_nearly_empty_store_leave_nearly_nothing() -> None:
     """A client that sends thousands of them at once must not fill the memory with empty dicts."""
     store = KvStore()
     apply(store, [(SET, b"key", b"v"), (int(Opcode.FLUSH),)] * 100)
-    assert sum(len(buckets) for buckets, *_ in store._keyspace.garbage.flushed) == 100
+    assert sum(len(buckets) for buckets, *_ in store._keyspace.lazy_free.flushed) == 100
     image = store.start_image()
     apply(store, [(SET, b"key", b"v"), (int(Opcode.FLUSH),)])
     image.close()
-    assert sum(len(buckets) for buckets, *_ in store._keyspace.garbage.flushed) <= 102
+    assert sum(len(buckets) for buckets, *_ in store._keyspace.lazy_free.flushed) <= 102
 
 
 @pytest.mark.usefixtures("small_slices")
