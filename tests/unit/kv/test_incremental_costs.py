@@ -26,7 +26,7 @@ SHARE_MAX = 1 / 100
 
 @pytest.fixture(scope="module")
 def store() -> Iterator[KvStore]:
-    """A million keys, a tenth of them mortal."""
+    """A million keys, a tenth of them expiring."""
     gc.collect()
     gc.disable()
     try:
@@ -47,7 +47,7 @@ def store() -> Iterator[KvStore]:
 
 
 def measure(steps: Iterable[object]) -> tuple[float, float]:
-    """Return the longest step but outliers, and all steps, in processor seconds."""
+    """Return the CPU seconds of the longest step, ignoring outliers, and of all steps."""
     durations = []
     iterator = iter(steps)
     while True:

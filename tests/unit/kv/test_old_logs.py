@@ -1,8 +1,7 @@
-"""Logs of released versions give the same state here as there: results, hashes and images.
+"""Logs written by released versions give the same results, hashes and snapshots here.
 
-Whoever makes one of these fail has changed what old entries do. That holds from a new level
-on (`raftkv.kv.catalog.cluster_version`); before it, entries keep the effects and results that they
-had.
+A failure means that old entries now behave differently. Such a change may apply only from a new
+cluster version (`raftkv.kv.catalog.cluster_version`).
 """
 
 import zlib

@@ -1,4 +1,4 @@
-"""The store as the replica sees it: order, time, failures, proof."""
+"""The store as the replica sees it: order, time, failures and the state hash."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def test_due_keys_are_removed_in_slices_in_the_order_of_their_deadlines() -> Non
     assert store.key_count == 0
     assert store.revision == revision + 1
     held = {key for bucket in store._keyspace.buckets for key in bucket}
-    # The later a key was made, the earlier is its deadline: the first ones are left.
+    # Later keys have earlier deadlines, so the first keys remain.
     assert held == {b"%06d" % n for n in range(100)}
     assert store.next_deadline_ms is not None
     assert store.next_deadline_ms <= store.log_time_ms
@@ -136,7 +136,7 @@ def test_every_command_of_a_batch_widens_its_expiry_slice() -> None:
 
 
 def store_with_dead_keys() -> KvStore:
-    """A store in which `z` is dead and still held, behind a full slice."""
+    """Return a store in which `z` is expired but queued after a full slice of other keys."""
     store = KvStore()
     filler = [set_until(b"%06d" % n, b"v", 500) for n in range(EXPIRE_SLICE_KEYS + 50)]
     apply(store, [*filler, set_until(b"z", b"7", 1000), (SET, b"live", b"1")])
@@ -200,7 +200,7 @@ WRITES_OF_A_DEAD_KEY: list[tuple[Command, object]] = [
 @pytest.mark.parametrize(("command", "expected"), WRITES_OF_A_DEAD_KEY)
 def test_a_write_removes_the_dead_key_it_touches_first(command: Command, expected: object) -> None:
     store = store_with_dead_keys()
-    # Batches at the same time remove what is due; this one must not get to `z`.
+    # Further batches would remove due keys, and must not reach `z`.
     keyspace = store._keyspace
     revision = store.revision
     results = store._run(1, [command])
@@ -210,7 +210,7 @@ def test_a_write_removes_the_dead_key_it_touches_first(command: Command, expecte
     if entry is None:
         assert (1000, b"z") not in keyspace.deadlines
     else:
-        # A new life: its own revisions, version 1, no deadline.
+        # A new key: its own revisions, version 1, no deadline.
         assert entry[1:] == (0, revision + 2, revision + 2, 1)
     keyspace.expired.clear()
     check_invariants(store)
@@ -451,7 +451,7 @@ def test_a_value_of_another_type_is_refused() -> None:
         assert apply(store, [command]) == [wrong]
 
 
-# --------------------------------------------------------------------- proof
+# ---- ---------------------------------------------------------------- state hash
 
 
 def run_log(store: KvStore) -> None:
@@ -474,8 +474,7 @@ def test_equal_logs_give_equal_hashes() -> None:
     assert first.state_hash == second.state_hash
 
 
-# Pinned, of batches of version 2: another value means that nodes of two versions would accuse
-# each other.
+# Pinned for batch version 2: a different value would make nodes of two releases report divergence.
 HASH_OF_THE_LOG = "865b799a19cc11160fb3125dd62b8841"
 
 

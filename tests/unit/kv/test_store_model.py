@@ -1,9 +1,8 @@
 """Any sequence of commands, compared with a plain dict.
 
-The model keeps (value, deadline, create revision, modify revision, version) a
-key and removes what is dead at once; the store may keep dead keys for a while,
-which nobody must notice but by the revision. A twin of the store goes through
-an image whenever the machine says so; both must agree on every hash.
+The model keeps (value, deadline, create revision, modify revision, version) per key, and removes
+expired keys immediately. The store may keep them for a while, which only the revision may reveal. A
+twin of the store is reloaded from a snapshot at random times; both must agree on every hash.
 """
 
 from __future__ import annotations
@@ -178,7 +177,7 @@ class StoreMachine(RuleBasedStateMachine):
         for store in (self.store, self.twin):
             store.skip(store.applied_index + 1)
 
-    # -------------------------------------------------------------- images
+    # ---- ----------------------------------------------------------- snapshots
 
     @rule()
     def restart_the_twin_from_an_image(self) -> None:

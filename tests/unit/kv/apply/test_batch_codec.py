@@ -1,4 +1,4 @@
-"""The payload of a log entry: round trip, layout, refusal of anything else."""
+"""Batch encoding: round trip, layout, and rejection of invalid payloads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands that come in parts: cut, kept, made whole, and forgotten."""
+"""Chunked commands: splitting, reassembly and expiry."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WORDS = st.one_of(st.integers(0, 1 << 40), st.none(), st.binary(max_size=40))
 
 
 class Node:
-    """A store that gets one entry after the other."""
+    """A store that applies one entry at a time."""
 
     def __init__(self) -> None:
         self.store = KvStore()

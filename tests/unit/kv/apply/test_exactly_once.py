@@ -1,4 +1,4 @@
-"""Writes that are executed once: copies, windows, fences, expiry, and their image."""
+"""Exactly-once writes: retries, windows, fences, expiry and snapshots."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def one(store: KvStore, command: Command, *, at_ms: int = 0) -> Any:
 
 
 def check_sessions(store: KvStore) -> None:
-    """Check what must hold of the sessions between any two batches."""
+    """Check the session invariants that hold between batches."""
     held = store._keyspace.system.sessions
     assert list(held.by_id) == sorted(held.by_id)
     assert held.size_bytes == sum(session.size_bytes for session in held.by_id.values())
@@ -503,7 +503,7 @@ class TestImage:
 
 
 class Table:
-    """What a store with sessions answers, written down as plainly as can be."""
+    """A minimal model of a store with sessions."""
 
     WINDOW = 12
     TTL_MS = 2000
@@ -511,7 +511,7 @@ class Table:
     def __init__(self) -> None:
         self.count = 0
         self.now_ms = 0
-        # By session: when it is dead, lowest unfinished number, answers.
+        # By session: deadline, lowest unfinished number, results.
         self.rows: dict[int, tuple[int, int, dict[int, Any]]] = {}
 
     def open(self) -> int:
@@ -529,7 +529,7 @@ class Table:
         return self.rows.get(session, (0, 1, {}))
 
     def ask(self, session: int, number: int, said: int) -> tuple[Any, dict[int, Any]]:
-        """Return what is answered without doing anything, or None; and where answers are kept."""
+        """Return the result that needs no execution, or None; and the session's stored results."""
         dead_ms, lowest, answers = self.row(session)
         if dead_ms <= self.now_ms:
             return EXPIRED, answers
@@ -589,7 +589,7 @@ def test_it_does_what_a_table_of_answers_says(seed: int, monkeypatch: pytest.Mon
 
 
 def golden_store() -> KvStore:
-    """The store whose image is kept in the golden file; must not change."""
+    """Build the store of the golden snapshot; must not change."""
     store = KvStore()
     for number, batch in enumerate(golden_batches()):
         apply(store, batch, at_ms=1000 * number)
@@ -597,7 +597,7 @@ def golden_store() -> KvStore:
 
 
 def golden_batches() -> list[list[Command]]:
-    """Every command on sessions, and a result of every kind."""
+    """Return every session command, and a result of every type."""
     return [
         [(Opcode.SESSION_OPEN, 60_000), (Opcode.SESSION_OPEN, 5000), (Opcode.SESSION_OPEN, 9000)],
         [

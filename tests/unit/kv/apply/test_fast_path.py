@@ -1,4 +1,4 @@
-"""Runs of plain commands against the general path: the same results, state and hash."""
+"""The hot loops give the same results, state and hash as the ordinary handlers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import check_invariants
 
-# The last three share a bucket, which is the first of all.
+# The last three are in bucket 0.
 KEYS = [b"a", b"b", b"", b"c" * 40, b"axh", b"ccg", b"d4s"]
 keys = st.sampled_from(KEYS)
 values = st.sampled_from([b"", b"1", b"-5", b"text", bytes(600)])
@@ -28,7 +28,7 @@ unusual = st.one_of(
     st.tuples(st.just(5), keys, values, keys, values),
     st.tuples(st.just(4), keys, keys),
     st.just((104,)),
-    # What only a faulty leader puts into the log.
+    # Commands that only a faulty leader would log.
     st.sampled_from([(1,), (1, b"a"), (1, b"a", 5), (1, None, b"v"), (1, 7, b"v"), (3,), (3, 7)]),
     st.sampled_from([(1, b"a", None), (1, b"a", b"v", b"w"), (3, b"a", b"b"), (3, None)]),
 )
@@ -37,7 +37,7 @@ batches = st.lists(st.tuples(st.integers(0, 20), commands), max_size=6)
 
 
 class OneByOne(KvStore):
-    """A store that never sees a run."""
+    """A store that never takes the fast path."""
 
     def _run(self, index: int, commands: Sequence[Command]) -> list[object]:
         return [result for command in commands for result in KvStore._run(self, index, [command])]
@@ -51,7 +51,7 @@ def contents(store: KvStore) -> list[dict[bytes, Any]]:
 
 
 def shown(bucket: dict[bytes, Any]) -> dict[bytes, Any]:
-    """The entries, with the number of elements in place of a collection."""
+    """Return the entries, with each collection replaced by its size."""
     return {
         key: entry if type(entry[0]) is bytes else (entry[0].size, *entry[1:])
         for key, entry in bucket.items()
@@ -74,7 +74,7 @@ def test_runs_do_what_single_commands_do(
                 assert [shown(view.take_next()) for _ in range(read)] == frozen[-1][:read]
                 views.append(view)
         for store in stores:
-            # The order of a bucket, which has to be given up when a key comes.
+            # Caches a bucket's scan order, which a new key must invalidate.
             store.execute((101, 0, None, 10, None))
         now_ms += later_ms
         payload = encode_batch(now_ms, now_ms, 9, batch)
@@ -120,7 +120,7 @@ def test_a_run_of_gets_does_not_see_the_dead() -> None:
     store = KvStore()
     dead = [(2, b"key:%d" % number, b"1", 0, 5, None, b"set") for number in range(1500)]
     store.apply(1, encode_batch(5, 5, 0, dead))
-    # More have died than two batches remove, the last of all in the order of keys among them.
+    # More keys expire than two batches remove, including the last in key order.
     store.apply(2, encode_batch(90, 90, 0, []))
     assert store._keyspace.entry_count() > 0
     gets_of_all = [(3, command[1]) for command in dead]

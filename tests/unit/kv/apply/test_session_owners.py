@@ -15,7 +15,7 @@ from tests.support.repo import GOLDEN_KV
 
 INCR = (Opcode.INCRBY, b"n", 1)
 REFUSED = ErrorReply(NOT_THE_OWNER)
-# Session 1 has no owner, session 2 is of user 1, and session 3 of user 0. These must not change.
+# Session 1 has no owner, 2 belongs to user 1, and 3 to user 0. These must not change.
 BEFORE = [
     (Opcode.SET_LEVEL, cluster_version.SAID),
     (Opcode.ACL_SETUSER, b"pay", b"~pay:*"),

@@ -244,7 +244,7 @@ class TestDeadKeys:
         one(store, multi((SET, names[-1], b"new"), (GET, names[-2]), (SET, b"a", b"1")), at_ms=9999)
         last = revision_of(store, names[-1])
         assert last == revision_of(store, b"a") == store.revision
-        # A slice of the batch, one of the transaction, two keys by name, the transaction.
+        # One revision each: the batch's expiry, the transaction's, two named keys, the writes.
         assert last == before + 5
         entry = store.execute((Opcode.KV_GET, names[-1]))
         assert entry[3] == entry[5] == last  # type: ignore[index]

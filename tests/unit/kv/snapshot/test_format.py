@@ -1,4 +1,4 @@
-"""Images: what they hold, under writes, in pieces, and back."""
+"""Snapshot data: content, concurrent writes, pieces and loading."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ SET = int(Opcode.SET)
 HSET = int(Opcode.HSET)
 GOLDEN_FILE = GOLDEN_KV / "image-2.bin"
 
-# What `reload` brings back from the image, and what follows from the rest.
+# Attributes that `reload` restores from the snapshot, and those that are derived.
 STORE_IN_IMAGE = {"_keyspace", "applied_index", "state_hash"}
 STORE_DERIVED = {
-    "_failed",  # a failed store hands out no image
+    "_failed",  # a failed store takes no snapshot
     "_handlers",  # the program
     "_readers",  # the program
     "_unfreed_bytes",  # memory to be freed
@@ -75,7 +75,7 @@ SESSIONS_IN_IMAGE = {"by_id", "last_id"}
 SESSIONS_DERIVED = {
     "_due",  # from the sessions
     "_retired",  # memory to be freed
-    "_saved",  # only in a rehearsal
+    "_saved",  # only in a dry run
     "expired",  # empty between batches
     "size_bytes",  # from the sessions
     "views",  # of this process
@@ -83,7 +83,7 @@ SESSIONS_DERIVED = {
 
 
 HISTORY_IN_IMAGE = {
-    *("_chunks", "recent"),  # all changes; where chunks end shows nowhere
+    *("_chunks", "recent"),  # all changes; chunk boundaries are not observable
     *("byte_count", "bytes_kept", "change_count", "compacted", "revision", "revisions_kept"),
 }
 HISTORY_DERIVED = {
@@ -101,7 +101,7 @@ def changes_of(store: KvStore) -> list[Change]:
 
 
 def golden_store() -> KvStore:
-    """The store whose image is kept in the golden file; must not change."""
+    """Build the store of the golden snapshot; must not change."""
     store = KvStore()
     apply(store, [(SET, b"key", b"value"), (SET, b"", b"\x00\xff"), (SET, b"key", b"value 2")])
     store.skip(2)
@@ -179,13 +179,13 @@ def test_an_image_of_version_3_says_the_level() -> None:
 
 
 def loaded(golden: bytes) -> KvStore:
-    """Return what a golden image stands for, having checked its keys."""
+    """Load a golden snapshot, check its keys, and return its header."""
     loader = ImageLoader()
     loader.feed(golden)
     store = loader.finish()
     assert store._keyspace.find(b"key") == (b"value 2", 0, 1, 3, 2)
     assert store._keyspace.find(b"mortal") == (b"7", 1_700_000_060_000, 4, 4, 1)
-    # Version 1 did not say these; they follow from the keys, or there was no limit.
+    # Format 1 lacks these fields: the size follows from the keys, and there was no limit.
     assert store.dataset_bytes == golden_store().dataset_bytes
     assert store.dataset_bytes_max == 0
     check_invariants(store)
@@ -213,7 +213,7 @@ def test_the_same_store_has_the_same_image_however_it_came_about() -> None:
     for n in numbers:
         apply(first, [(SET, b"%d" % n, b"v")])
         apply(second, [(SET, b"%d" % n, b"v")])
-    # Moves keys within their dicts, but not in the state.
+    # Reorders keys within their dicts without changing the state.
     for bucket in second._keyspace.buckets:
         for key in sorted(bucket, reverse=True):
             bucket[key] = bucket.pop(key)
@@ -304,7 +304,7 @@ def test_an_image_shows_its_moment_while_writes_go_on(seed: int) -> None:
         apply(store, random_batch(chooser), at_ms=5000 + 10 * step)
         store.free_slice()
         if step % 130 == 50:
-            # Several images of different moments are open at once.
+            # Several snapshots from different times are open at once.
             moment = list(store.start_image().slices())
             open_images.append((store.start_image().slices(), [], moment))
         if chooser.random() < 0.3:
@@ -358,7 +358,7 @@ def test_an_image_is_pressed_by_entries_by_bytes_and_by_collections_until_its_en
     apply(store, [(SET, keys[0], b"newer")])
     large = [word for n in range(9000) for word in (b"field %d" % n, b"value")]
     apply(store, [(HSET, b"many", 0, *large), (HSET, b"many", 0, b"f", b"v")])
-    # What a collection holds is in its next version, too.
+    # A collection shares its content with its next version.
     assert not image.is_pressed
     apply(store, [(SET, b"large", b"small")])
     assert not image.is_pressed, "one value alone"
@@ -368,7 +368,7 @@ def test_an_image_is_pressed_by_entries_by_bytes_and_by_collections_until_its_en
     image.close()
 
     image = store.start_image()
-    # Of few elements, they would be freed at once.
+    # Small collections would be freed immediately.
     fields = [word for n in range(100) for word in (b"f%d" % n, b"v")]
     for number in range(60):
         apply(store, [(HSET, b"hash", 0, *fields, b"f", b"v%d" % number)])

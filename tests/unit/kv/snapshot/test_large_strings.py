@@ -1,4 +1,4 @@
-"""Long byte strings are encoded around, to the same bytes."""
+"""Encoding without copying long strings gives the same bytes."""
 
 from __future__ import annotations
 

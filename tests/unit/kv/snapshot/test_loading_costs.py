@@ -1,6 +1,6 @@
-"""Sixteen times as much takes about sixteen times as long to load, of whatever a value is made.
+"""Loading time is linear in the size of a value, for every type.
 
-Compares processor times of two sizes in the same run: the machine's speed does not matter.
+Compares the CPU times of two sizes in one run, so the machine's speed does not matter.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.support.costs import assert_cheaper
 
 SIZE = 1000
 GROWTH = 16
-# Between that and the square of it.
+# Between linear growth (16) and quadratic growth (256).
 GROWTH_MAX = 100
 
 
@@ -54,7 +54,7 @@ def stream_of_entries(count: int) -> Stream:
 
 
 def mortal_hash(count: int) -> Hash:
-    # In another order than that of the names.
+    # In a different order from the names.
     times = {name: 1 + 7919 * number % count for number, name in enumerate(names(count))}
     return with_times(Hash.empty().updated(dict.fromkeys(times, b"")), times)
 
@@ -73,7 +73,7 @@ MADE: dict[str, Callable[[int], Collection]] = {
 
 
 def loaded(value: Collection, parts: list[list[object]]) -> Collection:
-    """Do what `image_loader` does with the parts of a value."""
+    """Rebuild a value from its parts, as `snapshot_loader` does."""
     again = COLLECTIONS[value.type_code].empty()
     for part in parts:
         again = again.extended(part)

@@ -1,4 +1,4 @@
-"""Databases are counted and flushed apart, without a look at the keys of the others."""
+"""Counting or flushing a database does not read the keys of the others."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def fill(store, database, count):
 
 
 class Unwalkable(dict):
-    """A bucket whose keys may only be looked up."""
+    """A bucket that allows lookups but no iteration."""
 
     def __iter__(self):
         raise AssertionError("the store is walked")
@@ -109,7 +109,7 @@ def test_a_small_database_does_not_walk_the_store(small, large, count):
     swap = (int(Opcode.SWAPDB), small, 2)
     commands = [(DBSIZE, small), in_transaction, swap, swap, (FLUSH, small), (DBSIZE, None)]
     assert apply(store, commands) == [count, ["OK", count], "OK", "OK", "OK", [[large, 101, 0]]]
-    # A flush of more keys than the history is told ends it.
+    # A flush of too many keys to record truncates the history.
     assert (store.history.compacted == store.revision) == (count > SINGLY)
 
 

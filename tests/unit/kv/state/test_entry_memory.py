@@ -1,4 +1,4 @@
-"""One log entry holds a bounded amount of memory, and scripts are whole at `maxmemory`."""
+"""One log entry holds a bounded amount of memory, and scripts stay atomic at `maxmemory`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def setbits(count):
 
 
 def peak_mib(action):
-    """Return the most memory that an action held at once, and its result."""
+    """Return an action's peak memory use and its result."""
     tracemalloc.start()
     try:
         result = action()
@@ -39,7 +39,7 @@ def peak_mib(action):
 
 
 def run_alone(leader, commands):
-    """Rehearse and apply on the leader only."""
+    """Dry-run and apply on the leader only."""
     logged, answers = rehearsed(leader.store, leader.scripts, (1000, 1000, 0), commands)
     results = apply(leader.store, logged, at_ms=1000)
     return [answers.get(place, result) for place, result in enumerate(results)]
@@ -71,7 +71,7 @@ COPIES = {
         pytest.param(name, level, marks=() if (name, level) == ("SETBIT", 4) else pytest.mark.long)
         for name in COPIES
         for level in (cluster_version.SAID, cluster_version.NEWEST)
-        # Before level 4 they are in the state hash.
+        # Before cluster version 4, they are in the state hash.
         if (name, level) != ("results of a script's writes", cluster_version.SAID)
     ],
 )

@@ -162,7 +162,7 @@ def test_events_come_in_whole_revisions() -> None:
 
 
 def filled(revisions: int, size: int = 10) -> KvStore:
-    """Return a store with many changes of few keys, some in revisions of several."""
+    """Return a store with many changes to few keys, some sharing a revision."""
     store = KvStore()
     chooser = random.Random(revisions)
     while store.revision < revisions:
@@ -206,7 +206,7 @@ def test_the_target_keeps_the_bounds_and_not_less() -> None:
         probe.compact(target)
         assert probe.byte_count <= kept
         if target:
-            # The newest of the revisions that go would have been too much.
+            # Keeping the newest dropped revision would have exceeded the bound.
             probe = filled(2000).history
             last = max(revision for revision in counts if revision <= target)
             probe.compact(last - 1)
@@ -262,7 +262,7 @@ def test_old_values_are_freed_in_slices() -> None:
     for first in range(0, len(fields), 20_000):
         apply(store, [(int(Opcode.HSET), b"h", 0, *fields[first : first + 20_000])])
     apply(store, [(int(Opcode.HSET), b"h", 0, b"f1", b"w"), (int(Opcode.DEL), b"h")])
-    # The history holds what was deleted, so that nothing is there to be freed.
+    # The history still references the deleted values, so nothing can be freed.
     for _ in range(5):
         store.free_slice()
     events = store.history.events(store.revision - 1, 1)

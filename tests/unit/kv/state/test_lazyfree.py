@@ -1,4 +1,4 @@
-"""What is gone from the store leaves the memory in slices, whatever held it."""
+"""Removed data is freed in slices, whatever referenced it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.kv.driver import apply, check_invariants
 SET = int(Opcode.SET)
 HSET = int(Opcode.HSET)
 DEL = int(Opcode.DEL)
-# Slices that may be; in the tests they end by themselves far below.
+# Guards against an endless loop; the tests need far fewer.
 SLICES_MAX = 100_000
 ELEMENTS = 20_000
 SLICE_KEYS = 200
@@ -28,7 +28,7 @@ def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def free_all(store: KvStore) -> int:
-    """Free to the end; returns the number of slices."""
+    """Free everything; return the number of slices."""
     for count in range(1, SLICES_MAX):
         if not store.free_slice():
             return count
@@ -44,7 +44,7 @@ def forget_history(store: KvStore) -> None:
 
 
 def test_old_values_are_freed_while_an_image_is_open_but_large_collections() -> None:
-    """An image of a million keys takes seconds, in which a store under load forgets much."""
+    """A snapshot of a million keys takes seconds, during which a busy store drops much history."""
     store = KvStore()
     apply(store, [(HSET, b"large", 0, *fields(200)), (HSET, b"small", 0, *fields(20))])
     image = store.start_image()
@@ -145,7 +145,7 @@ def test_versions_of_a_large_collection_are_freed_in_slices(
 
 @pytest.mark.parametrize("elements", [10, 60, 200, 3000])
 def test_what_busy_collections_leave_behind_goes_as_fast_as_it_comes(elements: int) -> None:
-    """A slice a batch, and batches as a leader makes them under load."""
+    """One slice per batch, with batches the size that a leader makes under load."""
     store = KvStore()
     keys = [b"h%d" % number for number in range(10)]
     apply(store, [(HSET, key, 0, *fields(elements)) for key in keys])
@@ -178,7 +178,7 @@ def test_a_flushed_store_is_freed_under_writes_and_the_history_of_strings_as_it_
         store.free_slice()
         waiting.append(sum(map(len, store.history.dropped_plain)))
     assert not store._keyspace.lazy_free.flushed
-    # What the flush dropped of the history came in one piece.
+    # The flush dropped its part of the history all at once.
     assert max(waiting) < 4 * size + 20_000
     assert max(waiting[100:]) < 3 * size + 1000
 
@@ -188,7 +188,7 @@ def test_a_flushed_store_is_freed_under_writes_and_the_history_of_strings_as_it_
 def test_changes_that_leave_at_once_do_not_make_slices_longer(
     way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They made slices fourteen times as long, 10 ms each, which is for a load that goes on."""
+    """Enlarged slices (up to 10 ms each) are meant for sustained load only."""
     monkeypatch.setattr(history, "CHUNK_CHANGES", 64)
     monkeypatch.setattr(lazyfree, "CHUNK_CHANGES", 64)
     store = KvStore()
@@ -234,7 +234,7 @@ def test_the_turn_of_every_flush_in_a_row_frees_but_the_first() -> None:
 
 
 def test_flushes_of_a_nearly_empty_store_leave_nearly_nothing() -> None:
-    """A client that sends thousands of them at once must not fill the memory with empty dicts."""
+    """Thousands of pipelined flushes must not fill memory with empty dicts."""
     store = KvStore()
     apply(store, [(SET, b"key", b"v"), (int(Opcode.FLUSH),)] * 100)
     assert sum(len(buckets) for buckets, *_ in store._keyspace.lazy_free.flushed) == 100
@@ -247,7 +247,7 @@ def test_flushes_of_a_nearly_empty_store_leave_nearly_nothing() -> None:
 @pytest.mark.usefixtures("small_slices")
 @pytest.mark.parametrize("is_viewed", [False, True])
 def test_the_last_bucket_of_a_flush_is_freed_entry_by_entry(*, is_viewed: bool) -> None:
-    """With it go the last objects of all arenas; in one piece, that took 20 ms of a million."""
+    """It releases all allocator arenas; in one step, that took 20 ms for a million keys."""
     names = [key for n in range(400_000) if bucket_of(key := b"key%d" % n) == 0]
     store = KvStore()
     apply(store, [(SET, key, b"v") for key in names])

@@ -1,4 +1,4 @@
-"""Leases: what they keep, what ends with them, and that nobody can tell how."""
+"""Leases: bindings, expiry of their keys, and that removal in slices is not observable."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def run(store: KvStore, *commands: Command, at_ms: int = 0) -> Any:
 
 
 def run_unchecked(store: KvStore, *commands: Command) -> None:
-    """Apply one batch without looking at the store behind it."""
+    """Apply one batch without checking the store's invariants afterwards."""
     apply(store, [(int(opcode), *arguments) for opcode, *arguments in commands])
 
 
@@ -271,7 +271,7 @@ def test_a_key_lost_with_its_lease_can_be_made_again_by_any_command() -> None:
 
 
 def scanned(store: KvStore) -> list[bytes]:
-    """Every key that SCAN tells, to the end."""
+    """Return every key of a full SCAN."""
     found: list[bytes] = []
     cursor = 0
     while True:
@@ -314,7 +314,7 @@ def test_what_is_lost_is_seen_by_nobody_while_it_is_removed_in_slices() -> None:
 
 def test_counting_keys_does_not_look_at_all_that_is_lost_again_and_again() -> None:
     keys = [b"%d" % number for number in range(KEYS_MAX)]
-    # As many keys with a lease are overwritten, once while they live, once when they are lost.
+    # Overwrite the same number of leased keys twice: once live, once lost.
     overwritten = [command for key in keys[:500] for command in (set_(key), (Opcode.DBSIZE,))]
     seconds = []
     for revoked in ([], [(Opcode.LEASE_REVOKE, number) for number in range(1, 11)]):
@@ -336,7 +336,7 @@ def test_a_slice_is_bounded_and_counts_leases() -> None:
     revision = store.revision
     run(store, at_ms=100)
     assert store.lease_count == 2000 - EXPIRE_SLICE_KEYS
-    assert store.revision == revision  # a lease without keys is no change of any key
+    assert store.revision == revision  # expiring a lease without keys changes no key
 
 
 def test_the_order_does_not_depend_on_how_keys_were_bound() -> None:
@@ -415,7 +415,7 @@ def test_a_range_at_present_leaves_out_what_a_lease_lost_and_the_past_does_not()
     assert isinstance(present, list)
     assert present[-1] == [b"a", b"c"]
     assert store.execute((int(Opcode.KV_RANGE), b"", b"", 100, None, count)) == 2
-    # A read that began before the removal goes on to leave it out.
+    # A read that began before the removal still omits the key.
     steps = store.sliced((int(Opcode.KV_RANGE), b"", b"", 100, None, keys_only))
     run(store)
     assert rest_of(steps)[-1] == [b"a", b"c"]
@@ -480,11 +480,11 @@ def test_a_failure_takes_everything_back() -> None:
     assert store._keyspace.buckets == fresh._keyspace.buckets
 
 
-# ----------------------------------------------------------------------- images
+# ---- -------------------------------------------------------------------- snapshots
 
 
 def golden_store() -> KvStore:
-    """The store whose image is kept in the golden file; must not change."""
+    """Build the store of the golden snapshot; must not change."""
     store = KvStore()
     run(store, grant(7, 60_000), grant(2**53 - 1, 500), set_(b"free"), at_ms=1_000_000)
     run(store, leased_set(7, b"b", b"1"), leased_set(7, b"a", b"2"), at_ms=1_000_100)
@@ -611,7 +611,7 @@ lease_ids = st.integers(1, 3)
 
 
 class LeaseMachine(RuleBasedStateMachine):
-    """Drives a store and a model: dicts of keys and leases, of which the dead go at once."""
+    """Drives a store and a model, in which expired keys and leases vanish immediately."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""What keys count for, and the limit of it: the same however a store came about."""
+"""Dataset size and `maxmemory` are the same however a store reached its state."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_expiry_and_what_is_undone_are_counted() -> None:
     store = KvStore()
     apply(store, [(int(Opcode.SET_WITH), b"mortal", b"v", 0, 50, None, b"set")], at_ms=100)
     apply(store, [(SET, b"other", b"v")], at_ms=100)
-    # Fails in the middle, behind changes of its own and a flush.
+    # Fails midway, after some writes and a flush.
     broken = execute((SET, b"new", b"v"), (int(Opcode.FLUSH),), (SET, b"x", 5), (DEL, b"other"))
     assert apply(store, [broken], at_ms=100) == [INTERNAL_ERROR]
     check_invariants(store)
@@ -115,7 +115,7 @@ def test_what_may_grow_is_refused_and_changes_nothing() -> None:
 def test_the_limit_itself_is_not_too_much() -> None:
     store = full_store(bytes_over=0)
     assert not store.dataset_is_full
-    # The first one exceeds it; what comes behind is refused, in a run of SETs too.
+    # The first exceeds the limit; later ones are refused, even in a run of SETs.
     commands = [(SET, b"key", b"longer value"), (SET, b"key", b"v"), (SET, b"key", b"v")]
     assert apply(store, commands) == [OK, FULL, FULL]
     assert store.dataset_is_full
@@ -202,7 +202,7 @@ def test_the_commands_that_are_refused_are_those_of_redis(spec: CommandSpec) -> 
     for request in request_for(spec):
         opcode = spec.parse(request, Limits())[0]
         if opcode == Opcode.EVAL:
-            # What runs it refuses what would grow.
+            # These refuse their inner commands that would add data.
             continue
         if "blocking" not in spec.flags or spec.name in ("blmove", "brpoplpush"):
             stores = opcode == Opcode.SORT_STORE
