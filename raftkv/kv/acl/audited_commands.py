@@ -12,13 +12,13 @@ from typing import Final, NamedTuple
 from raftkv.kv.catalog.key_specs import CONDITION_WORDS, name_of, transaction_parts
 from raftkv.kv.catalog.table import ROWS
 
-ACTS: Final = frozenset(
+NESTABLE_AUDITED: Final = frozenset(
     row.name.encode()
     for row in ROWS
     if "audited" in row.traits and "outside" not in row.traits and row.logged
 )
 # A request without any of these arguments cannot contain an audited command: a quick filter.
-_NAMES: Final = frozenset(name.rpartition(b"|")[2] for name in ACTS)
+_NAMES: Final = frozenset(name.rpartition(b"|")[2] for name in NESTABLE_AUDITED)
 _NAME_BYTES_MAX: Final = max(map(len, _NAMES))
 
 
@@ -60,5 +60,5 @@ def acts_inside(words: Sequence[bytes]) -> list[ActInside]:
         ActInside(words[command], branch)
         for branch, commands in zip((1, 0) if len(branches) > 1 else (None,), branches, strict=True)
         for command in commands
-        if name_of(words[command]) in ACTS
+        if name_of(words[command]) in NESTABLE_AUDITED
     ]

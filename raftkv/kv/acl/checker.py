@@ -292,10 +292,6 @@ class Judge:
         """Whether one selector covers reading every key."""
         return any(one.allows_range(b"", b"") for one in self._selectors)
 
-    def may_hear(self, name: bytes, channel: bytes) -> bool:
-        """Whether the subscribe command `name` is allowed for this channel or pattern."""
-        return self._refusal_of(name, (name, channel)) is None
-
 
 class Stranger(Judge):
     """The checker for a client that must log in and has not done so."""

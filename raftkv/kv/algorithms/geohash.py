@@ -30,7 +30,7 @@ _COSINE: Final = tuple((-1) ** n / f for n, f in enumerate(
 _ARC: Final = tuple((-1) ** n / (2 * n + 1) for n in range(1, 12))
 
 
-class Place(NamedTuple):
+class Point(NamedTuple):
     """A point on the earth, in degrees."""
 
     longitude: float
@@ -75,7 +75,7 @@ def _arctangent(opposite: float, adjacent: float) -> float:
     return 4 * tangent * _series(tangent * tangent, _ARC)
 
 
-def distance(one: Place, other: Place) -> float:
+def distance(one: Point, other: Point) -> float:
     """Return the great-circle distance between two points, in metres."""
     across = sine((other.longitude - one.longitude) * (PI / 180) / 2)
     latitudes = one.latitude * (PI / 180), other.latitude * (PI / 180)
@@ -114,14 +114,14 @@ def _cell(degrees: float, highest: float, bits: int) -> int:
     return int((degrees + highest) / (2 * highest) * (1 << bits)) & 0xFFFFFFFF
 
 
-def score_of(point: Place, latitude_max: float = LATITUDE_MAX) -> int:
+def score_of(point: Point, latitude_max: float = LATITUDE_MAX) -> int:
     """Encode a point as a score."""
     latitude = _cell(point.latitude, latitude_max, _BITS)
     longitude = _cell(point.longitude, LONGITUDE_MAX, _BITS)
     return _spread(latitude) | _spread(longitude) << 1
 
 
-def place_of(score: float) -> Place:
+def point_of(score: float) -> Point:
     """Decode a score into the center of its cell."""
     number = 1 << 63 if isinf(score) else int(score) & (1 << 64) - 1
     degrees = []
@@ -130,18 +130,18 @@ def place_of(score: float) -> Place:
         low = -highest + cell / (1 << _BITS) * (2 * highest)
         high = -highest + (cell + 1) / (1 << _BITS) * (2 * highest)
         degrees.append(max(-highest, min(highest, (low + high) / 2)))
-    return Place(*degrees)
+    return Point(*degrees)
 
 
-def text_of(score: float) -> bytes:
+def geohash_of(score: float) -> bytes:
     """Return the standard 11-character geohash of a score."""
-    number = score_of(place_of(score), 90.0)
+    number = score_of(point_of(score), 90.0)
     # 52 bits give ten characters of five bits.
     letters = [_ALPHABET[number >> 52 - 5 * end & 31] for end in range(1, 11)]
     return bytes([*letters, _ALPHABET[0]])
 
 
-def ranges_around(center: Place, height: float, width: float) -> list[tuple[int, int]]:
+def ranges_around(center: Point, height: float, width: float) -> list[tuple[int, int]]:
     """Return score ranges that cover every point in a rectangle, and few others.
 
     Args:

@@ -173,7 +173,7 @@ def _bitwise_or(one: bytes, other: bytes) -> bytes:
     return both.to_bytes(len(one), "little")
 
 
-def sketch_of(registers: bytes | bytearray) -> bytes:
+def encode_registers(registers: bytes | bytearray) -> bytes:
     """Encode registers as a HyperLogLog: sparse if that fits, otherwise dense."""
     codes = bytearray()
     end = 0
@@ -203,7 +203,7 @@ def updated(hll: bytes, elements: Iterable[bytes]) -> bytes | None:
         grown = {index: value for index, value in minimums.items() if value > registers[index]}
         for index, value in grown.items():
             registers[index] = value
-        return sketch_of(registers) if grown else None
+        return encode_registers(registers) if grown else None
     changed = bytearray(hll)
     is_same = True
     for index, value in minimums.items():

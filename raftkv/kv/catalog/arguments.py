@@ -172,7 +172,7 @@ def parse_timeout_ms(text: bytes) -> int:
     return timeout_ms
 
 
-def with_timeout_behind(parser: Parser) -> Parser:
+def with_timeout_last(parser: Parser) -> Parser:
     """Wrap `parser` for the blocking form of a command, whose last argument is a timeout."""
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
@@ -183,7 +183,7 @@ def with_timeout_behind(parser: Parser) -> Parser:
     return parse
 
 
-def with_timeout_in_front(parser: Parser) -> Parser:
+def with_timeout_first(parser: Parser) -> Parser:
     """Wrap `parser` for the blocking form of a command, whose first argument is a timeout."""
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:

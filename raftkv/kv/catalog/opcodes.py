@@ -219,7 +219,7 @@ class GeoFlag(enum.IntFlag):
 
     WITH_DISTANCE = 1
     WITH_SCORE = 2
-    WITH_PLACE = 4
+    WITH_COORDINATES = 4
     ANY = 8  # the first matches found instead of the nearest
     DISTANCES = 16  # store distances as scores (STOREDIST)
 

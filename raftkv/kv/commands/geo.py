@@ -17,12 +17,12 @@ from raftkv.kv.algorithms.geohash import (
     LATITUDE_MAX,
     LONGITUDE_MAX,
     PI,
-    Place,
+    Point,
     distance,
-    place_of,
+    geohash_of,
+    point_of,
     ranges_around,
     score_of,
-    text_of,
 )
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.algorithms.numbers import parse_double
@@ -61,14 +61,14 @@ _UNITS: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _FLAG_OPTIONS: Final = {
     b"WITHDIST": GeoFlag.WITH_DISTANCE,
     b"WITHHASH": GeoFlag.WITH_SCORE,
-    b"WITHCOORD": GeoFlag.WITH_PLACE,
+    b"WITHCOORD": GeoFlag.WITH_COORDINATES,
     b"ANY": GeoFlag.ANY,
 }
-_WITH_FLAGS: Final = GeoFlag.WITH_DISTANCE | GeoFlag.WITH_SCORE | GeoFlag.WITH_PLACE
+_WITH_FLAGS: Final = GeoFlag.WITH_DISTANCE | GeoFlag.WITH_SCORE | GeoFlag.WITH_COORDINATES
 _STORING: Final = ("georadius", "georadiusbymember")
 
 
-def _parse_point(longitude: bytes, latitude: bytes) -> Place:
+def _parse_point(longitude: bytes, latitude: bytes) -> Point:
     """Parse a longitude and a latitude.
 
     Raises:
@@ -77,7 +77,7 @@ def _parse_point(longitude: bytes, latitude: bytes) -> Place:
     degrees = [parse_double(text) for text in (longitude, latitude)]
     if degrees[0] is None or degrees[1] is None:
         raise CommandError(NOT_A_FLOAT)
-    point = Place(degrees[0], degrees[1])
+    point = Point(degrees[0], degrees[1])
     if abs(point.longitude) > LONGITUDE_MAX or abs(point.latitude) > LATITUDE_MAX:
         shown = f"{point.longitude:f},{point.latitude:f}"
         raise CommandError(f"ERR invalid longitude,latitude pair {shown}")
@@ -114,10 +114,10 @@ def geopos(keyspace: Keyspace, command: Command) -> object:
     """Operands: key, member, ..."""
     value = sorted_set_of(keyspace.find(command[1]))
     scores = map(value.get, command[2:])
-    return [NoList() if score is None else _format_point(place_of(score)) for score in scores]
+    return [NoList() if score is None else _format_point(point_of(score)) for score in scores]
 
 
-def _format_point(point: Place) -> Decimals:
+def _format_point(point: Point) -> Decimals:
     """Format longitude and latitude as Redis does."""
     texts = ((b"%.17f" % degrees).rstrip(b"0").rstrip(b".") for degrees in point)
     return Decimals(b"0" if text == b"-0" else text for text in texts)
@@ -127,7 +127,7 @@ def geohash(keyspace: Keyspace, command: Command) -> object:
     """Operands: key, member, ..."""
     value = sorted_set_of(keyspace.find(command[1]))
     scores = map(value.get, command[2:])
-    return [None if score is None else text_of(score) for score in scores]
+    return [None if score is None else geohash_of(score) for score in scores]
 
 
 def parse_geodist(arguments: list[bytes], limits: Limits) -> Command:
@@ -148,7 +148,7 @@ def geodist(keyspace: Keyspace, command: Command) -> object:
     scores = value.get(one), value.get(other)
     if scores[0] is None or scores[1] is None:
         return None
-    return b"%.4f" % (distance(place_of(scores[0]), place_of(scores[1])) / _UNITS[unit])
+    return b"%.4f" % (distance(point_of(scores[0]), point_of(scores[1])) / _UNITS[unit])
 
 
 # ---------------------------------------------------------------- searches
@@ -356,7 +356,7 @@ def _search(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Match]:
     if not value.size:
         return []
     if score is not None:
-        center = place_of(score)
+        center = point_of(score)
     else:
         center = _parse_point(search.longitude or b"", search.latitude or b"")
     unit = _UNITS[search.unit]
@@ -370,7 +370,7 @@ def _search(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Match]:
     for low, high in ranges_around(center, min(up, everywhere), min(reach, everywhere)):
         first = persistent_list.rank_of(value.order, (low,))
         for score, member in value.part(first, persistent_list.rank_of(value.order, (high,))):
-            point = place_of(score)
+            point = point_of(score)
             metres = _distance_inside(center, point, reach, None if height is None else up)
             if metres is not None:
                 found.append(_Match(metres, score, member))
@@ -385,15 +385,15 @@ def _search(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Match]:
 
 
 def _distance_inside(
-    center: Place, point: Place, width: float, height: float | None
+    center: Point, point: Point, width: float, height: float | None
 ) -> float | None:
     """Return the distance of `point` from `center`, or None if it is outside the shape."""
     if height is None:
         metres = distance(center, point)
         return metres if metres <= width else None
-    if distance(center, Place(center.longitude, point.latitude)) > height:
+    if distance(center, Point(center.longitude, point.latitude)) > height:
         return None
-    if distance(Place(center.longitude, point.latitude), point) > width:
+    if distance(Point(center.longitude, point.latitude), point) > width:
         return None
     return distance(center, point)
 
@@ -408,7 +408,8 @@ def geosearch(keyspace: Keyspace, command: Command) -> object:
         return [one.member for one in found]
     unit = _UNITS[search.unit]
     with_distance, with_score, with_coordinates = (
-        bool(flags & one) for one in (GeoFlag.WITH_DISTANCE, GeoFlag.WITH_SCORE, GeoFlag.WITH_PLACE)
+        bool(flags & one)
+        for one in (GeoFlag.WITH_DISTANCE, GeoFlag.WITH_SCORE, GeoFlag.WITH_COORDINATES)
     )
     result: list[object] = []
     for one in found:
@@ -418,7 +419,7 @@ def geosearch(keyspace: Keyspace, command: Command) -> object:
         if with_score:
             row.append(int(one.score) if isfinite(one.score) else 0)
         if with_coordinates:
-            row.append(_format_point(place_of(one.score)))
+            row.append(_format_point(point_of(one.score)))
         result.append(row)
     return result
 

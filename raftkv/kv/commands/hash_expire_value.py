@@ -105,7 +105,7 @@ class MortalHash(Hash):
             self.root, self.content_bytes, self.times, self.order, self.key_deadline_ms, now_ms
         )
 
-    def living(self) -> Hash:
+    def without_expired(self) -> Hash:
         return self.without_first(self._expired_count())
 
     def deadline_of(self, field: bytes) -> int:
@@ -176,7 +176,7 @@ class MortalHash(Hash):
         if not self.due_ms:
             order = persistent_list.replaced([], 0, 0, in_order(order))  # type: ignore[arg-type]
             if not order:
-                raise ValueError("no field of a mortal hash has a deadline")
+                raise ValueError("an expiring hash must have a field with a deadline")
         held = MortalHash(self.root, self.content_bytes, self.times, order, deadline_ms)
         count = persistent_list.size_of(order)
         if count < persistent_map.size_of(self.root):
@@ -197,7 +197,7 @@ class MortalHash(Hash):
         """Add a part of a snapshot. Call `with_deadline` after the last part."""
         names, deadlines = part[::3], part[2::3]
         if not all(type(one) is int and one >= 0 for one in deadlines):
-            raise TypeError("a deadline of a field is no time")
+            raise TypeError("a hash field's deadline must be a non-negative integer")
         pairs = [item for pair in zip(names, part[1::3], strict=True) for item in pair]
         whole = Hash(self.root, self.content_bytes).extended(pairs)
         times = {name: ms for name, ms in zip(names, deadlines, strict=True) if ms}

@@ -88,12 +88,12 @@ class Hash(Collection):
 
     def extended(self, part: Part) -> Hash:
         if not all(type(item) is bytes for item in part):
-            raise TypeError("a field or value of a hash is not bytes")
+            raise TypeError("hash fields and values must be bytes")
         fields = dict_from_pairs(part[::2], part[1::2])
         size = self.size
         root = persistent_map.grown(self.root, fields)
         if 2 * (persistent_map.size_of(root) - size) != len(part):
-            raise ValueError("a field is twice in a hash")
+            raise ValueError("duplicate field in a hash")
         return Hash(root, self.content_bytes + sum(map(len, part)))
 
     # Stores the hash that a command has produced.
@@ -103,7 +103,7 @@ class Hash(Collection):
         """Return a view of the hash at a log time, which hides expired fields."""
         return self
 
-    def living(self) -> Hash:
+    def without_expired(self) -> Hash:
         """Return the hash without the fields that `at` hides; costs O(expired fields)."""
         return self
 
@@ -259,21 +259,21 @@ def hmget(keyspace: Keyspace, command: Command) -> object:
 
 def hgetall(keyspace: Keyspace, command: Command) -> object:
     """Operands: key."""
-    value = hash_of(keyspace, keyspace.find(command[1])).living()
+    value = hash_of(keyspace, keyspace.find(command[1])).without_expired()
     charge(keyspace, 2 * value.size, value.content_bytes)
     return Pairs(item for pair in persistent_map.items(value.root) for item in pair)
 
 
 def hkeys(keyspace: Keyspace, command: Command) -> object:
     """Operands: key."""
-    value = hash_of(keyspace, keyspace.find(command[1])).living()
+    value = hash_of(keyspace, keyspace.find(command[1])).without_expired()
     charge(keyspace, value.size, value.content_bytes)
     return persistent_map.keys(value.root)
 
 
 def hvals(keyspace: Keyspace, command: Command) -> object:
     """Operands: key."""
-    value = hash_of(keyspace, keyspace.find(command[1])).living()
+    value = hash_of(keyspace, keyspace.find(command[1])).without_expired()
     charge(keyspace, value.size, value.content_bytes)
     return [one for leaf in persistent_map.leaves(value.root) for one in leaf.values()]
 
@@ -308,7 +308,7 @@ def hscan(keyspace: Keyspace, command: Command) -> object:
 def hrandfield(keyspace: Keyspace, command: Command) -> object:
     """Operands: key, count or nil, WITHVALUES (0 or 1), 64-bit seed."""
     _, key, count, with_values, seed = command
-    value = hash_of(keyspace, keyspace.find(key)).living()
+    value = hash_of(keyspace, keyspace.find(key)).without_expired()
     size = value.size
     if not size:
         return None if count is None else []

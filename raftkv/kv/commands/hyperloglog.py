@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.kv.algorithms.hyperloglog import REGISTERS, estimate, merged, sketch_of, updated
+from raftkv.kv.algorithms.hyperloglog import REGISTERS, encode_registers, estimate, merged, updated
 from raftkv.kv.catalog.arguments import Parser, parse_key_and_elements, parse_keys
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.strings import Handler, put_string, string_of
 from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
-_EMPTY: Final = sketch_of(bytes(REGISTERS))
+_EMPTY: Final = encode_registers(bytes(REGISTERS))
 
 
 def pfadd(keyspace: Keyspace, command: Command) -> object:
@@ -43,7 +43,9 @@ def pfmerge(keyspace: Keyspace, command: Command) -> object:
     found = [string_of(keyspace.find_for_write(key)) for key in keys]
     registers = merged([hll for hll in found if hll is not None])
     entry = keyspace.find_for_write(keys[0])
-    put_string(keyspace, keys[0], sketch_of(registers), 0 if entry is None else entry[DEADLINE])
+    put_string(
+        keyspace, keys[0], encode_registers(registers), 0 if entry is None else entry[DEADLINE]
+    )
     return OK
 
 

@@ -26,8 +26,8 @@ from raftkv.kv.catalog.arguments import (
     not_negative,
     parse_key,
     parse_pop_first,
-    with_timeout_behind,
-    with_timeout_in_front,
+    with_timeout_first,
+    with_timeout_last,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, ListFlag, Opcode
 from raftkv.kv.commands.generic import NO_SUCH_KEY
@@ -77,7 +77,7 @@ class List(Collection):
 
     def extended(self, part: Part) -> List:
         if not all(type(item) is bytes for item in part):
-            raise TypeError("an element of a list is not bytes")
+            raise TypeError("list elements must be bytes")
         return self.replaced(self.size, self.size, part)
 
     def part(self, first: int, end: int) -> list[bytes]:
@@ -525,7 +525,7 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"LPOS": parse_lpos,
     b"BLPOP": parse_pop_first(Opcode.LIST_POP_FIRST, _ENDS[b"LEFT"]),
     b"BRPOP": parse_pop_first(Opcode.LIST_POP_FIRST, _ENDS[b"RIGHT"]),
-    b"BLMPOP": with_timeout_in_front(parse_lmpop),
-    b"BLMOVE": with_timeout_behind(parse_lmove),
-    b"BRPOPLPUSH": with_timeout_behind(parse_rpoplpush),
+    b"BLMPOP": with_timeout_first(parse_lmpop),
+    b"BLMOVE": with_timeout_last(parse_lmove),
+    b"BRPOPLPUSH": with_timeout_last(parse_rpoplpush),
 }

@@ -16,7 +16,7 @@ from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
 from raftkv.kv.commands.stream_value import Stream
-from raftkv.kv.commands.streams import shown as shown_entries
+from raftkv.kv.commands.streams import entries_result
 from raftkv.kv.commands.strings import Handler, string_of
 from raftkv.kv.state.collection import Collection, charge
 from raftkv.kv.state.entries import VALUE, Entry, Value
@@ -132,9 +132,9 @@ def value_result(value: Value, now_ms: int) -> object:
     if type(value) is bytes:
         return value
     if type(value) is Stream:
-        return shown_entries(value.part(0, value.length))
+        return entries_result(value.part(0, value.length))
     if isinstance(value, Hash):
-        fields = persistent_map.items(value.at(now_ms).living().root)
+        fields = persistent_map.items(value.at(now_ms).without_expired().root)
         return Pairs(item for pair in fields for item in pair)
     shape = _SHAPES[type(value)]
     return shape(item for items in value.elements() for item in items)
@@ -162,7 +162,7 @@ def compact(keyspace: Keyspace, command: Command) -> object:
     """
     _, revision, revisions_kept, bytes_kept = command
     if min(revision, revisions_kept, bytes_kept) < 0:
-        raise ValueError("a bound of the history is negative")
+        raise ValueError("history limits must not be negative")
     keyspace.history.bound(revisions_kept, bytes_kept)
     keyspace.history.compact(revision)
     return OK

@@ -339,7 +339,7 @@ def limit_dataset(keyspace: Keyspace, command: Command) -> object:
     """Operands: `maxmemory` in bytes, 0 for no limit."""
     bytes_max = command[1]
     if bytes_max.__class__ is not int or bytes_max < 0:
-        raise TypeError("a limit that is no number of bytes")
+        raise TypeError("maxmemory must be a non-negative integer")
     keyspace.limit_dataset(bytes_max)
     return OK
 
@@ -352,7 +352,7 @@ def set_cluster_version(keyspace: Keyspace, command: Command) -> object:
     """
     (_, version) = command
     if version > cluster_version.NEWEST:
-        raise ProtocolError(f"level {version} is not known to this version")
+        raise ProtocolError(f"cluster version {version} is not known to this version")
     keyspace.raise_cluster_version(version)
     return OK
 

@@ -87,11 +87,11 @@ class Set(Collection):
 
     def extended(self, part: Part) -> Set:
         if not all(type(item) is bytes for item in part):
-            raise TypeError("a member of a set is not bytes")
+            raise TypeError("set members must be bytes")
         size = self.size
         root = persistent_map.grown(self.root, dict_from_keys(part))
         if persistent_map.size_of(root) - size != len(part):
-            raise ValueError("a member is twice in a set")
+            raise ValueError("duplicate member in a set")
         return Set(root, self.content_bytes + sum(map(len, part)))
 
     def has(self, member: bytes) -> bool:

@@ -34,7 +34,7 @@ from raftkv.kv.catalog.arguments import (
     parse_key_and_elements,
     parse_pop_first,
     parse_random,
-    with_timeout_in_front,
+    with_timeout_first,
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode, ZaddFlag
 from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler
@@ -108,18 +108,18 @@ class SortedSet(Collection):
     def extended(self, part: Part) -> SortedSet:
         members, scores = part[::2], part[1::2]
         if not all(type(member) is bytes for member in members):
-            raise TypeError("a member of a sorted set is not bytes")
+            raise TypeError("sorted set members must be bytes")
         if not all(type(score) is float and not isnan(score) for score in scores):
-            raise TypeError("a score of a sorted set is not a number")
+            raise TypeError("sorted set scores must be floats other than NaN")
         ranked = list(zip(scores, members, strict=True))
         size = self.size
         before = self.part(size - 1, size) if size else []
         every = before + ranked
         if any(first >= second for first, second in pairwise(every)):
-            raise ValueError("a sorted set is not in order")
+            raise ValueError("sorted set members are out of order")
         root = persistent_map.grown(self.root, dict_from_pairs(members, scores))
         if persistent_map.size_of(root) != size + len(ranked):
-            raise ValueError("a member is twice in a sorted set")
+            raise ValueError("duplicate member in a sorted set")
         order = persistent_list.replaced(self.order, size, size, ranked)
         return SortedSet(root, order, self.content_bytes + sum(map(len, members)))
 
@@ -481,5 +481,5 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"ZRANDMEMBER": parse_random(Opcode.ZRANDMEMBER, b"WITHSCORES"),
     b"BZPOPMIN": parse_pop_first(Opcode.ZPOP_FIRST, _ENDS[b"MIN"]),
     b"BZPOPMAX": parse_pop_first(Opcode.ZPOP_FIRST, _ENDS[b"MAX"]),
-    b"BZMPOP": with_timeout_in_front(parse_zmpop),
+    b"BZMPOP": with_timeout_first(parse_zmpop),
 }

@@ -37,13 +37,13 @@ from raftkv.kv.commands.stream_value import (
 from raftkv.kv.commands.streams import (
     charged,
     entries_after,
+    entries_result,
+    format_id,
     ids_of,
     paired,
     parse_bound,
     parse_id,
-    parse_reading,
-    shown,
-    shown_id,
+    parse_read_request,
 )
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change, charge
@@ -153,16 +153,16 @@ def _lag(stream: Stream, group: Group) -> int | None:
 
 def parse_xreadgroup(arguments: list[bytes], limits: Limits) -> Command:
     """XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key ... id ..."""
-    reading = parse_reading(arguments, limits)
-    for name in reading.group:
+    request = parse_read_request(arguments, limits)
+    for name in request.group:
         check_value(name, limits)
     ids: list[int | None] = []
-    for text in reading.ids:
+    for text in request.ids:
         if text == b"$":
             raise CommandError(LAST_ID_IN_GROUP)
         ids += (None, None) if text == b">" else parse_id(text)
-    fixed = (reading.max_count, int(reading.acknowledges), *reading.group, len(reading.keys))
-    return (int(Opcode.XREADGROUP), *fixed, *reading.keys, *ids)
+    fixed = (request.max_count, int(request.acknowledges), *request.group, len(request.keys))
+    return (int(Opcode.XREADGROUP), *fixed, *request.keys, *ids)
 
 
 def xreadgroup(keyspace: Keyspace, command: Command) -> object:
@@ -226,7 +226,7 @@ def _deliver_new(
         # After XGROUP SETID, some of them may be pending already.
         held = group.deliveries(entry[:2] for entry in entries)
         group = group.updated(list(held.values()), added, _update(keyspace))
-    return group, shown(entries)
+    return group, entries_result(entries)
 
 
 def _redeliver_pending(
@@ -240,7 +240,7 @@ def _redeliver_pending(
     entries = stream.entries(ids)
     _charge_each(keyspace, entries.values())
     result: list[list[object]] = [
-        [shown_id(id_), list(entries[id_][2]) if id_ in entries else NoList()] for id_ in ids
+        [format_id(id_), list(entries[id_][2]) if id_ in entries else NoList()] for id_ in ids
     ]
     held = list(group.deliveries(entries).values())
     now_ms = keyspace.log_time_ms
@@ -334,7 +334,7 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
             for one in in_order(group.consumers)
             if persistent_list.size_of(group.consumers[one].pending)
         ]
-        return [size, shown_id(ends[0]), shown_id(ends[1]), holders]
+        return [size, format_id(ends[0]), format_id(ends[1]), holders]
     low = (asked.low_ms, asked.low_number)
     high = (asked.high_ms, asked.high_number)
     source = group.pending
@@ -350,7 +350,7 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
             idle_ms = max(keyspace.log_time_ms - held.since_ms, 0)
             if idle_ms >= (asked.idle_ms or 0):
                 charge(keyspace, 4)
-                result.append([shown_id(id_), held.consumer, idle_ms, held.times])
+                result.append([format_id(id_), held.consumer, idle_ms, held.times])
     return result
 
 
@@ -475,7 +475,7 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
 
 def _claimed(entries: list[StreamEntry], *, only_ids: int) -> object:
     """Convert claimed entries to their reply format."""
-    return [shown_id(entry) for entry in entries] if only_ids else shown(entries)
+    return [format_id(entry) for entry in entries] if only_ids else entries_result(entries)
 
 
 def _store_group(keyspace: Keyspace, key: bytes, name: bytes, group: Group) -> None:
@@ -539,8 +539,8 @@ def xautoclaim(keyspace: Keyspace, command: Command) -> object:
         added = [Delivery(one.ms, one.number, consumer, now_ms, one.times + more) for one in taken]
         changed = group.with_seen(consumer, now_ms) if taken else group
         _store_group(keyspace, key, name, changed.updated(gone + taken, added, _update(keyspace)))
-    deleted = [shown_id(one[:2]) for one in gone]
-    return [shown_id(following), _claimed(given, only_ids=only_ids), deleted]
+    deleted = [format_id(one[:2]) for one in gone]
+    return [format_id(following), _claimed(given, only_ids=only_ids), deleted]
 
 
 def _pending_entries(
@@ -725,7 +725,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
             for one, consumer in in_order(group.consumers.items())
         ]  # fmt: skip
     if kind == InfoKind.LAST:
-        return shown_id(stream.last)
+        return format_id(stream.last)
     if kind == InfoKind.NEWS:
         return len(entries_after(stream, _named_group(keyspace, stream, key, name).last, max_count))
     if kind == InfoKind.GROUPS:
@@ -733,7 +733,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
             Pairs((
                 b"name", one, b"consumers", len(group.consumers),
                 b"pending", persistent_list.size_of(group.pending),
-                b"last-delivered-id", shown_id(group.last),
+                b"last-delivered-id", format_id(group.last),
                 b"entries-read", group.read, b"lag", _lag(stream, group),
             ))
             for one, group in sorted(stream.groups.items())
@@ -744,13 +744,15 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
         # There is no radix tree; these are estimates for clients that expect the fields.
         b"radix-tree-keys", -(-stream.length // 100),
         b"radix-tree-nodes", stream.length // 100 + 1 + bool(stream.length),
-        b"last-generated-id", shown_id(stream.last),
-        b"max-deleted-entry-id", shown_id(stream.removed),
+        b"last-generated-id", format_id(stream.last),
+        b"max-deleted-entry-id", format_id(stream.removed),
         b"entries-added", stream.added,
-        b"recorded-first-entry-id", shown_id(ends[0] if ends else LOWEST),
+        b"recorded-first-entry-id", format_id(ends[0] if ends else LOWEST),
     ))  # fmt: skip
     if max_count is None:
-        first, last = (shown([ends[0]])[0], shown([ends[-1]])[0]) if ends else (None, None)
+        first, last = (
+            (entries_result([ends[0]])[0], entries_result([ends[-1]])[0]) if ends else (None, None)
+        )
         described += (b"groups", len(stream.groups), b"first-entry", first, b"last-entry", last)
         return described
     entries = charged(keyspace, stream.part(0, min(max_count or stream.length, stream.length)))
@@ -758,7 +760,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
         _describe_group(stream, one, group, max_count)
         for one, group in sorted(stream.groups.items())
     ]
-    described += (b"entries", shown(entries), b"groups", groups)
+    described += (b"entries", entries_result(entries), b"groups", groups)
     return described
 
 
@@ -774,16 +776,16 @@ def _describe_group(stream: Stream, name: bytes, group: Group, max_count: int) -
         Pairs((
             b"name", one, b"seen-time", consumer.seen_ms,
             b"pel-count", persistent_list.size_of(consumer.pending),
-            b"pending", [[shown_id(held[:2]), held.since_ms, held.times]
+            b"pending", [[format_id(held[:2]), held.since_ms, held.times]
                          for held in first(consumer.pending)],
         ))
         for one, consumer in in_order(group.consumers.items())
     ]  # fmt: skip
     return Pairs((
-        b"name", name, b"last-delivered-id", shown_id(group.last),
+        b"name", name, b"last-delivered-id", format_id(group.last),
         b"entries-read", group.read, b"lag", _lag(stream, group),
         b"pel-count", persistent_list.size_of(group.pending),
-        b"pending", [[shown_id(held[:2]), held.consumer, held.since_ms, held.times]
+        b"pending", [[format_id(held[:2]), held.consumer, held.since_ms, held.times]
                      for held in first(group.pending)],
         b"consumers", consumers,
     ))  # fmt: skip

@@ -161,7 +161,7 @@ class Group(NamedTuple):
         before = len(self.consumers)
         self.consumers.update((name, Consumer(seen_ms, [])) for name, seen_ms in seen)
         if len(self.consumers) != before + len(seen):
-            raise ValueError("a consumer is twice in a group")
+            raise ValueError("duplicate consumer in a group")
         return self._replace(name_bytes=self.name_bytes + sum(len(name) for name, _ in seen))
 
     def with_loaded_deliveries(self, deliveries: list[Delivery]) -> Group:
@@ -173,10 +173,10 @@ class Group(NamedTuple):
         consumers, pending = self.consumers, persistent_list.size_of(self.pending)
         last = persistent_list.part(self.pending, pending - 1, pending) if pending else []
         if any(one[:2] >= other[:2] for one, other in pairwise(last + deliveries)):
-            raise ValueError("what is pending in a group is not in order")
+            raise ValueError("the pending entries of a group are out of order")
         owned = _ids_by_consumer(deliveries)
         if not consumers.keys() >= owned.keys():
-            raise ValueError("an entry is pending for a consumer that is not there")
+            raise ValueError("a pending entry belongs to an unknown consumer")
         for name, ids in owned.items():
             held = consumers[name].pending
             end = persistent_list.size_of(held)
@@ -347,7 +347,7 @@ class Stream(Collection):
             elif kind == _GROUP:
                 for _, name, last_ms, last_number, read in items:
                     if name in self.groups:
-                        raise ValueError("a group is twice in a stream")
+                        raise ValueError("duplicate consumer group in a stream")
                     self._add_group(name, Group((last_ms, last_number), read, [], {}))
             elif kind in (_CONSUMER, _PENDING) and self.groups:
                 # These items belong to the most recently loaded group.
@@ -360,7 +360,7 @@ class Stream(Collection):
                     group = group.with_loaded_deliveries([Delivery(*one) for _, *one in items])
                 self._add_group(name, group)
             else:
-                raise ValueError("an item of a stream that is of no kind, or misplaced")
+                raise ValueError("unknown or misplaced item in a stream")
         return self
 
     def _add_entries(self, entries: list[StreamEntry]) -> None:

@@ -84,14 +84,14 @@ def parse_id(text: bytes, number: int = 0) -> Id:
     return id_
 
 
-def shown_id(id_: Id | StreamEntry) -> bytes:
+def format_id(id_: Id | StreamEntry) -> bytes:
     """Format an id as `ms-sequence`."""
     return b"%d-%d" % (id_[0], id_[1])
 
 
-def shown(entries: list[StreamEntry]) -> list[list[object]]:
+def entries_result(entries: list[StreamEntry]) -> list[list[object]]:
     """Convert entries to their reply format."""
-    return [[shown_id(entry), list(entry[2])] for entry in entries]
+    return [[format_id(entry), list(entry[2])] for entry in entries]
 
 
 def charged(keyspace: Keyspace, entries: list[StreamEntry]) -> list[StreamEntry]:
@@ -226,7 +226,7 @@ def xadd(keyspace: Keyspace, command: Command) -> object:
     id_ = _next_id(stream, ms, number, keyspace.log_time_ms)
     stream = stream.with_entry(id_, tuple(command[9:]))
     change(keyspace, key, entry, _trimmed(stream, *trimming)[0])
-    return shown_id(id_)
+    return format_id(id_)
 
 
 def _trimmed(
@@ -398,7 +398,7 @@ def xrange(keyspace: Keyspace, command: Command) -> object:
     elif max_count > 0:
         end = min(end, first + max_count)
     entries = charged(keyspace, stream.part(first, end))
-    return shown(entries[::-1] if reverse else entries)
+    return entries_result(entries[::-1] if reverse else entries)
 
 
 def _rank_after(stream: Stream, id_: Id) -> int:
@@ -427,11 +427,11 @@ def xread(keyspace: Keyspace, command: Command) -> object:
         if stream is not None and ms is not None:
             entries = entries_after(stream, (ms, number), max_count)
             if entries:
-                found += (key, shown(charged(keyspace, entries)))
+                found += (key, entries_result(charged(keyspace, entries)))
     return found if found else NoList()
 
 
-class Reading(NamedTuple):
+class ReadRequest(NamedTuple):
     """The parsed arguments of XREAD or XREADGROUP. `acknowledges` is set by NOACK."""
 
     max_count: int
@@ -441,7 +441,7 @@ class Reading(NamedTuple):
     ids: list[bytes]
 
 
-def parse_reading(arguments: list[bytes], limits: Limits) -> Reading:
+def parse_read_request(arguments: list[bytes], limits: Limits) -> ReadRequest:
     """Parse `[GROUP group consumer] [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ...`.
 
     Source: xreadCommand() of Redis 7.
@@ -466,7 +466,7 @@ def parse_reading(arguments: list[bytes], limits: Limits) -> Reading:
             check_keys(rest[:half], limits)
             if is_group and not group:
                 raise CommandError("ERR Missing GROUP option for XREADGROUP")
-            return Reading(max_count, group, acknowledges, rest[:half], rest[half:])
+            return ReadRequest(max_count, group, acknowledges, rest[:half], rest[half:])
         elif option == b"GROUP" and len(rest) > 1:
             if not is_group:
                 raise CommandError(GROUPS_ONLY.format("GROUP"))
@@ -484,13 +484,13 @@ def parse_reading(arguments: list[bytes], limits: Limits) -> Reading:
 
 def parse_xread(arguments: list[bytes], limits: Limits) -> Command:
     """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"""
-    reading = parse_reading(arguments, limits)
+    request = parse_read_request(arguments, limits)
     ids: list[int | None] = []
-    for text in reading.ids:
+    for text in request.ids:
         if text == b">":
             raise CommandError(NEW_ID_WITHOUT_GROUP)
         ids += (None, None) if text == b"$" else parse_id(text)
-    return (int(Opcode.XREAD), reading.max_count, len(reading.keys), *reading.keys, *ids)
+    return (int(Opcode.XREAD), request.max_count, len(request.keys), *request.keys, *ids)
 
 
 PARSERS: Final[dict[bytes, Parser]] = {

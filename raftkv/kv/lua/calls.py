@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.acl.audited_commands import ACTS, ScriptAct
+from raftkv.kv.acl.audited_commands import NESTABLE_AUDITED, ScriptAct
 from raftkv.kv.acl.checker import CHANNEL, COMMAND, KEY, Judge
 from raftkv.kv.acl.checker_cache import Judges
 from raftkv.kv.apply.registry import HANDLERS, PARSERS, SLICED_HANDLERS
@@ -115,7 +115,7 @@ class Calls:
     """Executes the commands of one script at a time.
 
     Attributes:
-        level: The cluster version at which the effects will be logged.
+        cluster_version: The cluster version at which the effects will be logged.
         messages: The PUBLISH and SPUBLISH requests of scripts, and their audited commands.
         asker: Identifies the client that awaits the script's reply.
         effects: The commands that replay the script's changes.
@@ -144,7 +144,7 @@ class Calls:
         self._checkers = Judges()
         self._checker: Judge | None = None
         self._user = b""
-        self.level = cluster_version.NEWEST
+        self.cluster_version = cluster_version.NEWEST
         self.messages: list[list[bytes]] = []
         self.asker: object = None
         self.effects: list[Command] = []
@@ -262,7 +262,7 @@ class Calls:
                 size += len(operand)
         self.size = size
         limit = self._limits.request_bytes_max
-        if self.level < cluster_version.SAID:
+        if self.cluster_version < cluster_version.SAID:
             limit = min(limit, _OLD_EFFECTS_BYTES_MAX)
         if size > limit:
             raise StopScriptError(
@@ -383,7 +383,7 @@ class Calls:
             raise CommandError(_ONLY_READS)
         if not self._may_grow:
             self._check_room(opcode)
-        if cluster_version.BEGAN.get(opcode, 0) > self.level:
+        if cluster_version.BEGAN.get(opcode, 0) > self.cluster_version:
             raise CommandError(TOO_EARLY)
         random_state = keyspace.batch.random_state
         try:
@@ -549,8 +549,8 @@ def _all_specs() -> dict[bytes, _CommandSpec]:
             abs(arity),
             arity if arity > 0 else 1 << 62,
             parse,
-            parse is not None and not special and name not in ACTS,
-            name in ACTS,
+            parse is not None and not special and name not in NESTABLE_AUDITED,
+            name in NESTABLE_AUDITED,
         )
         found[name] = found[name.lower()] = spec
     return found

@@ -129,7 +129,7 @@ class Rehearsal:
         handlers: Mapping[int, Handler],
         scripting: Scripting,
         stamp: tuple[int, int, int],
-        level: int,
+        version: int,
         report: Callable[[Command, Exception], None],
     ) -> None:
         """Start a dry run.
@@ -139,17 +139,17 @@ class Rehearsal:
             handlers: The command handlers, by opcode.
             scripting: Runs the scripts.
             stamp: Log time, lease time and seed of the entry.
-            level: The cluster version at which the entry will be written.
+            version: The cluster version at which the entry will be written.
             report: Called for unexpected exceptions.
         """
         self._keyspace = keyspace
         self._handlers = handlers
         self._scripting = scripting
         self._report = report
-        self._level = level
+        self._version = version
         self._savepoint = Savepoint(keyspace, stamp)
         keyspace.batch.run_script = scripting.run
-        scripting.begin(level)
+        scripting.begin(version)
 
     def expire_due(self, keys_max: int) -> None:
         """Expire no more keys than the entry will, and exactly the same sessions and chunks."""
@@ -227,7 +227,7 @@ class Rehearsal:
 
     def _must_pin(self, command: Command, result: ErrorReply) -> bool:
         """Whether this error must be logged, because apply might return a different result."""
-        if self._level < cluster_version.SAID:
+        if self._version < cluster_version.SAID:
             return False
         if command[0] == _ONCE and command[ONCE_HEAD] in _SCRIPTS and self._scripting.done:
             # This is the script's own reply, which may be any error.

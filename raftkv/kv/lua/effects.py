@@ -96,10 +96,10 @@ class Scripting:
         self.messages: list[list[bytes]] = []
         self.asker: object = None
 
-    def begin(self, level: int) -> None:
+    def begin(self, version: int) -> None:
         """Start a dry run whose effects must be valid at the given cluster version."""
         calls = self._runner().calls
-        calls.level = level
+        calls.cluster_version = version
         calls.messages = self.messages = []
 
     def expect(self, result_bytes_max: int, command_bytes: int = 0) -> None:

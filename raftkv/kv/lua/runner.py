@@ -16,7 +16,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode, ScriptKind
 from raftkv.kv.lua.calls import TOO_EARLY, Calls, StopScriptError
 from raftkv.kv.lua.replies import ReplyReader
-from raftkv.kv.lua.runtime import EndedError, LocatedError, Runtime
+from raftkv.kv.lua.runtime import LocatedError, Runtime, ScriptStoppedError
 from raftkv.kv.scripts.eval import NO_SCRIPT, Budget, UndoneError, unpack_context
 from raftkv.kv.scripts.functions import name_of, read_payload
 from raftkv.kv.scripts.shebang import read_shebang
@@ -102,7 +102,7 @@ class Runner:
             else:
                 is_payload = kind == _LIBRARIES
                 return self._load(runtime, keyspace, text, args[0], is_payload=is_payload)
-            value = runtime.run(function, key_count, args, is_given=kind == _FUNCTION)
+            value = runtime.run(function, key_count, args, as_parameters=kind == _FUNCTION)
             if type(value) is int and -_EXACT_MAX <= value <= _EXACT_MAX:
                 return value
             reader = ReplyReader(runtime, calls.protocol, budget.reply_bytes, calls.check_time)
@@ -114,7 +114,7 @@ class Runner:
             source = "@user_function" if kind == _FUNCTION else "@user_script"
             location = f"script: {name.decode()}, on {source}:{error.line}."
             raise CommandError(f"{error.message} {location}") from None
-        except (EndedError, StopScriptError) as error:
+        except (ScriptStoppedError, StopScriptError) as error:
             # Discard the runtime, whose memory may still be full.
             self._runtime = None
             if calls.broken is not None:
@@ -133,7 +133,7 @@ class Runner:
         calls = self.calls
         if kind == _DIGEST:
             known = keyspace.system.scripts.find(text)
-            if known is None and calls.level < cluster_version.SAID:
+            if known is None and calls.cluster_version < cluster_version.SAID:
                 known = self._remembered.get(text)
             if known is None:
                 raise CommandError(NO_SCRIPT)
@@ -160,7 +160,7 @@ class Runner:
 
     def _keep(self, keyspace: Keyspace, text: bytes, *, is_loaded: bool) -> None:
         """Add a script to the replicated cache, so that every node knows its digest."""
-        if self.calls.level < cluster_version.SAID:
+        if self.calls.cluster_version < cluster_version.SAID:
             while len(self._remembered) >= PASSING_MAX:
                 del self._remembered[next(iter(self._remembered))]
             self._remembered[digest_of(text)] = text
@@ -199,7 +199,7 @@ class Runner:
     ) -> object:
         """Load one library, or all libraries of a payload, atomically."""
         calls = self.calls
-        if calls.level < cluster_version.SAID:
+        if calls.cluster_version < cluster_version.SAID:
             raise CommandError(TOO_EARLY)
         if calls.was_full:
             raise CommandError(OUT_OF_MEMORY)

@@ -51,7 +51,7 @@ class ScriptError(Exception):
         self.text = text
 
 
-class EndedError(Exception):
+class ScriptStoppedError(Exception):
     """The sandbox stopped a script, and all its effects must be rolled back.
 
     Attributes:
@@ -151,7 +151,7 @@ class Runtime:
 
         Raises:
             CommandError: The library fails to compile or to register its functions.
-            EndedError: The library exceeded a time or memory limit.
+            ScriptStoppedError: The library exceeded a time or memory limit.
         """
         functions = self._libraries.get(text)
         if functions is None:
@@ -169,7 +169,7 @@ class Runtime:
                 # Lua stores a shared description only once, but Python gets a copy per function.
                 room -= len(one[b"description"] or b"")
                 if room < 0:
-                    raise EndedError(_NO_MEMORY)
+                    raise ScriptStoppedError(_NO_MEMORY)
                 name, flags = one[b"name"], tuple(one[b"flags"].split())
                 functions[name.lower()] = Registered(
                     one[b"callback"], name, one[b"description"], flags
@@ -180,7 +180,7 @@ class Runtime:
         return functions
 
     def run(
-        self, function: Any, key_count: int, args: list[bytes], *, is_given: bool = False
+        self, function: Any, key_count: int, args: list[bytes], *, as_parameters: bool = False
     ) -> Any:
         """Run a compiled script and return its unconverted Lua value.
 
@@ -188,33 +188,34 @@ class Runtime:
             function: A script or a library function.
             key_count: The number of leading `args` that are keys.
             args: The keys, followed by the other arguments.
-            is_given: Pass them as parameters, as for a library function, instead of KEYS and ARGV.
+            as_parameters: Pass them as parameters, as for a library function, instead of KEYS and
+                ARGV.
 
         Raises:
             LocatedError: The script raised an error.
-            EndedError: The script was stopped.
+            ScriptStoppedError: The script was stopped.
         """
         if len(args) > _DIRECT_ARGS_MAX:
             keys, arguments = map(self.table_from, (args[:key_count], args[key_count:]))
-            return self._value_of(self._run, function, is_given, keys, arguments)
-        return self._value_of(self._run_with, function, is_given, key_count, *args)
+            return self._value_of(self._run, function, as_parameters, keys, arguments)
+        return self._value_of(self._run_with, function, as_parameters, key_count, *args)
 
     def _value_of(self, run: Callable[..., Any], *given: Any) -> Any:
         """Call a sandbox function; return its value, or raise the error that ended it."""
         try:
             outcome = run(*given)
         except LuaMemoryError:
-            raise EndedError(_NO_MEMORY) from None
+            raise ScriptStoppedError(_NO_MEMORY) from None
         except LuaError as error:
             # The sandbox catches script errors, so this is a failure that Lua could not handle.
-            raise EndedError(f"ERR script failed: {error}"[:200]) from None
+            raise ScriptStoppedError(f"ERR script failed: {error}"[:200]) from None
         ok, value = outcome
         if ok:
             return value
         if value == OUT_OF_MEMORY:
-            raise EndedError(_NO_MEMORY)
+            raise ScriptStoppedError(_NO_MEMORY)
         if isinstance(value, bytes):
-            raise EndedError(value.decode("utf-8", "replace"))
+            raise ScriptStoppedError(value.decode("utf-8", "replace"))
         raise LocatedError(value[1], value[2])
 
 

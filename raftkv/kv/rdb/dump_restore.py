@@ -256,7 +256,7 @@ def dump(keyspace: Keyspace, command: Command) -> object:
         return None
     value = entry[VALUE]
     if isinstance(value, Hash):
-        value = value.at(keyspace.log_time_ms).living()
+        value = value.at(keyspace.log_time_ms).without_expired()
     charge(keyspace, 0, value_bytes(value))
     return seal(write_value(value), _VERSIONS.get(type(value), _VERSION))
 

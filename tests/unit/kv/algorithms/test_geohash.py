@@ -10,17 +10,17 @@ from hypothesis import strategies as st
 
 from raftkv.kv.algorithms.geohash import (
     LATITUDE_MAX,
-    Place,
+    Point,
     cosine,
     distance,
-    place_of,
+    geohash_of,
+    point_of,
     ranges_around,
     score_of,
     sine,
-    text_of,
 )
 
-PLACES = st.builds(Place, st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX))
+PLACES = st.builds(Point, st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX))
 
 
 @given(st.floats(-2 * math.pi, 2 * math.pi))
@@ -39,17 +39,17 @@ def test_a_search_looks_wherever_something_may_be(center, place, digits):
 
 @given(PLACES)
 def test_a_score_is_a_place_of_less_than_a_metre(place):
-    assert distance(place, place_of(score_of(place))) < 1
+    assert distance(place, point_of(score_of(place))) < 1
 
 
 def test_a_search_nearby_looks_at_few_places():
-    ranges = ranges_around(Place(13.4, 52.5), 1000, 1000)
+    ranges = ranges_around(Point(13.4, 52.5), 1000, 1000)
     assert len(ranges) <= 9
     assert sum(high - low for low, high in ranges) < 2**52 / 1_000_000
 
 
 def test_known_places():
-    palermo, catania = Place(13.361389, 38.115556), Place(15.087269, 37.502669)
-    assert text_of(score_of(palermo)) == b"sqc8b49rny0"
+    palermo, catania = Point(13.361389, 38.115556), Point(15.087269, 37.502669)
+    assert geohash_of(score_of(palermo)) == b"sqc8b49rny0"
     assert distance(palermo, catania) == pytest.approx(166274, abs=1)
-    assert distance(Place(0, 0), Place(180, 0)) == pytest.approx(math.pi * 6372797.560856)
+    assert distance(Point(0, 0), Point(180, 0)) == pytest.approx(math.pi * 6372797.560856)

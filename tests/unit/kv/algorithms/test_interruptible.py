@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.algorithms import interruptible, persistent_map
-from raftkv.kv.algorithms.hyperloglog import REGISTERS, merged, sketch_of
+from raftkv.kv.algorithms.hyperloglog import REGISTERS, encode_registers, merged
 from raftkv.kv.apply.registry import PARSERS
 from tests.tools.bench.large_commands import BareStore, run_cases
 
@@ -95,7 +95,7 @@ def test_merged_sketches_have_the_highest_of_each_register():
     chooser = random.Random(1)
     dense = [bytes(chooser.choices(range(64), k=REGISTERS)) for _ in range(2)]
     every = [*dense, bytes(REGISTERS - 1) + b"\x20"]
-    assert merged(map(sketch_of, every)) == bytes(map(max, *every))
+    assert merged(map(encode_registers, every)) == bytes(map(max, *every))
     assert merged([]) == bytes(REGISTERS)
 
 
