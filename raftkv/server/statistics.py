@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, fields
 
-# Help texts for /metrics and its reference page, one per key of `ClientListener.counters`.
+# Help texts for /metrics, one per key of `ClientListener.counters`.
 MEANINGS = {
     "connections": "Open client connections.",
     "connections_blocked": "Clients blocked on a key on this node (leader only).",

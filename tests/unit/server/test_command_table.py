@@ -81,7 +81,7 @@ def test_every_parser_and_handler_is_in_the_table() -> None:
     assert {name for name, spec in ALL.items() if hasattr(spec, "handle")} == set(HANDLERS)
 
 
-def test_every_row_can_be_carried_out() -> None:
+def test_every_row_has_an_implementation() -> None:
     for spec in TABLE.all():
         assert hasattr(spec, "parse") or hasattr(spec, "handle") or spec.subcommands, spec.name
 

@@ -1,7 +1,7 @@
-"""The front-end on real sockets: foreign clients, bad input, limits, the end.
+"""The server on real sockets: third-party clients, bad input, limits and shutdown.
 
-Runs the whole server on uvloop in a thread, on fake replicas that share a store,
-with free ports of loopback. No consensus: that is for the integration tests.
+The whole server runs on uvloop in a thread, on free loopback ports, with fake replicas that share
+one store. Consensus is left to the integration tests.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def free_ports(count: int) -> list[int]:
 
 
 class LiveCluster:
-    """Three front-ends in one thread; `on_loop` runs something in it."""
+    """Three servers in one thread; `on_loop` runs a function in that thread."""
 
     def __init__(self, host: str = "127.0.0.1", **options: Any) -> None:
         self.options = options
@@ -188,7 +188,7 @@ def until(condition: Callable[[], bool]) -> None:
         time.sleep(0.002)
 
 
-class TestForeignClients:
+class TestThirdPartyClients:
     def test_redis_py(self, cluster: LiveCluster) -> None:
         for protocol in (2, 3):
             with redis.Redis(port=cluster.ports[0], protocol=protocol, db=0) as client:
@@ -340,7 +340,9 @@ BAD_INPUT = {
 
 class TestBadInput:
     @pytest.mark.parametrize("name", BAD_INPUT)
-    def test_gets_an_error_and_disturbs_nobody(self, name: str, cluster: LiveCluster) -> None:
+    def test_gets_an_error_and_affects_no_other_client(
+        self, name: str, cluster: LiveCluster
+    ) -> None:
         data, text, closes = BAD_INPUT[name]
         with Raw(cluster.ports[0]) as other, Raw(cluster.ports[0]) as client:
             client.send(data)
@@ -411,10 +413,10 @@ class TestBadInput:
         after = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         for client in clients:
             client.socket.close()
-        assert after - before < 20_000  # kilobytes; declared were 200 million bytes
+        assert after - before < 20_000  # kilobytes; the requests declared 200 million bytes
 
     def test_clients_that_come_at_once_need_not_try_again(self, cluster: LiveCluster) -> None:
-        """As behind a change of leader; beyond the backlog, each would wait for a second."""
+        """As after a leader change. Clients beyond the backlog would each wait for a second."""
         if int(Path("/proc/sys/net/core/somaxconn").read_text()) < 1000:
             pytest.skip("this system lets fewer wait")
         release = threading.Event()
@@ -450,7 +452,7 @@ class TestBadInput:
                 assert other.ask("PING") == b"PONG"
 
 
-class TestLife:
+class TestLifecycle:
     def test_counts_and_limit_of_clients(self) -> None:
         with live(limits=Limits(clients_max=3)) as cluster:
             listener = cluster.listeners["n1"]
@@ -466,9 +468,9 @@ class TestLife:
             assert listener.statistics.connections_refused == 1
 
     @pytest.mark.skipif(not hasattr(socket, "TCP_KEEPIDLE"), reason="has other names here")
-    def test_clients_whose_machine_is_gone_are_looked_for(self, cluster: LiveCluster) -> None:
+    def test_tcp_keepalive_is_configured(self, cluster: LiveCluster) -> None:
         def probes() -> list[int]:
-            """Whether, after how many silent seconds, how far apart, how many."""
+            """Return the keepalive settings: enabled, idle seconds, interval and probe count."""
             newest = max(service.clients.by_number)
             opened = service.clients.by_number[newest]._transport.get_extra_info("socket")
             names = ("TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT")
@@ -572,7 +574,7 @@ def test_a_client_without_retries_sees_one_answer_for_one_call(cluster: LiveClus
         assert [client.incr("once") for _ in range(50)] == list(range(1, 51))
 
 
-def test_who_connects_while_there_is_too_much_to_do_is_not_read() -> None:
+def test_a_client_that_connects_during_overload_is_not_read() -> None:
     with live() as cluster:
         statistics = cluster.listeners["n1"].service.statistics
         cluster.on_loop(lambda: cluster.replicas["n1"].accept(False))
@@ -580,7 +582,7 @@ def test_who_connects_while_there_is_too_much_to_do_is_not_read() -> None:
             client.setblocking(False)
             pings = memoryview(encode("PING", "x" * 1_000_000) * 40)
             sent = 0
-            # Until the buffers of the system are full.
+            # Until the operating system's buffers are full.
             while sent < len(pings) and select.select([], [client], [], 0.5)[1]:
                 sent += client.send(pings[sent:])
             assert sent < len(pings)

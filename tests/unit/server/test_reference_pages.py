@@ -1,4 +1,4 @@
-"""The pages on commands and errors say what the code does."""
+"""The reference pages on commands and errors match the code."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ERRORS = (DOCS / "reference" / "errors.md").read_text()
 FAILURES = [
     value
     for value in vars(seams).values()
-    # For clients, the replica makes "not leader" of a discarded entry.
+    # The replica reports a discarded entry to clients as "not leader".
     if isinstance(value, seams.Failure) and value is not seams.DISCARDED
 ]
 

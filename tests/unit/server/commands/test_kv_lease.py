@@ -1,4 +1,4 @@
-"""KV LEASE and KV SET as requests, and the scripts of redis-py's Lock beside a real Redis."""
+"""KV LEASE and KV SET requests, and redis-py's Lock scripts compared with a real Redis."""
 
 from __future__ import annotations
 
@@ -73,13 +73,13 @@ def ask_all(client: Client, *lines: str) -> Any:
 
 
 @pytest.mark.parametrize(("line", "reply"), WRONG, ids=[line for line, _ in WRONG])
-def test_wrong_words(line: str, reply: str) -> None:
+def test_invalid_arguments(line: str, reply: str) -> None:
     node = Node(limits=Limits(key_bytes_max=6))
     assert node.client().ask(line) == reply
     assert node.shared.store.applied_index == 0
 
 
-def test_the_life_of_a_lease() -> None:
+def test_lease_lifecycle() -> None:
     client = Node(limits=Limits(leases_max=2, lease_keys_max=2)).client()
     assert client.ask("kv lease grant 5000 id 7") == 7
     assert 0 < client.ask("KV LEASE GRANT 5000") < 2**53
@@ -110,7 +110,7 @@ def test_the_life_of_a_lease() -> None:
     assert client.ask("KV SET a 1 LEASE 7") == "NOLEASE no such lease"
 
 
-def test_inside_of_transactions() -> None:
+def test_lease_commands_in_transactions() -> None:
     client = Node().client()
     both = ask_all(client, "MULTI", "KV LEASE GRANT 5000 ID 7", "KV SET a 1 LEASE 7", "EXEC")
     assert both == [7, b"OK"]
@@ -121,7 +121,7 @@ def test_inside_of_transactions() -> None:
     assert ask_all(client, "MULTI", "KV LEASE GRANT x", "KV LEASE TTL 9", "EXEC")[1] is None
 
 
-def test_questions_about_leases_go_to_the_leader() -> None:
+def test_lease_queries_go_to_the_leader() -> None:
     client = Cluster()["n2"].client()
     assert client.ask("KV LEASE TTL 7").startswith("MOVED 0 ")
     assert client.ask("KV SET a 1 LEASE 7").startswith("MOVED 15495 ")
@@ -133,7 +133,7 @@ SCRIPTS = {
     "release": Lock.LUA_RELEASE_SCRIPT,
     "extend": Lock.LUA_EXTEND_SCRIPT,
     "reacquire": Lock.LUA_REACQUIRE_SCRIPT,
-    # Those of redis-py before 8.2.
+    # The scripts of redis-py before 8.2.
     "valkey extend": ValkeyLock.LUA_EXTEND_SCRIPT,
     "valkey reacquire": ValkeyLock.LUA_REACQUIRE_SCRIPT,
 }

@@ -1,4 +1,4 @@
-"""KV SESSION, KV ONCE and KV OUTCOME at the front-end: words, ways, and bad input."""
+"""KV SESSION, KV ONCE and KV OUTCOME in the server: parsing, routing and bad input."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ SADD u b c x | RPUSH l a b c d e f | RPUSH k x | ZADD z 1 a 2 b 3 c 4 d | ZADD y
 KV LEASE GRANT 100000 ID 9 | KV SET held v LEASE 9
 XADD x 1-0 f v | XADD x 2-0 f v | XGROUP CREATE x g 0 | XREADGROUP GROUP g a COUNT 1 STREAMS x >
 """
-# At least one of every write, on keys of its type, so that every kind of result is kept.
+# Every write at least once, on a key of its type, so that every kind of result is stored.
 WRITES = """
 SET s v | SET s v GET | SET s v NX | SET s v NX GET | SETNX s v | SETEX s 5 v | PSETEX s 5000 v
 MSET a 1 b 2 | MSETNX a 1 s 2 | GETSET s v | GETDEL s | GETDEL none | GETEX s EX 5 | GETEX m PERSIST
@@ -153,7 +153,7 @@ _SCRIPTS = {
     Lock.LUA_RELEASE_SCRIPT: [],
     Lock.LUA_EXTEND_SCRIPT: ["5000", "0"],
     Lock.LUA_REACQUIRE_SCRIPT: ["5000"],
-    # Those of redis-py before 8.2.
+    # The scripts of redis-py before 8.2.
     ValkeyLock.LUA_EXTEND_SCRIPT: ["5000", "0"],
     ValkeyLock.LUA_REACQUIRE_SCRIPT: ["5000"],
 }
@@ -169,7 +169,7 @@ def requests(text: str) -> list[list[str]]:
 
 
 def all_writes() -> list[list[str]]:
-    """Return the words of those above, and of the scripts that are commands here."""
+    """Return the arguments of each of `WRITES`, and of the scripts that are built-in commands."""
     writes = requests(WRITES)
     for script, words in _SCRIPTS.items():
         digest = hashlib.sha1(script.encode()).hexdigest()
@@ -181,7 +181,7 @@ def all_writes() -> list[list[str]]:
 
 @pytest.mark.parametrize("words", all_writes(), ids=lambda words: " ".join(words)[:60])
 @pytest.mark.parametrize("protocol", first_short(["2", "3"]))
-def test_a_write_has_the_same_result_with_a_number(words: list[str], protocol: str) -> None:
+def test_kv_once_returns_the_plain_writes_result(words: list[str], protocol: str) -> None:
     replies: list[object] = []
     for head in ([], ["KV", "ONCE", "1", "1", "1"]):
         node = Node()
@@ -208,7 +208,7 @@ def test_the_list_has_every_write() -> None:
     assert listed == {spec.name for spec in writes} - ours
 
 
-def test_the_commands() -> None:
+def test_session_commands() -> None:
     client = Node().client()
     assert client.ask("KV SESSION OPEN") == 1
     assert client.ask("kv session open ttl 5000") == 2
@@ -254,7 +254,7 @@ def test_a_script_is_executed_once_by_its_text_and_by_its_digest() -> None:
     assert client.ask("KV OUTCOME 1 3") == [b"fenced"]
 
 
-def test_a_result_does_not_depend_on_the_protocol_of_the_copy_before() -> None:
+def test_a_retry_may_use_another_resp_version() -> None:
     node = Node()
     old, new = node.client(), node.client()
     new.send("HELLO 3")
@@ -267,7 +267,7 @@ def test_a_result_does_not_depend_on_the_protocol_of_the_copy_before() -> None:
     assert new.ask("KV OUTCOME 1 1") == [b"applied", [{b"a": b"1", b"b": b"2"}]]
 
 
-def test_they_are_not_queued_in_multi() -> None:
+def test_session_commands_are_rejected_in_multi() -> None:
     client = Node().client()
     for line in ("KV SESSION LIST", "KV ONCE 1 1 1 INCR n", "KV OUTCOME 1 1"):
         assert client.ask("MULTI") == b"OK"
@@ -277,7 +277,7 @@ def test_they_are_not_queued_in_multi() -> None:
     assert reply == "ERR Command not allowed inside a transaction"
 
 
-def test_a_pipeline_of_them_is_one_run_of_the_log() -> None:
+def test_pipelined_kv_once_is_one_run() -> None:
     node = Node()
     client = node.client()
     client.ask("KV SESSION OPEN")
@@ -287,7 +287,7 @@ def test_a_pipeline_of_them_is_one_run_of_the_log() -> None:
     assert [name for name, _ in node.replica.asked] == ["propose", "propose"]
 
 
-class TestWays:
+class TestRouting:
     def test_a_follower_redirects(self) -> None:
         client = Cluster()["n2"].client()
         slots = {"KV ONCE 1 1 1 INCR n": 3432, "KV OUTCOME 1 1": 0, "KV SESSION OPEN": 0}
@@ -324,7 +324,7 @@ class TestWays:
         assert leader.ask("GET n") is None
 
     @pytest.mark.parametrize("failure", [TIMEOUT, DISCARDED])
-    def test_what_failed_is_told_as_of_any_write(self, failure: object) -> None:
+    def test_failures_are_reported_as_for_any_write(self, failure: object) -> None:
         node = Node()
         client = node.client()
         client.send("KV ONCE 1 1 1 INCR n")
@@ -333,7 +333,7 @@ class TestWays:
         word = "NOTAPPLIED" if failure.definite else "UNKNOWN"  # type: ignore[attr-defined]
         assert reply == f"{word} {failure.reason}"  # type: ignore[attr-defined]
 
-    def test_what_was_not_proposed_finds_its_way_anew(self) -> None:
+    def test_an_unproposed_write_is_rerouted(self) -> None:
         cluster = Cluster(on_follower="proxy")
         client = cluster["n1"].client()
         client.ask("KV SESSION OPEN")
@@ -343,7 +343,7 @@ class TestWays:
         cluster.turn()
         assert client.replies() == [1]
 
-    def test_without_a_leader_they_are_held_and_refused_definitely(self) -> None:
+    def test_without_a_leader_requests_are_held_then_rejected(self) -> None:
         node = Node(leader=None)
         client = node.client()
         client.send("KV ONCE 1 1 1 INCR n")
@@ -352,7 +352,7 @@ class TestWays:
         assert client.replies() == ["CLUSTERDOWN no leader elected"]
 
     @pytest.mark.parametrize("level", ["stale", "lease", "bounded"])
-    def test_read_levels_do_not_concern_them(self, level: str) -> None:
+    def test_read_levels_do_not_apply(self, level: str) -> None:
         client = Cluster(level=level)["n2"].client()
         client.send("KV SESSION LIST")
         assert client.replies() == ["MOVED 0 127.0.0.1:7001"]

@@ -19,7 +19,7 @@ def resp3(node: Node) -> Client:
 
 
 def settle(node: Node) -> None:
-    """Take turns and passes until nothing more comes of them."""
+    """Run turns and event loop passes until nothing more happens."""
     for _ in range(20):
         node.replica.turn()
 
@@ -35,8 +35,8 @@ def told_of(client: Client) -> list[Any]:
     return client.replies()
 
 
-def told(client: Client) -> list[Any]:
-    """What has come, of which all is messages."""
+def pushed(client: Client) -> list[Any]:
+    """Return the received values, all of which must be push messages."""
     return [list(message) for message in told_of(client)]
 
 
@@ -47,7 +47,7 @@ class TestWatching:
         assert client.ask("KV WATCH PREFIX user: PREV") == {b"watch": 1, b"revision": 0}
         put(node, "SET user:1 ada", "SET other x", "SET user:1 eve PX 5000", "DEL user:1")
         deadline_ms = node.clock.wall_ms() + 5000
-        assert told(client) == [
+        assert pushed(client) == [
             [b"kv-watch", 1, b"events", 1,
              [[b"put", b"user:1", b"string", b"ada", 0, 1, 1, None]]],
             [b"kv-watch", 1, b"events", 3,
@@ -56,25 +56,25 @@ class TestWatching:
              [[b"delete", b"user:1", None, None, 0, 0, 0, b"eve"]]],
         ]  # fmt: skip
 
-    def test_and_as_messages_in_resp2(self) -> None:
+    def test_changes_come_as_messages_in_resp2(self) -> None:
         node = Node()
         client = node.client()
         assert client.ask("KV WATCH KEY k") == [b"watch", 1, b"revision", 0]
         assert client.ask("GET k").startswith("ERR Can't execute 'get'")
         put(node, "RPUSH k a b")
         event = [b"put", b"k", b"list", None, 0, 1, 1, None]
-        assert told(client) == [[b"message", b"kv-watch:1", [b"events", 1, [event]]]]
+        assert pushed(client) == [[b"message", b"kv-watch:1", [b"events", 1, [event]]]]
         assert client.ask("KV UNWATCH") == 1
         assert client.ask("GET nothing") is None
 
-    def test_what_one_transaction_changes_is_one_message(self) -> None:
+    def test_a_transaction_is_one_message(self) -> None:
         node = Node()
         client = resp3(node)
         client.ask("KV WATCH PREFIX a")
         writer = node.client()
         writer.send(pipeline("MULTI", "SET a1 x", "SET b x", "SET a2 x", "SET a1 y", "EXEC"))
         settle(node)
-        (message,) = told(client)
+        (message,) = pushed(client)
         assert message[3] == 1
         assert [(event[1], event[3]) for event in message[4]] == [(b"a1", b"y"), (b"a2", b"x")]
 
@@ -85,7 +85,7 @@ class TestWatching:
         put(node, "SET k v PX 100")
         node.wait(200)
         put(node, "SET other v")
-        assert [message[4][0][0] for message in told(client)] == [b"put", b"expire"]
+        assert [message[4][0][0] for message in pushed(client)] == [b"put", b"expire"]
 
     def test_from_a_revision_of_the_past_on_any_node(self) -> None:
         cluster = Cluster()
@@ -97,19 +97,19 @@ class TestWatching:
         assert [message[3] for message in messages] == list(range(4, 11))
         assert messages[0][4][0][3] == b"3"
 
-    def test_numbers_name_the_watches_of_a_connection(self) -> None:
+    def test_watch_ids_are_per_connection(self) -> None:
         node = Node()
         client = resp3(node)
         for number, line in enumerate(("KEY a", "KEY a", "PREFIX b"), 1):
             assert client.ask(f"KV WATCH {line}")[b"watch"] == number
         assert client.ask("KV UNWATCH 1 3 3 9") == 2
         put(node, "SET a 1", "SET b 1")
-        assert [message[1] for message in told(client)] == [2]
+        assert [message[1] for message in pushed(client)] == [2]
         assert client.ask("KV UNWATCH") == 1
         assert client.ask("KV UNWATCH") == 0
         assert client.ask("KV WATCH KEY a")[b"watch"] == 4
 
-    def test_progress_comes_in_front_of_its_reply(self) -> None:
+    def test_progress_comes_before_its_reply(self) -> None:
         node = Node()
         client = resp3(node)
         client.ask("KV WATCH KEY mine")
@@ -124,16 +124,16 @@ class TestWatching:
         ]
         assert client.ask("KV PROGRESS 9") == 0
 
-    def test_progress_comes_by_itself(self) -> None:
+    def test_progress_is_sent_unprompted(self) -> None:
         node = Node()
         client = resp3(node)
         client.ask("KV WATCH KEY mine")
         put(node, "SET x 1")
         for _ in range(101):
             node.wait(50)
-        assert told(client) == [[b"kv-watch", 1, b"progress", 1]]
+        assert pushed(client) == [[b"kv-watch", 1, b"progress", 1]]
 
-    def test_a_watch_begins_behind_what_its_connection_wrote(self) -> None:
+    def test_a_watch_starts_after_its_connections_writes(self) -> None:
         node = Node()
         client = resp3(node)
         client.send(pipeline("SET k 1", "KV WATCH KEY k"))
@@ -210,11 +210,11 @@ class TestWatching:
         again = resp3(node)
         again.ask("KV WATCH KEY k")
         assert other.ask("SET k 2") == b"OK"
-        assert [message[3] for message in told(again)] == [2]
+        assert [message[3] for message in pushed(again)] == [2]
 
 
 class TestCompaction:
-    def test_a_revision_that_is_gone_is_named(self) -> None:
+    def test_a_compacted_revision_is_reported(self) -> None:
         node = Node()
         client = resp3(node)
         put(node, *[f"SET k {number}" for number in range(5)])
@@ -232,15 +232,15 @@ class TestCompaction:
         for number in range(200):
             writer.ask(encode("SET", "k", b"%04d" % number * 512))
         assert client.transport.buffered < 256 * 1024
-        behind = len(told(client))
+        behind = len(pushed(client))
         assert 10 < behind < 100
         node.shared.store.history.compact(150)
         client.transport.take_all()
-        assert told(client) == [[b"kv-watch", 1, b"compacted", 151, behind]]
+        assert pushed(client) == [[b"kv-watch", 1, b"compacted", 151, behind]]
         assert not client.connection.session.is_subscribed
         assert not client.transport.closed
 
-    def test_a_slow_client_goes_on_where_it_was(self) -> None:
+    def test_a_slow_client_resumes_where_it_was(self) -> None:
         node = Node()
         client, writer = resp3(node), node.client()
         client.ask("KV WATCH KEY k")
@@ -249,22 +249,22 @@ class TestCompaction:
             writer.ask(encode("SET", "k", b"%04d" % number * 512))
         revisions: list[int] = []
         while len(revisions) < 200:
-            messages = told(client)
+            messages = pushed(client)
             assert messages
             revisions += [message[3] for message in messages]
             client.transport.take_all()
         assert revisions == list(range(1, 201))
 
-    def test_flushall_ends_what_has_not_seen_it(self) -> None:
+    def test_flushall_ends_lagging_watches(self) -> None:
         node = Node()
         client = resp3(node)
         client.ask("KV WATCH KEY k")
         put(node, "SET k 1", "FLUSHALL", "SET k 2")
-        assert told(client)[-1] == [b"kv-watch", 1, b"compacted", 3, 1]
+        assert pushed(client)[-1] == [b"kv-watch", 1, b"compacted", 3, 1]
 
 
 class TestKeyspaceNotifications:
-    def test_off_unless_chosen(self) -> None:
+    def test_off_by_default(self) -> None:
         node = Node()
         client = node.client()
         assert client.ask("CONFIG GET notify-keyspace-events") == [b"notify-keyspace-events", b""]
@@ -275,7 +275,7 @@ class TestKeyspaceNotifications:
             "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - "
         )
 
-    def test_what_became_of_each_key(self) -> None:
+    def test_events_name_the_effect_on_each_key(self) -> None:
         node = Node()
         admin, client = node.client(), node.client()
         admin.ask("CONFIG SET notify-keyspace-events KEAn")
@@ -288,7 +288,7 @@ class TestKeyspaceNotifications:
         )  # fmt: skip
         events = [
             (message[3], message[2].split(b":", 1)[1])
-            for message in told(client)
+            for message in pushed(client)
             if message[2].startswith(b"__keyevent")
         ]
         assert events == [
@@ -312,12 +312,12 @@ class TestKeyspaceNotifications:
         assert client.replies() == []
         admin.ask("CONFIG SET notify-keyspace-events KE$")
         store.apply([(int(Opcode.SET), b"j", b"v")])
-        assert told(client) == [
+        assert pushed(client) == [
             [b"pmessage", b"*", b"__keyspace@0__:j", b"set"],
             [b"pmessage", b"*", b"__keyevent@0__:set", b"j"],
         ]
 
-    def test_nothing_old_is_told_when_it_is_switched_on(self) -> None:
+    def test_enabling_sends_no_earlier_events(self) -> None:
         node = Node()
         client = node.client()
         client.send(pipeline("PSUBSCRIBE *"))
@@ -325,7 +325,7 @@ class TestKeyspaceNotifications:
         put(node, "SET a 1")
         node.client().ask("CONFIG SET notify-keyspace-events KEA")
         put(node, "SET b 1")
-        assert {message[2] for message in told(client)} == {
+        assert {message[2] for message in pushed(client)} == {
             b"__keyspace@0__:b",
             b"__keyevent@0__:set",
         }

@@ -1,4 +1,4 @@
-"""What the server answers itself: connection, CLIENT, COMMAND, CONFIG, INFO, CLUSTER, SENTINEL."""
+"""Locally handled commands: HELLO, CLIENT, COMMAND, CONFIG, INFO, CLUSTER, RAFT, SENTINEL."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from tests.support.server.harness import Cluster, Node, encode, pipeline
 
 
 def lines(text: bytes) -> dict[str, str]:
-    """The fields of INFO-like text."""
+    """Parse the fields of INFO-style text."""
     return dict(
         line.split(":", 1) for line in text.decode().split("\r\n") if ":" in line and line[0] != "#"
     )
 
 
 def pairs(flat: list[Any]) -> dict[bytes, Any]:
-    """A map in RESP2."""
+    """Convert a RESP2 map to a dict."""
     return dict(zip(flat[::2], flat[1::2], strict=True))
 
 
 class TestConnection:
-    def test_small_ones(self) -> None:
+    def test_simple_commands(self) -> None:
         client = Node().client()
         assert client.ask("PING") == b"PONG"
         assert client.ask("PING hello") == b"hello"
@@ -68,7 +68,7 @@ class TestConnection:
         assert not connection.session.stale_reads
 
     @pytest.mark.parametrize("words", ["lease", "bounded 5", "stale"])
-    def test_reset_takes_back_the_level_of_reads_and_the_token(self, words: str) -> None:
+    def test_reset_clears_the_read_level_and_token(self, words: str) -> None:
         client = Node("n2").client()
         assert client.ask(f"RAFT READS {words}") == b"OK"
         client.connection.session.floor_index = Index(5)
@@ -139,7 +139,7 @@ class TestClient:
             assert client.ask(f"{container} HELP")[0].startswith(f"{container} <sub".encode())
 
     @pytest.mark.parametrize("words", ["MAINT_NOTIFICATIONS ON", "NOPE"])
-    def test_what_a_client_would_rely_on_is_refused_not_pretended(self, words: str) -> None:
+    def test_unsupported_features_are_rejected(self, words: str) -> None:
         reply = Node().client().ask(f"CLIENT {words}")
         assert reply == f"ERR unknown subcommand '{words.split()[0]}'. Try CLIENT HELP."
 
@@ -180,7 +180,7 @@ class TestCommand:
 
 
 class TestConfig:
-    def test_what_clients_ask_for(self) -> None:
+    def test_get_common_parameters(self) -> None:
         client = Node().client()
         expected = {
             "save": b"",
@@ -202,7 +202,7 @@ class TestConfig:
         }
         assert client.ask("CONFIG GET nope") == []
 
-    def test_what_may_change(self) -> None:
+    def test_set_mutable_parameters(self) -> None:
         node = Node()
         client = node.client()
         assert client.ask("CONFIG SET maxclients 1 timeout 5") == b"OK"
@@ -244,7 +244,7 @@ class TestInfo:
         client.ask("PERSIST b")
         assert lines(client.ask("INFO keyspace"))["db0"] == "keys=3,expires=1,avg_ttl=100000"
 
-    def test_reads_that_found_something_and_those_that_did_not(self) -> None:
+    def test_keyspace_hits_and_misses(self) -> None:
         node = Node()
         client = node.client()
         for line in ("SET a 1", "HSET h f v"):
@@ -252,7 +252,7 @@ class TestInfo:
         reads = {
             "GET a": (1, 0), "GET nope": (0, 1), "MGET a nope a": (2, 1), "HGET h nope": (1, 0),
             "HGET nope f": (0, 1), "EXISTS a nope": (1, 1), "TYPE a": (1, 0), "PING": (0, 0),
-            # Writes look for keys, too, but nobody reads them.
+            # Key lookups by writes count as neither hits nor misses.
             "INCR a": (0, 0), "SET new 1": (0, 0), "DBSIZE": (0, 0),
         }  # fmt: skip
         for line, (hits, misses) in reads.items():
@@ -268,7 +268,7 @@ class TestInfo:
         fields = lines(client.ask("INFO stats"))
         assert (fields["keyspace_hits"], fields["keyspace_misses"]) == ("2", "1")
 
-    def test_what_dashboards_ask_for(self) -> None:
+    def test_fields_used_by_dashboards(self) -> None:
         node = Node()
         client = node.client()
         node.replica.saving = Saving(
@@ -442,7 +442,7 @@ class TestCluster:
         assert client.ask("RAFT TRANSFER n3") == "MOVED 0 fd00::1:7001"
         assert client.ask("CLUSTER NODES").decode().split()[1] == "fd00::1:7001@7101"
         assert client.ask("CLUSTER SLOTS")[0][2][:2] == [b"fd00::1", 7001]
-        # Our own commands name it as a config does.
+        # RAFT commands keep the brackets, as the config does.
         assert pairs(client.ask("RAFT STATUS"))[b"raft_leader_addr"] == b"[fd00::1]:7001"
 
     def test_addresses(self) -> None:
@@ -473,7 +473,7 @@ class TestRaft:
         assert second[b"connected"] == 1
         assert b"match_index" in second
 
-    def test_a_follower_does_not_say_how_far_others_are(self) -> None:
+    def test_a_follower_omits_match_indexes(self) -> None:
         node = Node()
         node.replica.lead("n2")
         client = node.client()
@@ -521,10 +521,10 @@ class TestRaft:
             ("RAFT MEMBER ADD n4 h4:1 h4:0", "ERR address has port '0', which must be in 1..65535"),
         ],
     )
-    def test_a_member_change_with_wrong_words(self, line: str, error: str) -> None:
+    def test_a_member_change_with_invalid_arguments(self, line: str, error: str) -> None:
         assert Node().client().ask(line) == error
 
-    def test_changes_and_transfers_are_the_leaders(self) -> None:
+    def test_member_changes_and_transfers_need_the_leader(self) -> None:
         client = Node("n2").client()
         for line in ("RAFT MEMBER REMOVE n3", "RAFT TRANSFER", "RAFT TRANSFER n2"):
             assert client.ask(line) == "MOVED 0 127.0.0.1:7001"

@@ -1,4 +1,4 @@
-"""MONITOR, CLIENT PAUSE and CLIENT REPLY: what goes in and out."""
+"""MONITOR, CLIENT PAUSE and CLIENT REPLY."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from raftkv.server.clients.request_hooks import StagedParser
 from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 
-def told(monitor: Client) -> list[str]:
-    """What a monitor was told, without time and address."""
+def monitored(monitor: Client) -> list[str]:
+    """Return the lines that a monitor received, without time and address."""
     monitor.node.service.agenda.write_all()
     lines = [line.decode() for line in monitor.replies()]
     return [line.split("] ", 1)[1] for line in lines]
 
 
 class TestMonitor:
-    def test_it_is_told_what_all_clients_send(self) -> None:
+    def test_a_monitor_sees_all_clients_requests(self) -> None:
         node = Node()
         early, monitor = node.client(), node.client()
         assert monitor.ask("MONITOR") == b"OK"
@@ -31,27 +31,27 @@ class TestMonitor:
         assert first.endswith(rb'"a\"\\\n\r\t\a\b\x00" "\xff x"')
         assert second.endswith(b'] "ping"')
 
-    def test_passwords_and_what_is_refused_are_not_shown(self) -> None:
+    def test_passwords_and_rejected_requests_are_not_shown(self) -> None:
         node = Node()
         client, monitor = node.client(), node.client()
         monitor.ask("MONITOR")
         lines = ("AUTH secret", "HELLO 3 AUTH u secret SETNAME n", "GET", "NOPE x", "CLIENT LIST")
         client.send(pipeline(*lines, "CLIENT ID"))
-        assert told(monitor) == [
+        assert monitored(monitor) == [
             '"AUTH" "(redacted)"',
             '"HELLO" "3" "AUTH" "(redacted)" "(redacted)" "SETNAME" "n"',
             '"CLIENT" "ID"',
         ]
 
-    def test_a_write_that_is_executed_once_is_shown_as_what_is_inside(self) -> None:
+    def test_kv_once_is_shown_as_the_wrapped_write(self) -> None:
         node = Node()
         client, monitor = node.client(), node.client()
         monitor.ask("MONITOR")
         client.send("KV ONCE 1 1 1 INCR a")
-        assert told(monitor) == ['"INCR" "a"']
+        assert monitored(monitor) == ['"INCR" "a"']
 
     @pytest.mark.parametrize("how", ["RESET", "lose"])
-    def test_nothing_is_left_when_the_last_one_ends(self, how: str) -> None:
+    def test_no_state_remains_after_the_last_monitor(self, how: str) -> None:
         node = Node()
         client, first, second = (node.client() for _ in range(3))
         first.ask("MONITOR")
@@ -62,7 +62,7 @@ class TestMonitor:
         assert not isinstance(client.connection._parser, StagedParser)
         assert not node.service.monitors
 
-    def test_one_that_reads_too_slowly_is_closed(self) -> None:
+    def test_a_slow_monitor_is_closed(self) -> None:
         node = Node(limits=Limits(push_buffer_bytes_max=100_000))
         client, monitor = node.client(), node.client()
         monitor.ask("MONITOR")
@@ -106,7 +106,7 @@ class TestPause:
         node.wait(40)
         assert client.replies() == [b"PONG"]
 
-    def test_it_can_be_ended(self) -> None:
+    def test_unpause(self) -> None:
         node = Node()
         client, other = node.client(), node.client()
         other.ask("CLIENT PAUSE 100000 WRITE")
@@ -117,7 +117,7 @@ class TestPause:
         node.replica.turn()
         assert client.replies() == [b"QUEUED", [b"OK"]]
 
-    def test_a_node_that_stops_answers_what_waits(self) -> None:
+    def test_a_draining_node_replies_to_paused_requests(self) -> None:
         node = Node()
         client = node.client()
         node.client().ask("CLIENT PAUSE 100000")
@@ -126,7 +126,7 @@ class TestPause:
         node.replica.turn()
         assert client.transport.closed
 
-    def test_a_client_that_leaves_takes_its_requests_along(self) -> None:
+    def test_a_disconnect_drops_paused_requests(self) -> None:
         node = Node()
         client, other = node.client(), node.client()
         other.ask("CLIENT PAUSE 100 WRITE")
@@ -148,7 +148,7 @@ class TestReply:
         assert client.replies() == [b"OK"]
         assert client.ask("GET a") == b"2"
 
-    def test_reset_answers_again(self) -> None:
+    def test_reset_turns_replies_on(self) -> None:
         client = Node().client()
         client.send("CLIENT REPLY OFF")
         assert client.ask("RESET") == b"RESET"
@@ -183,7 +183,7 @@ class TestReply:
             client.node.replica.turn()
         assert client.replies() == [b"PONG"]
 
-    def test_messages_go_on(self) -> None:
+    def test_messages_are_still_delivered(self) -> None:
         node = Node()
         client, other = node.client(), node.client()
         client.ask("HELLO 3")
@@ -213,7 +213,7 @@ def test_commands_of_a_transaction_count_when_it_is_executed() -> None:
     assert "cmdstat_object|encoding:calls=1," in counted
 
 
-def test_writes_that_are_executed_once_count_as_what_is_inside() -> None:
+def test_kv_once_counts_as_the_wrapped_write() -> None:
     client = Node().client()
     session = client.ask("KV SESSION OPEN")
     for number in (1, 2):

@@ -1,4 +1,4 @@
-"""What tools ask of a server besides data has the names and kinds of values that Redis answers."""
+"""Replies to introspection commands have the same field names and types as Redis' replies."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def redis(redis_server: str) -> Iterator[RedisConnection]:
 
 
 def ask(client: Client, *words: bytes) -> Any:
-    """Send one request and return its reply with all that tells kinds of values apart."""
+    """Send one request and return its reply, preserving the RESP types."""
     client.send(encode(*words))
     client.node.replica.turn()
     data = io.BytesIO(bytes(client.transport.written))
@@ -32,7 +32,7 @@ def ask(client: Client, *words: bytes) -> Any:
 
 
 def shape(reply: Any) -> Any:
-    """Return kinds instead of values; of maps, which are flat lists, the names too."""
+    """Replace values by their types, keeping the field names of maps (flat lists)."""
     if isinstance(reply, Failed):
         return reply.text
     if isinstance(reply, list):
@@ -106,7 +106,7 @@ SAME = [
     "CLIENT TRACKING ON OPTIN OPTOUT",
 ]
 
-# What is asked one after the other, of the same connection.
+# Requests sent in this order on one connection.
 TRACKED = [
     "CLIENT TRACKING ON OPTIN NOLOOP",
     "CLIENT TRACKINGINFO",
@@ -142,9 +142,7 @@ def test_tracking_is_described_and_refused_as_by_redis(
 
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("line", SAME)
-def test_a_reply_has_the_shape_of_that_of_redis(
-    redis: RedisConnection, line: str, protocol: int
-) -> None:
+def test_reply_shape_matches_redis(redis: RedisConnection, line: str, protocol: int) -> None:
     client = Node().client()
     hello = (b"HELLO", b"%d" % protocol)
     redis.call(*hello)
@@ -156,7 +154,7 @@ def test_a_reply_has_the_shape_of_that_of_redis(
         redis.call(b"SLOWLOG", b"RESET")
     theirs, ours = redis.call(*words), ask(client, *words)
     if words[0] == b"BGSAVE" and isinstance(theirs, Failed) and "progress" in theirs.text:
-        return  # The one of the other protocol goes on.
+        return  # The BGSAVE from the case for the other RESP version is still running.
     if words[:2] == [b"CONFIG", b"GET"]:
         theirs, ours = sorted(theirs[::2]), sorted(ours[::2])
         assert theirs == ours
@@ -168,14 +166,14 @@ def test_clients_are_described_with_the_fields_of_redis(redis: RedisConnection) 
     for name in (b"INFO", b"LIST"):
         theirs, ours = redis.call(b"CLIENT", name), ask(client, b"CLIENT", name)
         names = [field.split(b"=")[0] for field in theirs.removeprefix(b"txt:").split()]
-        # Of versions after 7.0.
+        # Fields added after Redis 7.0.
         names += [b"lib-name", b"lib-ver", b"tot-net-in", b"tot-net-out", b"tot-cmds"]
         assert [field.split(b"=")[0] for field in ours.split()] == names
         assert b" cmd=client|%b " % name.lower() in ours
 
 
 @pytest.mark.parametrize("name", ["SLOWLOG", "LATENCY", "MEMORY", "MODULE", "CLIENT", "CONFIG"])
-def test_help_names_what_there_is(name: str) -> None:
+def test_help_lists_the_subcommands(name: str) -> None:
     client = Node().client()
     lines = [line.decode() for line in client.ask(f"{name} HELP")]
     named = {line.split()[0].lower() for line in lines[1:] if not line.startswith(" ")}

@@ -1,4 +1,4 @@
-"""What took long is in the slow log and among the spikes, once, and cut."""
+"""Slow requests appear once, truncated, in SLOWLOG and LATENCY."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_a_batch_is_one_entry_and_long_requests_are_cut() -> None:
     assert long == [b"SET", b"a", b"x" * 128 + b"... (172 more bytes)"]
 
 
-def test_a_write_that_is_executed_once_is_shown_as_what_is_inside() -> None:
+def test_kv_once_is_shown_as_the_wrapped_write() -> None:
     client = Node().client()
     session = client.ask("KV SESSION OPEN")
     ask_slowly(client, f"KV ONCE {session} 1 1 INCR a", 10)
@@ -69,7 +69,7 @@ def test_the_settings_take_effect() -> None:
     assert client.ask("CONFIG GET slowlog-log-slower-than") == [b"slowlog-log-slower-than", b"-1"]
 
 
-def test_a_wait_that_the_client_wants_is_not_slow() -> None:
+def test_a_blocking_wait_is_not_logged() -> None:
     node = Node()
     client, other = node.client(), node.client()
     client.send("BLPOP l 0")
@@ -93,7 +93,7 @@ def test_a_forwarded_request_is_logged_where_its_client_is() -> None:
     assert cluster["n1"].client().ask("SLOWLOG LEN") == 0
 
 
-def test_spikes_are_kept_by_the_second() -> None:
+def test_latency_samples_are_kept_per_second() -> None:
     client = Node().client()
     ask_slowly(client, "GET a", 50)
     assert client.ask("LATENCY LATEST") == []
@@ -134,7 +134,7 @@ def test_the_histogram_is_that_of_all_writes() -> None:
         ("min-replicas-to-write 2", "a majority"),
     ],
 )
-def test_what_somebody_would_rely_on_is_refused_with_its_reason(line: str, reason: str) -> None:
+def test_derived_parameters_reject_changes_with_a_reason(line: str, reason: str) -> None:
     client = Node().client()
     name = line.split()[0]
     (_, value) = client.ask(f"CONFIG GET {name}")
@@ -143,15 +143,15 @@ def test_what_somebody_would_rely_on_is_refused_with_its_reason(line: str, reaso
     assert client.ask(f"CONFIG GET {name}") == [name.encode(), value]
 
 
-def test_what_means_nothing_here_is_accepted_and_stays() -> None:
+def test_ignored_parameters_accept_values_without_effect() -> None:
     client = Node().client()
     before = client.ask("CONFIG GET hz zset*")
     assert client.ask("CONFIG SET hz 100 zset-max-ziplist-entries 5") == b"OK"
     assert client.ask("CONFIG GET hz zset*") == before
 
 
-def test_wait_tells_how_many_others_have_what_was_written_before() -> None:
-    """Also of a write that is under way when it arrives."""
+def test_wait_returns_the_followers_in_a_majority() -> None:
+    """This includes a write that is still in progress when WAIT arrives."""
     client = Node().client()
     client.send(pipeline("SET k v", "WAIT 2 1000"))
     assert client.replies() == []
@@ -159,7 +159,7 @@ def test_wait_tells_how_many_others_have_what_was_written_before() -> None:
     assert client.replies() == [b"OK", 1]
 
 
-def test_wait_tells_nothing_behind_a_write_of_unknown_fate() -> None:
+def test_wait_fails_after_a_write_with_unknown_outcome() -> None:
     client = Node().client()
     client.send(pipeline("SET k v", "WAIT 1 1000"))
     client.node.replica.fail_all(LEADERSHIP_LOST)

@@ -20,7 +20,7 @@ def client(node):
     return client
 
 
-def test_a_client_that_leaves_is_followed_no_more(node, client):
+def test_a_disconnect_ends_the_trace(node, client):
     assert node.replica.followed
     client.lose()
     assert not node.replica.followed
@@ -38,5 +38,5 @@ def test_a_long_trace_is_cut_and_keeps_its_end(node, client):
     assert not node.replica.followed
 
 
-def test_a_wrong_word_is_refused(node):
+def test_an_unknown_option_is_rejected(node):
     assert "NEXT or LAST" in str(node.client().ask("RAFT TRACE all"))

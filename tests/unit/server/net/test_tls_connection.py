@@ -1,4 +1,4 @@
-"""What is different about a client that came over TLS."""
+"""Behavior specific to TLS client connections."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ def test_a_connection_knows_the_name_in_its_clients_certificate() -> None:
     assert node.client().connection.certificate_name == ""
 
 
-def test_reset_does_not_make_a_client_forget_how_it_came() -> None:
+def test_reset_keeps_the_tls_state() -> None:
     connection, transport = connect(Node())
     connection.data_received(encode("RESET"))
     assert b"RESET" in transport.written
     assert connection.session.is_tls
 
 
-def test_a_client_that_cannot_reach_the_leader_is_answered_by_the_node_that_it_asked() -> None:
+def test_a_client_that_cannot_reach_the_leader_is_proxied() -> None:
     cluster = Cluster(leader="n2")
     connection, transport = connect(cluster["n1"])
     connection.data_received(encode("SET", "a", "1"))
@@ -55,6 +55,6 @@ def test_a_client_that_cannot_reach_the_leader_is_answered_by_the_node_that_it_a
     assert transport.written == b"-MOVED 15495 b.example:7301\r\n"
 
 
-def test_half_a_connection_is_none_with_tls() -> None:
+def test_tls_connections_cannot_be_half_closed() -> None:
     connection, _ = connect(Node())
     assert not connection.eof_received()

@@ -1,4 +1,4 @@
-"""After a CA was taken away, clients that may not be trusted any more connect again."""
+"""After a CA is removed, clients that may no longer be trusted must reconnect."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class FakeClient:
 
 
 class FakeContext:
-    """Trusts CAs, each given as its name and what tells it from others of that name."""
+    """An SSL context with trusted CAs, each given as a name plus a distinguishing suffix."""
 
     def __init__(self, *authorities: str) -> None:
         self._authorities = authorities
@@ -53,7 +53,7 @@ class Node:
         return [client.issuer for client in self.clients if client.ending]
 
 
-def test_those_in_doubt_go_one_after_the_other_and_have_time_for_their_answers() -> None:
+def test_affected_clients_are_closed_gradually_after_their_replies() -> None:
     node = Node([FakeClient("a") for _ in range(2 * SPREAD_S)], "a1", "b1")
     node.trust("a1", "b1", "c1")
     node.pass_seconds(SPREAD_S)
@@ -74,15 +74,15 @@ def test_those_in_doubt_go_one_after_the_other_and_have_time_for_their_answers()
         (["a1", "b1"], ["b1"], ["a", "x"]),
         (["a1", "b1"], ["a1", "b1"], []),
         (["a1"], ["a1", "b1"], []),
-        # It cannot be seen which of two CAs with one name has signed.
+        # The issuer does not identify which of two CAs with the same name signed.
         (["a1", "b1"], ["a2", "b1"], ["a", "b", "x"]),
         (["a1", "a2", "b1"], ["a1", "a2"], ["a", "b", "x"]),
     ],
 )
-def test_who_was_certainly_signed_by_a_ca_that_stays_notices_nothing(
+def test_clients_of_a_remaining_ca_stay_connected(
     before: list[str], now: list[str], going: list[str]
 ) -> None:
-    # One was signed by a CA between, and one has shown no certificate.
+    # One client has an intermediate CA as its issuer, and one has no certificate.
     node = Node([FakeClient(issuer) for issuer in ("a", "b", "x", None)], *before)
     node.trust(*now)
     node.pass_seconds(SPREAD_S)
