@@ -28,7 +28,7 @@ from raftkv.server.clients.registry import Clients, OpenClient
 from raftkv.server.clients.reply_queue import Replies
 from raftkv.server.clients.runs import Later, Run
 from raftkv.server.command_table import CommandTable
-from raftkv.server.diagnostics.client_info import Described, describe
+from raftkv.server.diagnostics.client_info import ListedConnection, describe
 from raftkv.server.diagnostics.traces import Step, Trace
 from raftkv.server.push.client_tracking import Tracking
 from raftkv.server.push.monitor import Monitors
@@ -40,7 +40,7 @@ NO_PASSWORD_SET: Final = (
 )
 
 
-class ManagedConnection(OpenClient, Described, Limited, Paused, Protocol):
+class ManagedConnection(OpenClient, ListedConnection, Limited, Paused, Protocol):
     """What the service and `ClientHandle` need from `net.connection.ClientConnection`."""
 
     certificate_name: str
@@ -54,7 +54,7 @@ class ManagedConnection(OpenClient, Described, Limited, Paused, Protocol):
 
     def rename(self, name: bytes) -> None: ...
 
-    def send_away(self) -> None: ...
+    def close_if_redirected(self) -> None: ...
 
     def abort(self) -> None: ...
 

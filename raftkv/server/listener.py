@@ -21,8 +21,8 @@ from raftkv.seams import PEER_PUBLISH, Clock, Observer
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.net.connection import ClientConnection, ClientService
-from raftkv.server.net.tls_connection import EncryptedConnection
-from raftkv.server.net.tls_recheck import Recertified
+from raftkv.server.net.tls_connection import TlsConnection
+from raftkv.server.net.tls_recheck import CertificateRecheck
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.service import Service
 from raftkv.server.statistics import Statistics
@@ -73,16 +73,16 @@ class ClientListener:
         replica.listener = self.service
         self._server: asyncio.Server | None = None
         self.encrypted: Listener | None = None
-        self._certificate_recheck: Recertified | None = None
+        self._certificate_recheck: CertificateRecheck | None = None
         if tls is not None:
             self.encrypted = Listener(
                 config.listen.client_tls,
-                lambda: EncryptedConnection(self.service),
+                lambda: TlsConnection(self.service),
                 observer,
                 failure_event="client_accept_failed",
                 tls=tls,
             )
-            self._certificate_recheck = Recertified(tls, self._tls_clients)
+            self._certificate_recheck = CertificateRecheck(tls, self._tls_clients)
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -148,8 +148,8 @@ class ClientListener:
         if self._certificate_recheck is not None and self.service.clients.seconds != seconds:
             self._certificate_recheck.second_passed(self.service.clients.seconds)
 
-    def _tls_clients(self) -> list[EncryptedConnection]:
-        return [one for one in self.service.clients.all() if isinstance(one, EncryptedConnection)]
+    def _tls_clients(self) -> list[TlsConnection]:
+        return [one for one in self.service.clients.all() if isinstance(one, TlsConnection)]
 
     async def drain(self, timeout_s: float) -> None:
         """Stop accepting, finish requests in progress, and abort what is left after `timeout_s`."""

@@ -38,13 +38,13 @@ from raftkv.server.clients.redirect_close import Parting
 from raftkv.server.clients.registry import Clients
 from raftkv.server.clients.reply_sink import Client
 from raftkv.server.clients.session import Session
-from raftkv.server.cluster.bgsave import Saves
+from raftkv.server.cluster.bgsave import SaveTracker
 from raftkv.server.cluster.leader_tracker import Situation
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters, ParameterOwners
 from raftkv.server.commands.context import CommandContext, NodeContext
 from raftkv.server.diagnostics.node_info import ClientGauges, NodeInfo
-from raftkv.server.diagnostics.slowlog_sampler import SlowRuns
+from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.pipeline.acl_reset import Resets
 from raftkv.server.pipeline.acl_setuser import ChangesOfUsers
 from raftkv.server.pipeline.audit import note_script
@@ -118,8 +118,8 @@ class Service(Generic[C]):
         self.observer = observer
         self.table = table
         self._ticked_ms = clock.now_ms()
-        self.saves = Saves(replica, clock)
-        self.slow_runs = SlowRuns(clock)
+        self.saves = SaveTracker(replica, clock)
+        self.slow_runs = SlowlogSampler(clock)
         self.monitors = Monitors(table, clock)
         self.pauses = Pauses(table)
         self.statistics = Statistics()
@@ -418,7 +418,7 @@ class Service(Generic[C]):
             self.forwarder.take_early()
             self.blocked.end_all(NOT_LEADER)
             for client in self.clients.all():
-                client.send_away()
+                client.close_if_redirected()
         self._sentinel_events.leader_changed()
         self.holding.retry()
 
@@ -530,4 +530,4 @@ class Service(Generic[C]):
         if due and not self.replica.is_leader:
             for client in self.clients.all():
                 if client.stream in due:
-                    client.send_away()
+                    client.close_if_redirected()

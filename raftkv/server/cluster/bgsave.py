@@ -14,7 +14,7 @@ from raftkv.seams import Clock, Failure, Slot
 from raftkv.server.ports import Replica
 
 
-class Saves:
+class SaveTracker:
     """Starts snapshots and records when one was last up to date."""
 
     def __init__(self, replica: Replica, clock: Clock) -> None:
@@ -39,7 +39,7 @@ class Saves:
 class _Save:
     """Receives the result of one snapshot request and passes it on to the client."""
 
-    def __init__(self, saves: Saves, slot: Slot | None) -> None:
+    def __init__(self, saves: SaveTracker, slot: Slot | None) -> None:
         self._saves = saves
         self._slot = slot
 

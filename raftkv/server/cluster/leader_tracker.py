@@ -75,7 +75,7 @@ class Situation:
         if not replica.has_leader:
             return None
         leader = replica.leader
-        if leader is None or leader.id == replica.node_id or self.is_just_lost(leader.id):
+        if leader is None or leader.id == replica.node_id or self.is_recently_lost(leader.id):
             return None
         return leader
 
@@ -92,7 +92,7 @@ class Situation:
         since_ms = self._leader_since_ms
         return since_ms is not None and self._clock.now_ms() - since_ms < self._grace_ms
 
-    def is_just_lost(self, node: NodeId) -> bool:
+    def is_recently_lost(self, node: NodeId) -> bool:
         """Whether the link to `node` broke so recently that the node is probably down."""
         lost_ms = self._lost_links_ms.get(node)
         return lost_ms is not None and self._clock.now_ms() - lost_ms < self._grace_ms

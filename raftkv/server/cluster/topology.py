@@ -67,7 +67,7 @@ def shard_nodes(situation: Situation, *, tls: bool | None = None) -> list[ShardN
     master_id = leader.id if leader is not None else None
     if replica.is_leader:
         master_id = replica.node_id
-    if master_id is not None and situation.is_just_lost(master_id):
+    if master_id is not None and situation.is_recently_lost(master_id):
         master_id = None
     if master_id is None and members:
         # There is no leader yet, or it was just lost. Naming this node keeps the reply well-formed;

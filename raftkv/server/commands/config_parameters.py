@@ -26,7 +26,7 @@ from raftkv.kv.state.collection import LISTPACK_BYTES_MAX, LISTPACK_ENTRIES_MAX
 from raftkv.server.auth.quotas import Quotas
 from raftkv.server.clients.registry import Clients
 from raftkv.server.diagnostics.node_info import NodeInfo
-from raftkv.server.diagnostics.slowlog_sampler import SlowRuns
+from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.keyspace_events import KeyspaceEvents, parse_flags, show_flags
 
@@ -44,7 +44,7 @@ class ParameterOwners:
     replica: ReplicaControl
     clients: Clients[Any]
     quotas: Quotas
-    slow_runs: SlowRuns
+    slow_runs: SlowlogSampler
     info: NodeInfo
     keyspace_events: KeyspaceEvents
     set_notify_flags: Callable[[frozenset[str]], None]
@@ -240,7 +240,9 @@ SETTINGS: Final[dict[str, Setting]] = {
     # The server's timer fires 20 times per second.
     "hz": _ignored_number(20, 1, 2**31 - 1),
     "io-threads": _immutable(lambda _: "1"),
-    "latency-monitor-threshold": _number(lambda owners: owners.slow_runs, "spike_ms", 0, _LONG_MAX),
+    "latency-monitor-threshold": _number(
+        lambda owners: owners.slow_runs, "latency_threshold_ms", 0, _LONG_MAX
+    ),
     "latency-tracking": _derived(
         lambda _: "no", "commands run in batches and are not timed individually"
     ),

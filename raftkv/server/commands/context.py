@@ -13,13 +13,13 @@ from raftkv.config.schema import Config
 from raftkv.seams import Clock
 from raftkv.server.auth.acl_log import Denials
 from raftkv.server.client_control import ClientControl, ClientHandle
-from raftkv.server.cluster.bgsave import Saves
+from raftkv.server.cluster.bgsave import SaveTracker
 from raftkv.server.cluster.leader_tracker import Situation
 from raftkv.server.cluster.topology import ShardNode, shard_nodes
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters
 from raftkv.server.diagnostics.node_info import NodeInfo
-from raftkv.server.diagnostics.slowlog_sampler import SlowRuns
+from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.pipeline.acl_reset import Resets
 from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.pubsub import Subscriptions
@@ -55,8 +55,8 @@ class NodeContext:
     info: NodeInfo
     subscriptions: Subscriptions
     publications: Publications
-    slow_runs: SlowRuns
-    saves: Saves
+    slow_runs: SlowlogSampler
+    saves: SaveTracker
     denials: Denials
     resets: Resets
 

@@ -77,7 +77,7 @@ def handle_slowlog_help(context: CommandContext, arguments: list[bytes]) -> obje
 
 def handle_latest(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY LATEST"""
-    latest = context.node.slow_runs.spikes.latest()
+    latest = context.node.slow_runs.latency.latest()
     return [[name.encode(), *numbers] for name, *numbers in latest]
 
 
@@ -87,14 +87,14 @@ def _name(arg: bytes) -> str:
 
 def handle_history(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY HISTORY event"""
-    history = context.node.slow_runs.spikes.history(_name(arguments[2]))
+    history = context.node.slow_runs.latency.history(_name(arguments[2]))
     return [list(second) for second in history]
 
 
 def handle_reset(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY RESET [event ...]"""
     names = list(map(_name, arguments[2:])) or None
-    return context.node.slow_runs.spikes.clear(names)
+    return context.node.slow_runs.latency.clear(names)
 
 
 def handle_histogram(context: CommandContext, arguments: list[bytes]) -> object:
@@ -120,19 +120,20 @@ def handle_doctor(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY DOCTOR"""
     slow = context.node.slow_runs
     lines = []
-    if not slow.spike_ms:
+    if not slow.latency_threshold_ms:
         lines.append(
             "The latency monitor is off. CONFIG SET latency-monitor-threshold <milliseconds> "
             "turns it on until the node stops."
         )
-    for name, _, _, longest_ms in slow.spikes.latest():
-        seconds = len(slow.spikes.history(name))
+    for name, _, _, longest_ms in slow.latency.latest():
+        seconds = len(slow.latency.history(name))
         lines.append(
-            f"{name}: slower than {slow.spike_ms} ms in {seconds} of the seconds since the last "
-            f"reset; the maximum was {longest_ms} ms. SLOWLOG GET lists the slow requests."
+            f"{name}: slower than {slow.latency_threshold_ms} ms in {seconds} of the seconds "
+            f"since the last reset; the maximum was {longest_ms} ms. "
+            "SLOWLOG GET lists the slow requests."
         )
-    if slow.spike_ms and len(lines) == 0:
-        lines.append(f"No request took {slow.spike_ms} ms or more.")
+    if slow.latency_threshold_ms and len(lines) == 0:
+        lines.append(f"No request took {slow.latency_threshold_ms} ms or more.")
     times = context.node.info.write_times
     if times is not None and (count := sum(times.counts)):
         within = [

@@ -29,7 +29,7 @@ class Buffers(NamedTuple):
     is_read: bool
 
 
-class Described(Protocol):
+class ListedConnection(Protocol):
     """The part of a connection that CLIENT LIST shows."""
 
     session: Session
@@ -55,7 +55,9 @@ class Described(Protocol):
         ...
 
 
-def _flags(connection: Described, tracked: TrackedClient | None, *, is_monitor: bool) -> bytes:
+def _flags(
+    connection: ListedConnection, tracked: TrackedClient | None, *, is_monitor: bool
+) -> bytes:
     """Return Redis' flag letters for the client's state."""
     session = connection.session
     states = {
@@ -73,7 +75,7 @@ def _flags(connection: Described, tracked: TrackedClient | None, *, is_monitor: 
 
 
 def describe(
-    connection: Described,
+    connection: ListedConnection,
     command: bytes,
     *,
     seconds: int,

@@ -24,7 +24,7 @@ class _Event:
         self.longest_ms = 0
 
 
-class Spikes:
+class LatencyMonitor:
     """The samples of all latency events, by name."""
 
     def __init__(self) -> None:

@@ -19,29 +19,29 @@ from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.flush_queue import Writer
 from raftkv.server.clients.runs import Run
 from raftkv.server.clients.session import Session
-from raftkv.server.diagnostics.latency_monitor import Spikes
+from raftkv.server.diagnostics.latency_monitor import LatencyMonitor
 from raftkv.server.diagnostics.slowlog import SlowLog
 
 # Redis' default.
 _LOG_SLOWER_THAN_US = 10_000
 
 
-class SlowRuns:
+class SlowlogSampler:
     """Holds the thresholds, and inspects the runs that finished in a turn.
 
     Attributes:
         log: The SLOWLOG entries.
-        spikes: The LATENCY samples.
+        latency: The LATENCY samples.
         slow_ms: The lowest enabled threshold; None if both are disabled.
     """
 
     def __init__(self, clock: Clock) -> None:
         self.log = SlowLog()
-        self.spikes = Spikes()
+        self.latency = LatencyMonitor()
         self.slow_ms: int | None = None
         self._clock = clock
         self._log_slower_than_us = _LOG_SLOWER_THAN_US
-        self._spike_ms = 0
+        self._latency_threshold_ms = 0
         self._update_threshold()
 
     @property
@@ -55,21 +55,21 @@ class SlowRuns:
         self._update_threshold()
 
     @property
-    def spike_ms(self) -> int:
+    def latency_threshold_ms(self) -> int:
         """The LATENCY threshold in milliseconds; 0 disables it."""
-        return self._spike_ms
+        return self._latency_threshold_ms
 
-    @spike_ms.setter
-    def spike_ms(self, threshold_ms: int) -> None:
-        self._spike_ms = threshold_ms
+    @latency_threshold_ms.setter
+    def latency_threshold_ms(self, threshold_ms: int) -> None:
+        self._latency_threshold_ms = threshold_ms
         self._update_threshold()
 
     def _update_threshold(self) -> None:
         thresholds = []
         if self._log_slower_than_us >= 0:
             thresholds.append(-(-self._log_slower_than_us // 1000))
-        if self._spike_ms:
-            thresholds.append(self._spike_ms)
+        if self._latency_threshold_ms:
+            thresholds.append(self._latency_threshold_ms)
         self.slow_ms = min(thresholds, default=None)
 
     def look(self, writers: list[Writer]) -> None:
@@ -112,8 +112,8 @@ class SlowRuns:
             if run.database:
                 requests = [without_prefixes(requests[0], run.database), *requests[1:]]
             self.log.add(wall_seconds, taken_ms * 1000, requests, address, session.name)
-        if 0 < self._spike_ms <= taken_ms:
-            self.spikes.note("command", wall_seconds, taken_ms)
+        if 0 < self._latency_threshold_ms <= taken_ms:
+            self.latency.note("command", wall_seconds, taken_ms)
 
 
 def _is_measured(run: Run) -> bool:

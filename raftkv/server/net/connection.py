@@ -393,7 +393,7 @@ class ClientConnection(asyncio.Protocol):
         """Whether the client has no pending requests and expects no push messages."""
         return self.stream.is_idle and not self._receives_pushes
 
-    def send_away(self) -> None:
+    def close_if_redirected(self) -> None:
         """Close the connection after its last reply if this non-leader would redirect it.
 
         Subscribers stay: any node serves them, and they would miss messages while reconnecting.

@@ -11,7 +11,7 @@ from raftkv.server.net.connection import ClientConnection
 from raftkv.transport.tls_certificates import common_name
 
 
-class EncryptedConnection(ClientConnection):
+class TlsConnection(ClientConnection):
     """The asyncio protocol of an accepted socket whose TLS handshake is complete."""
 
     __slots__ = ("certificate_name",)

@@ -15,12 +15,12 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-# The closes are spread over SPREAD_S, and each waits up to ANSWERS_S for pending replies.
+# The closes are spread over SPREAD_S, and each waits up to REPLY_WAIT_S for pending replies.
 SPREAD_S: Final = 30
-ANSWERS_S: Final = 10
+REPLY_WAIT_S: Final = 10
 
 
-class Certified(Protocol):
+class TlsClient(Protocol):
     """The part of a TLS connection that the recheck uses."""
 
     @property
@@ -37,20 +37,20 @@ class Certified(Protocol):
         ...
 
 
-class Recertified:
+class CertificateRecheck:
     """Watches one node's trusted CAs, and closes the clients affected by a removal."""
 
     def __init__(
-        self, context: Callable[[], ssl.SSLContext], clients: Callable[[], Iterable[Certified]]
+        self, context: Callable[[], ssl.SSLContext], clients: Callable[[], Iterable[TlsClient]]
     ) -> None:
         """`context` returns the current SSL context, and `clients` the open TLS connections."""
         self._context = context
         self._clients = clients
         self._current = context()
-        self._waiting: deque[Certified] = deque()
+        self._waiting: deque[TlsClient] = deque()
         self._per_second = 0
         # Clients being closed, each with the second at which it is aborted.
-        self._closing: deque[tuple[int, Certified]] = deque()
+        self._closing: deque[tuple[int, TlsClient]] = deque()
 
     def second_passed(self, second: int) -> None:
         """Check whether a CA was removed, and close the next group of clients."""
@@ -61,7 +61,7 @@ class Recertified:
         for _ in range(min(len(self._waiting), self._per_second)):
             client = self._waiting.popleft()
             client.finish()
-            self._closing.append((second + ANSWERS_S, client))
+            self._closing.append((second + REPLY_WAIT_S, client))
         while self._closing and self._closing[0][0] <= second:
             self._closing.popleft()[1].abort()
 

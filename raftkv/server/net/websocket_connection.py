@@ -24,26 +24,26 @@ class PageClient(ClientConnection):
     """The asyncio protocol of one page's connection.
 
     Attributes:
-        cut_off_because: The disconnect reason shown on the page; empty if there is none.
+        close_reason: The disconnect reason shown on the page; empty if there is none.
     """
 
-    __slots__ = ("cut_off_because",)
+    __slots__ = ("close_reason",)
 
     def __init__(self, service: ClientService) -> None:
         super().__init__(service)
         self.session.is_page = self.session.proxied = True
-        self.cut_off_because = ""
+        self.close_reason = ""
 
     def evict_for(self, limit: str) -> None:
-        self.cut_off_because = EVICTED.format(limit)
+        self.close_reason = EVICTED.format(limit)
         super().evict_for(limit)
 
     def fail(self) -> None:
-        self.cut_off_because = INTERNAL_ERROR
+        self.close_reason = INTERNAL_ERROR
         super().fail()
 
     def _disconnect_slow(self) -> None:
-        self.cut_off_because = TOO_SLOW
+        self.close_reason = TOO_SLOW
         super()._disconnect_slow()
 
 
@@ -63,7 +63,7 @@ class PageEntrance:
 
     def reason(self, client: asyncio.Protocol) -> str:
         """Return why the server disconnected the client; empty if it did not."""
-        return client.cut_off_because if isinstance(client, PageClient) else ""
+        return client.close_reason if isinstance(client, PageClient) else ""
 
     @property
     def is_open(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, cast
 
-from raftkv.server.net.tls_connection import EncryptedConnection
+from raftkv.server.net.tls_connection import TlsConnection
 from tests.support.server.harness import Cluster, FakeTransport, Node, encode
 
 
@@ -20,9 +20,9 @@ class EncryptedTransport(FakeTransport):
 
 def connect(
     node: Node, certificate: dict[str, Any] | None = None
-) -> tuple[EncryptedConnection, EncryptedTransport]:
+) -> tuple[TlsConnection, EncryptedTransport]:
     transport = EncryptedTransport(certificate)
-    connection = EncryptedConnection(node.service)
+    connection = TlsConnection(node.service)
     connection.connection_made(cast(asyncio.Transport, transport))
     return connection, transport
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.server.net.tls_recheck import ANSWERS_S, SPREAD_S, Recertified
+from raftkv.server.net.tls_recheck import REPLY_WAIT_S, SPREAD_S, CertificateRecheck
 
 
 class FakeClient:
@@ -37,7 +37,7 @@ class Node:
     def __init__(self, clients: list[FakeClient], *authorities: str) -> None:
         self.clients = clients
         self.trust(*authorities)
-        self.recertified = Recertified(lambda: self.context, lambda: self.clients)
+        self.recertified = CertificateRecheck(lambda: self.context, lambda: self.clients)
         self.second = 0
 
     def trust(self, *authorities: str) -> None:
@@ -63,8 +63,8 @@ def test_affected_clients_are_closed_gradually_after_their_replies() -> None:
     assert len(node.going) == 2
     node.pass_seconds(SPREAD_S - 1)
     assert len(node.going) == 2 * SPREAD_S
-    assert sum(client.aborted for client in node.clients) == 2 * (SPREAD_S - ANSWERS_S)
-    node.pass_seconds(ANSWERS_S)
+    assert sum(client.aborted for client in node.clients) == 2 * (SPREAD_S - REPLY_WAIT_S)
+    node.pass_seconds(REPLY_WAIT_S)
     assert all(client.aborted for client in node.clients)
 
 
