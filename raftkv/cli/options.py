@@ -21,7 +21,7 @@ import click
 
 from raftkv import Client
 from raftkv.cli import terminal
-from raftkv.client.protocol import Login, asks_for_tls, decode_text, parse_addresses, parse_login
+from raftkv.client.protocol import Login, decode_text, parse_addresses, parse_login, uses_tls_urls
 from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
 from raftkv.errors import IndefiniteError, RaftKvError
 
@@ -127,7 +127,7 @@ class Target:
 
 def _read_nodes(context: click.Context, parameter: click.Parameter, value: str) -> tuple[str, ...]:
     try:
-        context.meta[_WITH_TLS] = asks_for_tls(value)
+        context.meta[_WITH_TLS] = uses_tls_urls(value)
         context.meta[_WITH_LOGIN] = parse_login(value)
         return parse_addresses(value)
     except ValueError as error:

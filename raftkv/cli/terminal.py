@@ -185,9 +185,9 @@ def _is_number(text: str) -> bool:
     return text in ("", "-") or text.lstrip("-").replace(",", "").replace(".", "", 1).isdigit()
 
 
-def count_of(number: int, thing: str) -> str:
+def count_of(number: int, unit: str) -> str:
     """Return `1 node` or `3 nodes`."""
-    return f"{number} {thing}" if number == 1 else f"{number} {thing}s"
+    return f"{number} {unit}" if number == 1 else f"{number} {unit}s"
 
 
 def echo_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> None:

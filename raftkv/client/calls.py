@@ -34,7 +34,7 @@ _LEASE_WRITES = frozenset({b"GRANT", b"REVOKE", b"ATTACH", b"DETACH"})
 _LEASE_REPEATS = frozenset({b"KEEPALIVE"})
 _LEASE_READS = frozenset({b"TTL", b"LIST"})
 # With more arguments, the KV ONCE prefix could push a request over the default limit.
-_ONCE_WORDS_MAX = 65_000
+_ONCE_ARGS_MAX = 65_000
 _KV_READS = frozenset({b"GET", b"RANGE", b"HISTORY", b"REVISIONS", b"HELP"})
 _RAFT_READS = frozenset({b"STATUS", b"MEMBERS", b"STALENESS"})
 # These change connection state, so the connection must not be reused.
@@ -47,7 +47,7 @@ _WAIT_BLOCK = frozenset({b"XREAD", b"XREADGROUP"})
 _WAIT_FIRST = frozenset(row.name.encode() for row in _BLOCKING) - _WAIT_LAST - _WAIT_BLOCK
 
 # Length, including the keyword, of each SORT option that takes values.
-_SORT_OPTION_WORDS = {b"BY": 2, b"GET": 2, b"LIMIT": 3}
+_SORT_OPTION_LENGTHS = {b"BY": 2, b"GET": 2, b"LIMIT": 3}
 
 
 class Call(NamedTuple, Generic[T]):
@@ -85,14 +85,14 @@ def request_of(arguments: tuple[bytes, ...]) -> Request:
     if name == b"KV":
         third = arguments[2].upper() if second == b"LEASE" and len(arguments) > 2 else b""
         writes = second in _KV_WRITES or third in _LEASE_WRITES
-        once = writes and len(arguments) <= _ONCE_WORDS_MAX
+        once = writes and len(arguments) <= _ONCE_ARGS_MAX
         reads = second in _KV_READS or third in _LEASE_READS
         repeats = second in _KV_REPEATS or third in _LEASE_REPEATS
         return Request(arguments, reads, stateful=False, once=once, repeats=repeats)
     # GETEX without options and SORT without STORE are reads.
     reads = name in READS or (name == b"GETEX" and len(arguments) == 2)
     reads = reads or (name == b"SORT" and not _stores(arguments))
-    once = name in WRITES and not reads and len(arguments) <= _ONCE_WORDS_MAX
+    once = name in WRITES and not reads and len(arguments) <= _ONCE_ARGS_MAX
     return Request(arguments, reads, name in _STATEFUL, once, waits_s=_waits_s(name, arguments))
 
 
@@ -103,7 +103,7 @@ def _stores(arguments: tuple[bytes, ...]) -> bool:
         option = arguments[position].upper()
         if option == b"STORE":
             return True
-        position += _SORT_OPTION_WORDS.get(option, 1)
+        position += _SORT_OPTION_LENGTHS.get(option, 1)
     return False
 
 

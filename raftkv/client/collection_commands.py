@@ -15,6 +15,8 @@ from raftkv.client.calls import Call
 from raftkv.client.commands import Text, make_call
 from raftkv.client.protocol import Argument
 from raftkv.client.replies import (
+    to_bool,
+    to_bools,
     to_decimal,
     to_fields,
     to_fields_page,
@@ -32,8 +34,6 @@ from raftkv.client.replies import (
     to_popped_member,
     to_scores,
     to_scores_page,
-    to_truth,
-    to_truths,
 )
 
 
@@ -68,7 +68,7 @@ def build_hset(key: Text, mapping: Mapping[Any, Argument]) -> Call[int]:
 
 def build_hsetnx(key: Text, field: Argument, value: Argument) -> Call[bool]:
     """Set a hash field only if it does not exist; return whether it was set."""
-    return make_call(to_truth, "HSETNX", key, field, value)
+    return make_call(to_bool, "HSETNX", key, field, value)
 
 
 def build_hget(key: Text, field: Argument) -> Call[bytes | None]:
@@ -93,7 +93,7 @@ def build_hdel(key: Text, *fields: Argument) -> Call[int]:
 
 def build_hexists(key: Text, field: Argument) -> Call[bool]:
     """Return whether a hash has a field."""
-    return make_call(to_truth, "HEXISTS", key, field)
+    return make_call(to_bool, "HEXISTS", key, field)
 
 
 def build_hlen(key: Text) -> Call[int]:
@@ -243,12 +243,12 @@ def build_srem(key: Text, *members: Argument) -> Call[int]:
 
 def build_sismember(key: Text, member: Argument) -> Call[bool]:
     """Return whether `member` is in a set."""
-    return make_call(to_truth, "SISMEMBER", key, member)
+    return make_call(to_bool, "SISMEMBER", key, member)
 
 
 def build_smismember(key: Text, *members: Argument) -> Call[list[bool]]:
     """Return, for each of `members`, whether it is in a set."""
-    return make_call(to_truths, "SMISMEMBER", key, *_non_empty("SMISMEMBER", members))
+    return make_call(to_bools, "SMISMEMBER", key, *_non_empty("SMISMEMBER", members))
 
 
 def build_smembers(key: Text) -> Call[set[bytes]]:
@@ -273,7 +273,7 @@ def build_srandmember(key: Text) -> Call[bytes | None]:
 
 def build_smove(source: Text, target: Text, member: Argument) -> Call[bool]:
     """Move a member to another set; return False if it is not in `source`."""
-    return make_call(to_truth, "SMOVE", source, target, member)
+    return make_call(to_bool, "SMOVE", source, target, member)
 
 
 def build_sinter(*keys: Text) -> Call[set[bytes]]:

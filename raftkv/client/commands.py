@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from raftkv.client.calls import Call, request_of
 from raftkv.client.protocol import Argument, encode_arguments
 from raftkv.client.replies import (
+    to_bool,
     to_bytes,
     to_decimal,
     to_info,
@@ -29,7 +30,6 @@ from raftkv.client.replies import (
     to_optional_list,
     to_page,
     to_seconds,
-    to_truth,
     to_was_set,
 )
 
@@ -169,7 +169,7 @@ def build_getset(key: Text, value: Argument) -> Call[bytes | None]:
 
 def build_setnx(key: Text, value: Argument) -> Call[bool]:
     """Set a key only if it does not exist; return whether it was set."""
-    return make_call(to_truth, "SETNX", key, value)
+    return make_call(to_bool, "SETNX", key, value)
 
 
 def build_setex(key: Text, seconds: int, value: Argument) -> Call[None]:
@@ -203,7 +203,7 @@ def build_mset(mapping: Mapping[Any, Argument]) -> Call[None]:
 
 def build_msetnx(mapping: Mapping[Any, Argument]) -> Call[bool]:
     """Set several keys atomically, only if none of them exists."""
-    return make_call(to_truth, *_pairs("MSETNX", mapping))
+    return make_call(to_bool, *_pairs("MSETNX", mapping))
 
 
 def build_strlen(key: Text) -> Call[int]:
@@ -272,7 +272,7 @@ def build_delex(
     key: Text, *, ifeq: Argument | None = None, ifne: Argument | None = None
 ) -> Call[bool]:
     """Delete a key if its value equals `ifeq` or differs from `ifne`; return True if deleted."""
-    return make_call(to_truth, "DELEX", key, *_condition(ifeq, ifne))
+    return make_call(to_bool, "DELEX", key, *_condition(ifeq, ifne))
 
 
 def build_unlink(*keys: Text) -> Call[int]:
@@ -296,7 +296,7 @@ def _expire(
     flags = [
         flag for flag, wanted in zip(("NX", "XX", "GT", "LT"), conditions, strict=True) if wanted
     ]
-    return make_call(to_truth, name, key, amount, *flags)
+    return make_call(to_bool, name, key, amount, *flags)
 
 
 def build_expire(
@@ -365,7 +365,7 @@ def build_pexpiretime(key: Text) -> Call[int]:
 
 def build_persist(key: Text) -> Call[bool]:
     """Remove a key's TTL; return False if the key is missing or has no TTL."""
-    return make_call(to_truth, "PERSIST", key)
+    return make_call(to_bool, "PERSIST", key)
 
 
 def build_type(key: Text) -> Call[str]:
@@ -415,12 +415,12 @@ def build_rename(source: Text, target: Text) -> Call[None]:
 
 def build_renamenx(source: Text, target: Text) -> Call[bool]:
     """Rename a key only if `target` does not exist."""
-    return make_call(to_truth, "RENAMENX", source, target)
+    return make_call(to_bool, "RENAMENX", source, target)
 
 
 def build_copy(source: Text, target: Text, *, replace: bool = False) -> Call[bool]:
     """Copy a key with its TTL; an existing `target` is overwritten only with `replace`."""
-    return make_call(to_truth, "COPY", source, target, *(["REPLACE"] if replace else []))
+    return make_call(to_bool, "COPY", source, target, *(["REPLACE"] if replace else []))
 
 
 def build_staleness() -> Call[int | None]:

@@ -55,7 +55,11 @@ def run(call: Call[T]) -> Steps[T]:
 
 
 def repeat(
-    call: Call[T], *, end_s: float, outside: Outside, doubts: list[IndefiniteError] | None = None
+    call: Call[T],
+    *,
+    end_s: float,
+    outside: Outside,
+    indefinite_errors: list[IndefiniteError] | None = None,
 ) -> Steps[T]:
     """Retry an idempotent call until its outcome is known.
 
@@ -63,7 +67,7 @@ def repeat(
         call: The call to run.
         end_s: Deadline on the clock.
         outside: Clock and random generator.
-        doubts: Collects the errors of attempts that may have been executed.
+        indefinite_errors: Collects the errors of attempts that may have been executed.
 
     Raises:
         IndefiniteError: The outcome is still unknown at the deadline.
@@ -77,8 +81,8 @@ def repeat(
             return result
         except RequestError as error:
             unknown = still_unknown(unknown, error)
-            if doubts is not None:
-                doubts.append(unknown)
+            if indefinite_errors is not None:
+                indefinite_errors.append(unknown)
             if outside.clock() >= end_s:
                 raise unknown from None
         pauses += 1

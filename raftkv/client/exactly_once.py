@@ -18,22 +18,22 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final
 
 from raftkv.client import read_levels as reads
-from raftkv.client.read_levels import Reading
+from raftkv.client.read_levels import ReadOptions
 from raftkv.client.replies import decoded
 from raftkv.client.retry_policy import (
-    BEHIND_UNKNOWN,
+    AFTER_UNKNOWN,
     Conversation,
     Exchange,
-    Exchanged,
+    ExchangeResult,
     Pause,
     Request,
 )
 from raftkv.client.sessions import (
-    NOT_KNOWN_S,
     REFUSED_S,
     RESULT_TOO_LARGE,
     SESSION_EXPIRED,
     TOO_MANY_SESSIONS,
+    UNSUPPORTED_S,
     ClientSession,
     NumberedRequest,
     Outcome,
@@ -54,11 +54,11 @@ from raftkv.errors import (
     RequestError,
 )
 
-Step = Generator[Exchange | Pause, Exchanged, Any]
+Step = Generator[Exchange | Pause, ExchangeResult, Any]
 
 # Maximum number of writes in one chunk of a pipeline, so that several callers fit into the
 # session's window.
-PART_NUMBERS_MAX: Final = 1024
+CHUNK_WRITES_MAX: Final = 1024
 # Share of the deadline that is reserved for KV OUTCOME.
 RESERVE_SHARE: Final = 0.1
 RESERVE_S_MAX: Final = 1.0
@@ -87,7 +87,7 @@ class _Context:
 
 def converse(
     sessions: Sessions | None,
-    reading: Reading | None,
+    reading: ReadOptions | None,
     route: Route,
     requests: Sequence[Request],
     *,
@@ -130,22 +130,22 @@ def converse(
     ):
         return (yield from ordinary(requests, end_s))
     context = _Context(sessions, ordinary, end_s, clock, caller)
-    if len(requests) <= PART_NUMBERS_MAX:
+    if len(requests) <= CHUNK_WRITES_MAX:
         return (yield from _converse_chunk(context, requests))
     results: list[object] = []
     for chunk in _chunks(requests):
         if any(isinstance(result, IndefiniteError) for result in results):
-            results += [NotAppliedError(BEHIND_UNKNOWN) for _ in chunk]
+            results += [NotAppliedError(AFTER_UNKNOWN) for _ in chunk]
         else:
             results += yield from _converse_chunk(context, chunk)
     return results
 
 
 def _chunks(requests: Sequence[Request]) -> Generator[Sequence[Request], None, None]:
-    """Split a pipeline into chunks of at most `PART_NUMBERS_MAX` writes."""
+    """Split a pipeline into chunks of at most `CHUNK_WRITES_MAX` writes."""
     first = count = 0
     for position, request in enumerate(requests):
-        if request.once and count == PART_NUMBERS_MAX:
+        if request.once and count == CHUNK_WRITES_MAX:
             yield requests[first:position]
             first, count = position, 0
         count += request.once
@@ -175,7 +175,7 @@ def _converse_chunk(context: _Context, requests: Sequence[Request]) -> Conversat
             # A cancelled caller leaves unfinished numbers. Record them first, because a signal
             # handler that raises can abort the next line.
             session.left.append(numbers)
-            session.tidy(context.sessions.wake)
+            session.collect_abandoned(context.sessions.wake)
         if not _needs_new_session(requests, results):
             break
     if len(requests) == 1 and _is_too_large(results[0]):
@@ -233,7 +233,7 @@ def _open(context: _Context) -> Step:
         sessions.refused_until_s = context.clock() + REFUSED_S
         return None
     if isinstance(reply, CommandError) and reply.code == "ERR":
-        sessions.refused_until_s = context.clock() + NOT_KNOWN_S
+        sessions.refused_until_s = context.clock() + UNSUPPORTED_S
         return None
     if isinstance(reply, DefiniteError):
         return reply
@@ -318,7 +318,7 @@ def _as_error(result: object) -> RequestError:
 def outcome_request(session_id: int, number: int) -> Request:
     """Return the KV OUTCOME request that settles a numbered write; it can be retried."""
     args = (b"KV", b"OUTCOME", b"%d" % session_id, b"%d" % number)
-    return Request(args, reads=False, stateful=False, repeats=True, is_owed=True)
+    return Request(args, reads=False, stateful=False, repeats=True, resolves_write=True)
 
 
 # ---------------------------------------------------------------- Client.outcome
@@ -340,7 +340,7 @@ def known_outcome(sessions: Sessions | None, write: tuple[int, int]) -> Outcome 
     return None if sessions is None else sessions.outcome(*write)
 
 
-def shown_outcome(outcome: Outcome, *, decode: bool) -> Outcome:
+def decoded_outcome(outcome: Outcome, *, decode: bool) -> Outcome:
     """Apply the client's `decode` option to an outcome."""
     return outcome._replace(result=decoded(outcome.result)) if decode else outcome
 

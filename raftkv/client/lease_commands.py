@@ -70,7 +70,7 @@ def build_lease_detach(*keys: Text) -> Call[int]:
     return make_call(to_integer, "KV", "LEASE", "DETACH", *keys)
 
 
-class Decided(NamedTuple):
+class TxnResult(NamedTuple):
     """Result of a KV TXN.
 
     Attributes:
@@ -85,12 +85,12 @@ class Decided(NamedTuple):
 
 
 Compare = tuple[Text, str, str, Argument]
-Words = Sequence[Argument]
+Args = Sequence[Argument]
 
 
-def decide(
-    compares: Sequence[Compare], on_success: Sequence[Words], on_failure: Sequence[Words] = ()
-) -> Call[Decided]:
+def txn_call(
+    compares: Sequence[Compare], on_success: Sequence[Args], on_failure: Sequence[Args] = ()
+) -> Call[TxnResult]:
     """Build a KV TXN, which executes one of two branches.
 
     Args:
@@ -106,16 +106,16 @@ def decide(
         args.append(len(commands))
         for command in commands:
             args += (len(command), *command)
-    return make_call(_to_decided, *args)
+    return make_call(_to_txn_result, *args)
 
 
-def _to_decided(reply: Any) -> Decided:
+def _to_txn_result(reply: Any) -> TxnResult:
     if not isinstance(reply, list) or len(reply) != 3 or not isinstance(reply[1], list):
         raise ProtocolError(f"unexpected reply type: {reply!r:.200}")
     for one in reply[1]:
         if isinstance(one, RequestError):
             raise one
-    return Decided(to_integer(reply[0]) != 0, reply[1], to_integer(reply[2]))
+    return TxnResult(to_integer(reply[0]) != 0, reply[1], to_integer(reply[2]))
 
 
 def _to_lease_info(reply: Any) -> dict[str, Any] | None:

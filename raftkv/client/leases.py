@@ -19,7 +19,7 @@ from raftkv.client.retry_policy import Pause
 from raftkv.errors import CommandError, IndefiniteError, RequestError
 
 # Share of the TTL that the client trusts; the rest allows for clock drift.
-BELIEVED_SHARE: Final = 0.9
+TRUSTED_SHARE: Final = 0.9
 # A lease is renewed when this share of its TTL has passed.
 RENEWED_SHARE: Final = 1 / 3
 NO_LEASE_CODE: Final = "NOLEASE"
@@ -27,7 +27,7 @@ LEASE_EXISTS: Final = "ERR lease exists already"
 LEASE_ID_MAX: Final = 2**53 - 1
 
 
-class Tenure:
+class LeaseState:
     """The holder's view of one lease.
 
     Attributes:
@@ -45,7 +45,7 @@ class Tenure:
 
     def remaining_s(self, now_s: float) -> float:
         """Return how many more seconds the lease is valid; 0 if it has ended."""
-        left_s = self.renewed_s + self.ttl_s * BELIEVED_SHARE - now_s
+        left_s = self.renewed_s + self.ttl_s * TRUSTED_SHARE - now_s
         if left_s <= 0:
             self.ended = True
         return 0.0 if self.ended else left_s
@@ -83,7 +83,7 @@ class Tenure:
                 self.renew(sent_s, outside.clock())
 
 
-def grant(lease_id: int, ttl_ms: int, *, end_s: float, outside: Outside) -> Steps[Tenure]:
+def grant(lease_id: int, ttl_ms: int, *, end_s: float, outside: Outside) -> Steps[LeaseState]:
     """Grant a lease under a unique id, which makes the request safe to retry."""
     first_sent_s = outside.clock()
     unknown: IndefiniteError | None = None
@@ -92,11 +92,11 @@ def grant(lease_id: int, ttl_ms: int, *, end_s: float, outside: Outside) -> Step
         sent_s = outside.clock()
         try:
             yield Ask(build_lease_grant(ttl_ms, lease_id=lease_id), max(0.0, end_s - sent_s))
-            return Tenure(lease_id, ttl_ms / 1000, sent_s)
+            return LeaseState(lease_id, ttl_ms / 1000, sent_s)
         except RequestError as error:
             if unknown is not None and str(error) == LEASE_EXISTS:
                 # An earlier attempt succeeded, so measure from when the first one was sent.
-                return Tenure(lease_id, ttl_ms / 1000, first_sent_s)
+                return LeaseState(lease_id, ttl_ms / 1000, first_sent_s)
             if unknown is None:
                 first_sent_s = sent_s
             unknown = still_unknown(unknown, error)

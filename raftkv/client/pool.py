@@ -1,7 +1,7 @@
 """Connection pool data structures shared by both clients; no I/O and no waiting.
 
-`Places` limits concurrent callers, `Idle` holds idle connections, and `Living` tracks the objects
-to close with the client.
+`Permits` limits concurrent callers, `IdleConnections` holds idle connections, and `WeakRegistry`
+tracks the objects to close with the client.
 
 Invariant: each update is one operation on a dict, set or deque, so other threads and signal
 handlers, which may call the same client or raise, never see or leave partial state. A permit
@@ -16,8 +16,8 @@ from contextlib import suppress
 from typing import Generic, Protocol, TypeVar
 
 
-class _Ringing(Protocol):
-    def ring(self) -> None: ...
+class _Notifiable(Protocol):
+    def notify(self) -> None: ...
 
 
 class _Connection(Protocol):
@@ -27,21 +27,21 @@ class _Connection(Protocol):
     def close(self) -> None: ...
 
 
-BellT = TypeVar("BellT", bound=_Ringing)
+WakeupT = TypeVar("WakeupT", bound=_Notifiable)
 ConnectionT = TypeVar("ConnectionT", bound=_Connection)
 T = TypeVar("T")
 
 
-class Places(Generic[BellT]):
+class Permits(Generic[WakeupT]):
     """Admits the first `count` callers, in order of arrival.
 
     Attributes:
-        callers: Active and waiting callers, each with the `Bell` that wakes it if it has to wait. A
-            caller leaves by removing its entry.
+        callers: Active and waiting callers, each with the `Wakeup` that wakes it if it has to wait.
+            A caller leaves by removing its entry.
     """
 
     def __init__(self, count: int) -> None:
-        self.callers: dict[object, BellT | None] = {}
+        self.callers: dict[object, WakeupT | None] = {}
         self._count = count
 
     def has_turn(self, caller: object) -> bool:
@@ -52,12 +52,12 @@ class Places(Generic[BellT]):
     def wake_next(self) -> None:
         """Wake the caller that moved up when another one left."""
         if len(self.callers) >= self._count:
-            for bell in tuple(self.callers.values())[self._count - 1 : self._count]:
-                if bell is not None:
-                    bell.ring()
+            for wakeup in tuple(self.callers.values())[self._count - 1 : self._count]:
+                if wakeup is not None:
+                    wakeup.notify()
 
 
-class Idle(Generic[ConnectionT]):
+class IdleConnections(Generic[ConnectionT]):
     """Idle connections by address; the most recently used is taken first."""
 
     def __init__(self) -> None:
@@ -87,7 +87,7 @@ class Idle(Generic[ConnectionT]):
                     connections.pop().close()
 
 
-class Living(Generic[T]):
+class WeakRegistry(Generic[T]):
     """A set of weak references that is safe for threads and signal handlers."""
 
     def __init__(self) -> None:

@@ -218,7 +218,7 @@ def _from_url(text: str, *, allows_database: bool) -> str:
     return address
 
 
-def asks_for_tls(nodes: str | Iterable[str]) -> bool:
+def uses_tls_urls(nodes: str | Iterable[str]) -> bool:
     """Whether the node URLs use `rediss://`.
 
     Raises:

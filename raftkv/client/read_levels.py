@@ -1,7 +1,7 @@
 """Client-selected read levels and read-your-writes sessions.
 
-`Reading` holds the level and the session. A lease read goes to the last known leader; bounded and
-stale reads go round-robin to the first reachable node. If that node cannot serve the read, the
+`ReadOptions` holds the level and the session. A lease read goes to the last known leader; bounded
+and stale reads go round-robin to the first reachable node. If that node cannot serve the read, the
 client falls back to a linearizable read, whatever the nodes' default level. So a read is never
 weaker than requested, and a lagging node only adds latency.
 
@@ -24,8 +24,8 @@ from raftkv.client.protocol import encode_request
 from raftkv.client.retry_policy import (
     Conversation,
     Exchange,
-    Exchanged,
-    Fate,
+    ExchangeResult,
+    ExchangeStatus,
     Pause,
     Request,
 )
@@ -44,7 +44,7 @@ _TOO_EARLY = NotAppliedError("the command before was not executed")
 _TRY_S_MAX = 0.5
 
 
-class Session:
+class ReadSession:
     """The log position that a read-your-writes session must see.
 
     Attributes:
@@ -73,17 +73,17 @@ class Session:
         return True
 
 
-class Reading:
+class ReadOptions:
     """Read options of a client view.
 
     Attributes:
         level: The read level to try first.
-        words: The RAFT READS request that selects the level.
+        args: The RAFT READS request that selects the level.
         session: Holds the session token, or None.
     """
 
     def __init__(
-        self, level: Level, *, bound_ms: int | None = None, session: Session | None = None
+        self, level: Level, *, bound_ms: int | None = None, session: ReadSession | None = None
     ) -> None:
         """Validate the options; `bound_ms` is only for `bounded`.
 
@@ -99,9 +99,9 @@ class Reading:
                 f"bound_ms must be at least 1 for bounded and None for other levels, got {bound_ms}"
             )
         self.level = level
-        self.words: tuple[bytes, ...] = (b"RAFT", b"READS", level.encode())
+        self.args: tuple[bytes, ...] = (b"RAFT", b"READS", level.encode())
         if bound_ms is not None:
-            self.words += (b"%d" % bound_ms,)
+            self.args += (b"%d" % bound_ms,)
         self.session = session
         self._turns = itertools.count()
 
@@ -115,7 +115,7 @@ class Reading:
 
 
 def converse(
-    reading: Reading | None,
+    reading: ReadOptions | None,
     route: Route,
     requests: Sequence[Request | NumberedRequest],
     *,
@@ -172,33 +172,33 @@ def _linearizable(conversation: Conversation) -> Conversation:
 
 
 def _try(
-    reading: Reading,
+    reading: ReadOptions,
     route: Route,
     requests: Sequence[Request | NumberedRequest],
     end_s: float,
     clock: Callable[[], float],
-) -> Generator[Exchange | Pause, Exchanged, list[object] | None]:
+) -> Generator[Exchange | Pause, ExchangeResult, list[object] | None]:
     """Read from the first reachable node; return None unless it serves all requests."""
     session = reading.session
-    before: list[tuple[bytes, ...]] = [reading.words]
+    before: list[tuple[bytes, ...]] = [reading.args]
     if session is not None and session.token is not None:
         before.append((b"RAFT", b"AFTER", session.token))
     after = [_DEFAULT] if session is None else [_TOKEN.arguments, _DEFAULT]
-    words = [*before, *(request.arguments for request in requests), *after]
-    payload = b"".join([encode_request(one) for one in words])
+    args = [*before, *(request.arguments for request in requests), *after]
+    payload = b"".join([encode_request(one) for one in args])
     reusable = not any(request.stateful for request in requests)
-    exchanged = Exchanged(Fate.UNREACHABLE)
+    exchanged = ExchangeResult(ExchangeStatus.UNREACHABLE)
     for address in reading.addresses(route, clock()):
         reply_s_max = max(0.0, min(end_s - clock(), _TRY_S_MAX))
-        exchanged = yield Exchange(address, payload, len(words), reply_s_max, reusable)
-        if exchanged.fate is Fate.TIMED_OUT and session is not None:
+        exchanged = yield Exchange(address, payload, len(args), reply_s_max, reusable)
+        if exchanged.fate is ExchangeStatus.TIMED_OUT and session is not None:
             break  # The node may still be catching up to the token.
-        is_down = exchanged.fate in (Fate.UNREACHABLE, Fate.TIMED_OUT)
+        is_down = exchanged.fate in (ExchangeStatus.UNREACHABLE, ExchangeStatus.TIMED_OUT)
         route.note(address, exchanged.detail if is_down else "", clock())
-        if exchanged.fate is Fate.COMPLETE or clock() >= end_s:
+        if exchanged.fate is ExchangeStatus.COMPLETE or clock() >= end_s:
             break
     replies = list(exchanged.replies)
-    if exchanged.fate is not Fate.COMPLETE or len(replies) != len(words):
+    if exchanged.fate is not ExchangeStatus.COMPLETE or len(replies) != len(args):
         return None
     first, end = len(before), len(before) + len(requests)
     if any(isinstance(reply, RequestError) for reply in replies[:first] + replies[end:]):
@@ -211,7 +211,7 @@ def _try(
     return results
 
 
-def _with_token(session: Session, conversation: Conversation) -> Conversation:
+def _with_token(session: ReadSession, conversation: Conversation) -> Conversation:
     """Run a conversation that ends with RAFT TOKEN, and record the token if it is valid."""
     session.uncertain = True
     asked_last = 0
@@ -231,7 +231,7 @@ def _with_token(session: Session, conversation: Conversation) -> Conversation:
     return replies
 
 
-def _without_early_token(exchanged: Exchanged) -> Exchanged:
+def _without_early_token(exchanged: ExchangeResult) -> ExchangeResult:
     """Discard a token that follows a retryable error, so that it is retried with the rest."""
     *results, last = exchanged.replies or (None,)
     if not any(retry_policy.is_retryable(reply) for reply in results) or retry_policy.is_retryable(

@@ -34,7 +34,7 @@ def to_integer(reply: Any) -> int:
     raise _unexpected(reply)
 
 
-def to_truth(reply: Any) -> bool:
+def to_bool(reply: Any) -> bool:
     return to_integer(reply) != 0
 
 
@@ -104,8 +104,8 @@ def to_optional_decimals(reply: Any) -> list[float | None]:
     return [to_optional_decimal(item) for item in _items(reply)]
 
 
-def to_truths(reply: Any) -> list[bool]:
-    return [to_truth(item) for item in _items(reply)]
+def to_bools(reply: Any) -> list[bool]:
+    return [to_bool(item) for item in _items(reply)]
 
 
 def to_members(reply: Any) -> set[bytes]:

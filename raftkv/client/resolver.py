@@ -5,7 +5,7 @@ own deadline; the lookup continues and serves the next caller. A cached result i
 refresh replaces it. Refreshes start after `FRESH_S` and after a failed connection. Numeric
 addresses bypass the cache.
 
-Both clients share `NAMES`, which, like their other shared state, takes no lock.
+Both clients share `HOST_CACHE`, which, like their other shared state, takes no lock.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from raftkv.client.protocol import split_address
-from raftkv.client.threads import begin_anew_in_forks, start_thread
+from raftkv.client.threads import reset_after_fork, start_thread
 
 # Age at which a cached result is refreshed in the background.
 FRESH_S: Final = 30.0
@@ -29,7 +29,7 @@ REFUSED_S: Final = 0.5
 Resolver = Callable[..., list[tuple[Any, ...]]]
 
 
-class Place(NamedTuple):
+class SocketAddress(NamedTuple):
     """A resolved socket address.
 
     Attributes:
@@ -59,7 +59,7 @@ class _CacheEntry:
         self.lookup.has_ended = True
 
 
-class Names:
+class HostCache:
     """Cache of resolved host names.
 
     Attributes:
@@ -69,13 +69,13 @@ class Names:
     def __init__(self, resolve: Resolver = socket.getaddrinfo) -> None:
         self.resolve = resolve
         self.begin()
-        begin_anew_in_forks(self)
+        reset_after_fork(self)
 
     def begin(self) -> None:
         """Clear the cache: a parent's lookup threads do not survive a fork."""
         self._names: dict[str, _CacheEntry] = {}
 
-    def places(self, address: str, notify: Callable[[], object]) -> list[Place]:
+    def addresses(self, address: str, notify: Callable[[], object]) -> list[SocketAddress]:
         """Return the socket addresses of a node, or an empty list while the lookup is pending.
 
         Args:
@@ -87,7 +87,7 @@ class Names:
         """
         host, port = split_address(address)
         with suppress(OSError):
-            return _places(_numeric(host), port)
+            return _socket_addresses(_numeric(host), port)
         name = self._names.setdefault(host, _CacheEntry())
         age_s = time.monotonic() - name.resolved_s
         if name.error is not None and not name.found and age_s < REFUSED_S:
@@ -98,9 +98,9 @@ class Names:
             lookup = _Lookup()
             start_thread(partial(self._run_lookup, host, name, lookup), f"raftkv name {host}")
             name.lookup = lookup
-        return _places(name.found, port)
+        return _socket_addresses(name.found, port)
 
-    def doubt(self, address: str) -> None:
+    def invalidate(self, address: str) -> None:
         """Refresh a host name at its next use, because connecting to it failed."""
         name = self._names.get(split_address(address)[0])
         if name is not None:
@@ -125,8 +125,8 @@ def _numeric(host: str) -> list[tuple[Any, ...]]:
     )  # fmt: skip
 
 
-def _places(found: list[tuple[Any, ...]], port: int) -> list[Place]:
-    return [Place(family, (where[0], port, *where[2:])) for family, *_, where in found]
+def _socket_addresses(found: list[tuple[Any, ...]], port: int) -> list[SocketAddress]:
+    return [SocketAddress(family, (where[0], port, *where[2:])) for family, *_, where in found]
 
 
-NAMES: Final = Names()
+HOST_CACHE: Final = HostCache()

@@ -62,19 +62,19 @@ FREE_TRIES_AFTER_PAUSE = 2
 PROBE_S_MAX = 1.0
 
 # Error texts for calls in progress when the client is closed, and for later calls.
-CLOSED_UNDER_WAY = "the client was closed"
+CLOSED_DURING_CALL = "the client was closed"
 CLOSED = "the client is closed"
-ELSEWHERE = "the client belongs to the event loop in which it was first used"
+WRONG_LOOP = "the client belongs to the event loop in which it was first used"
 # Retrying within one request's deadline does not help against these errors.
-BEHIND_UNKNOWN = "earlier command unknown"
-_FINAL_REASONS = ("disk full", BEHIND_UNKNOWN, FENCED, RESULT_TOO_LARGE, TOO_MANY_SESSIONS)
+AFTER_UNKNOWN = "earlier command unknown"
+_FINAL_REASONS = ("disk full", AFTER_UNKNOWN, FENCED, RESULT_TOO_LARGE, TOO_MANY_SESSIONS)
 # Errors that may be caused by nodes being down.
 _UNANSWERED = (ConnectFailedError, ConnectionLostError, DeadlineExceededError, NoLeaderError)
 _BEFORE_CLOSING = (OutcomeUnknownError, NotLeaderError)
 _TRANSIENT_CODES = frozenset({"TRYAGAIN", "LOADING"})
 
 
-class Fate(enum.Enum):
+class ExchangeStatus(enum.Enum):
     """How an exchange with a node ended."""
 
     COMPLETE = "complete"  # all replies arrived
@@ -104,15 +104,15 @@ class Pause(NamedTuple):
     seconds: float
 
 
-class Exchanged(NamedTuple):
+class ExchangeResult(NamedTuple):
     """Result of an exchange: the replies in order, possibly fewer than expected."""
 
-    fate: Fate
+    fate: ExchangeStatus
     replies: Sequence[object] = ()
     detail: str = ""
 
 
-Conversation = Generator[Exchange | Pause, Exchanged, list[object]]
+Conversation = Generator[Exchange | Pause, ExchangeResult, list[object]]
 
 
 class Request(NamedTuple):
@@ -125,8 +125,8 @@ class Request(NamedTuple):
         once: It is a write that can be numbered for exactly-once execution.
         repeats: It is idempotent.
         waits_s: Timeout of a blocking command, which is added to the deadline.
-        is_owed: It resolves a write that may have been executed, so it is retried for the whole
-            deadline.
+        resolves_write: It resolves a write that may have been executed, so it is retried for the
+            whole deadline.
     """
 
     arguments: tuple[bytes, ...]
@@ -135,7 +135,7 @@ class Request(NamedTuple):
     once: bool = False
     repeats: bool = False
     waits_s: float = 0.0
-    is_owed: bool = False
+    resolves_write: bool = False
 
     @property
     def repeatable(self) -> bool:
@@ -190,7 +190,7 @@ def _members_of(slots: object, *, told_by: str) -> list[str]:
     return members
 
 
-def may_reuse(exchange: Exchange, exchanged: Exchanged, *, keep_state: bool) -> bool:
+def may_reuse(exchange: Exchange, exchanged: ExchangeResult, *, keep_state: bool) -> bool:
     """Whether the connection of an exchange may serve another call.
 
     A server closes the connection after reporting an unknown outcome, and may close it shortly
@@ -199,7 +199,7 @@ def may_reuse(exchange: Exchange, exchanged: Exchanged, *, keep_state: bool) -> 
     """
     before_closing = OutcomeUnknownError if keep_state else _BEFORE_CLOSING
     return (
-        exchanged.fate is Fate.COMPLETE
+        exchanged.fate is ExchangeStatus.COMPLETE
         and (exchange.reusable or keep_state)
         and not any(isinstance(reply, before_closing) for reply in exchanged.replies)
     )
@@ -295,7 +295,9 @@ def _converse(
             return results
         rest = requests[first:]
         address = route.choose(now_s)
-        gives_up = route.lacks_majority(now_s) and not any(request.is_owed for request in rest)
+        gives_up = route.lacks_majority(now_s) and not any(
+            request.resolves_write for request in rest
+        )
         if gives_up and (yield from _is_without_leader(address, remaining_s)):
             return _without_leader(results, first, route, clock())
         resendable = all(request.repeatable for request in rest)
@@ -307,31 +309,31 @@ def _converse(
             not any(request.stateful for request in rest),
         )
         waited_s = clock() - now_s
-        if exchanged.fate is not Fate.UNREACHABLE:
+        if exchanged.fate is not ExchangeStatus.UNREACHABLE:
             reached_s = clock()
         elif tried and clock() >= end_s:
             # The previous error is more informative than this attempt's timeout.
             return results
-        if exchanged.fate is not Fate.TIMED_OUT or waited_s >= CONNECT_S_MAX:
-            is_down = exchanged.fate in (Fate.UNREACHABLE, Fate.TIMED_OUT)
+        if exchanged.fate is not ExchangeStatus.TIMED_OUT or waited_s >= CONNECT_S_MAX:
+            is_down = exchanged.fate in (ExchangeStatus.UNREACHABLE, ExchangeStatus.TIMED_OUT)
             route.note(address, exchanged.detail if is_down else "", clock())
         tried = True
         first = _record(results, first, rest, exchanged)
         moved = None if route.pinned else _redirect(results, first, exchanged.fate)
         if moved is not None:
             route.follow(moved, told_by=address)
-        elif exchanged.fate is not Fate.COMPLETE or _is_unsettled(results, first):
+        elif exchanged.fate is not ExchangeStatus.COMPLETE or _is_unsettled(results, first):
             route.leave(address)
             if first < len(requests) and isinstance(results[first], NoLeaderError):
                 route.named = None
         if first == len(requests) or route.pinned:
-            if exchanged.fate is Fate.COMPLETE:
+            if exchanged.fate is ExchangeStatus.COMPLETE:
                 route.answered()
             return results
         # The node was up until the connection was lost, possibly for a whole blocking pop.
-        route.unanswered(clock() if exchanged.fate is Fate.LOST else now_s, clock())
+        route.unanswered(clock() if exchanged.fate is ExchangeStatus.LOST else now_s, clock())
         quick = moved is not None or (
-            exchanged.fate is not Fate.COMPLETE and len(route.addresses) > 1
+            exchanged.fate is not ExchangeStatus.COMPLETE and len(route.addresses) > 1
         )
         if quick and free_tries > 0:
             free_tries -= 1
@@ -341,7 +343,9 @@ def _converse(
         free_tries = FREE_TRIES_AFTER_PAUSE
 
 
-def _is_without_leader(address: str, remaining_s: float) -> Generator[Exchange, Exchanged, bool]:
+def _is_without_leader(
+    address: str, remaining_s: float
+) -> Generator[Exchange, ExchangeResult, bool]:
     """Return True if the node replies that it knows no leader."""
     request = encode_request((b"RAFT", b"STATUS"))
     exchanged = yield Exchange(address, request, 1, min(remaining_s, PROBE_S_MAX), reusable=True)
@@ -359,9 +363,9 @@ def _without_leader(results: list[object], first: int, route: Route, now_s: floa
     ]
 
 
-def _redirect(results: Sequence[object], first: int, fate: Fate) -> str | None:
+def _redirect(results: Sequence[object], first: int, fate: ExchangeStatus) -> str | None:
     """Return the redirect address if the first request to retry got MOVED."""
-    if fate is Fate.COMPLETE and first < len(results):
+    if fate is ExchangeStatus.COMPLETE and first < len(results):
         refusal = results[first]
         if isinstance(refusal, NotLeaderError):
             return refusal.address
@@ -377,7 +381,7 @@ def _record(
     results: list[object],
     first: int,
     rest: Sequence[Request | NumberedRequest],
-    exchanged: Exchanged,
+    exchanged: ExchangeResult,
 ) -> int:
     """Store the replies of an exchange in `results`.
 
@@ -393,7 +397,7 @@ def _record(
         for request, result in zip(rest, results[first:answered], strict=False)
     ]
     if unanswered:
-        sent = exchanged.fate is not Fate.UNREACHABLE
+        sent = exchanged.fate is not ExchangeStatus.UNREACHABLE
         # Commands after the lost one may have been executed too, so the unanswered tail is resent
         # only if all of it is repeatable.
         resendable = not sent or all(request.repeatable for request in unanswered)
@@ -426,14 +430,14 @@ def _may_repeat(request: Request | NumberedRequest, reply: object) -> bool:
     """Whether a request with this reply may be resent, together with all later ones."""
     if isinstance(reply, IndefiniteError):
         return request.repeatable and not is_expired(reply)
-    after_unknown = isinstance(reply, NotAppliedError) and str(reply) == BEHIND_UNKNOWN
+    after_unknown = isinstance(reply, NotAppliedError) and str(reply) == AFTER_UNKNOWN
     return after_unknown or is_retryable(reply)
 
 
-def _failure(exchanged: Exchanged) -> RequestError:
+def _failure(exchanged: ExchangeResult) -> RequestError:
     """Return the error of a request that got no reply."""
-    if exchanged.fate is Fate.UNREACHABLE:
+    if exchanged.fate is ExchangeStatus.UNREACHABLE:
         return ConnectFailedError(exchanged.detail)
-    if exchanged.fate is Fate.TIMED_OUT:
+    if exchanged.fate is ExchangeStatus.TIMED_OUT:
         return DeadlineExceededError(exchanged.detail or "no reply before the deadline")
     return ConnectionLostError(exchanged.detail or "the connection ended before the reply")

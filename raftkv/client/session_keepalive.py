@@ -1,7 +1,7 @@
 """Background work for a client's session: keepalives and resolving abandoned writes.
 
-`duties` is a generator without I/O, run by each client's keeper. The foreground path is in
-client.exactly_once.
+`background_steps` is a generator without I/O, run by each client's keeper. The foreground path is
+in client.exactly_once.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from raftkv.client.sessions import ClientSession, Outcome, Sessions, is_expired,
 _KEEPALIVE_SHARE: Final = 1 / 3
 _RETRY_S: Final = 1.0
 # Timeout of each background request.
-DUTY_S_MAX: Final = 5.0
+BACKGROUND_REQUEST_S_MAX: Final = 5.0
 
 
-def duties(
+def background_steps(
     sessions: Sessions, clock: Callable[[], float]
 ) -> Generator[Request | Pause, object, None]:
     """Keep the session alive, and resolve abandoned writes so they do not fill its window.

@@ -41,7 +41,7 @@ OUTCOMES_MAX: Final = 4096
 # How long writes go unnumbered after the server refuses a session: because it has too many, or
 # because it does not support sessions.
 REFUSED_S: Final = 5.0
-NOT_KNOWN_S: Final = 60.0
+UNSUPPORTED_S: Final = 60.0
 
 SESSION_EXPIRED: Final = "session expired"
 FENCED: Final = "fenced"
@@ -74,26 +74,26 @@ class NumberedRequest:
     Attributes:
         session: The session that the number belongs to.
         number: Sequence number of this write.
-        words: The wrapped command.
+        args: The wrapped command.
         is_uncertain: A copy was sent whose outcome is unknown.
         is_finished: The outcome is known or no longer needed.
     """
 
-    __slots__ = ("is_finished", "is_uncertain", "number", "session", "words")
+    __slots__ = ("args", "is_finished", "is_uncertain", "number", "session")
 
     reads: Final = False
     stateful: Final = False
     repeatable: Final = True
 
-    def __init__(self, session: ClientSession, number: int, words: tuple[bytes, ...]) -> None:
+    def __init__(self, session: ClientSession, number: int, args: tuple[bytes, ...]) -> None:
         self.session = session
         self.number = number
-        self.words = words
+        self.args = args
         self.is_uncertain = False
         self.is_finished = False
 
     @property
-    def is_owed(self) -> bool:
+    def resolves_write(self) -> bool:
         """Whether it may have been executed already."""
         return self.is_uncertain
 
@@ -102,7 +102,7 @@ class NumberedRequest:
         """The KV ONCE request, with the current lowest unfinished number."""
         session = self.session
         lowest = session.lowest()
-        return (b"KV", b"ONCE", session.word, b"%d" % self.number, b"%d" % lowest, *self.words)
+        return (b"KV", b"ONCE", session.encoded_id, b"%d" % self.number, b"%d" % lowest, *self.args)
 
     def note(self, reply: object) -> None:
         """Record the reply to one copy."""
@@ -145,14 +145,14 @@ class ClientSession:
 
     Attributes:
         id: Session id on the cluster.
-        word: The id, encoded for requests.
+        encoded_id: The id, encoded for requests.
         renewed_s: When the last request that renewed the session was sent.
-        left: The numbers of each ended call, until `tidy` processes them.
+        left: The numbers of each ended call, until `collect_abandoned` processes them.
     """
 
     def __init__(self, session_id: int, now_s: float) -> None:
         self.id = session_id
-        self.word = b"%d" % session_id
+        self.encoded_id = b"%d" % session_id
         self.renewed_s = now_s
         self.left: deque[list[int]] = deque()
         self._numbers = count(1)
@@ -165,7 +165,8 @@ class ClientSession:
     def take(self, number_count: int, numbers: list[int]) -> None:
         """Append `number_count` new ascending numbers to `numbers`.
 
-        The caller must finish each one or leave it to `tidy`, even if this call is interrupted.
+        The caller must finish each one or leave it to `collect_abandoned`, even if this call is
+        interrupted.
         """
         taking = object()
         try:
@@ -190,7 +191,7 @@ class ClientSession:
         """Record that a number's outcome is known or no longer needed."""
         self._unfinished.pop(number, None)
 
-    def tidy(self, wake: Callable[[], object]) -> None:
+    def collect_abandoned(self, wake: Callable[[], object]) -> None:
         """Mark the unfinished numbers of ended calls as abandoned, and wake the keeper.
 
         A call's entry is removed last, so the next call redoes the work if this one is interrupted.

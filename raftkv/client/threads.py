@@ -37,7 +37,7 @@ class _Resettable(Protocol):
 _registered: weakref.WeakSet[_Resettable] = weakref.WeakSet()
 
 
-def begin_anew_in_forks(one: _Resettable) -> None:
+def reset_after_fork(one: _Resettable) -> None:
     """Register an object whose `begin` is called in every forked child."""
     _registered.add(one)
 

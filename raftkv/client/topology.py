@@ -19,7 +19,7 @@ FAILURE_S_MAX: Final = 5.0
 
 class _Failure(NamedTuple):
     at_s: float
-    trouble: str
+    reason: str
 
 
 class Route:
@@ -130,10 +130,10 @@ class Route:
 
     # ------------------------------------------------------------ nodes that are down
 
-    def note(self, address: str, trouble: str, now_s: float) -> None:
-        """Record why a node did not reply; an empty `trouble` marks it as up."""
-        if trouble:
-            self._failures[address] = _Failure(now_s, trouble)
+    def note(self, address: str, reason: str, now_s: float) -> None:
+        """Record why a node did not reply; an empty `reason` marks it as up."""
+        if reason:
+            self._failures[address] = _Failure(now_s, reason)
         else:
             self._failures.pop(address, None)
 
@@ -141,7 +141,7 @@ class Route:
         """Return the nodes that recently failed to reply, with the reasons."""
         failures = tuple(self._failures.items())
         return {
-            address: failure.trouble
+            address: failure.reason
             for address, failure in failures
             if now_s - failure.at_s < FAILURE_S_MAX
         }
@@ -165,14 +165,12 @@ class Route:
     def troubles(self, now_s: float) -> str:
         """Describe the nodes that are down and what still works; empty if all are up."""
         known = self.members or self.addresses
-        down = {
-            address: trouble for address, trouble in self.down(now_s).items() if address in known
-        }
+        down = {address: reason for address, reason in self.down(now_s).items() if address in known}
         if not down:
             return ""
         text = "; ".join(
-            trouble if address in trouble else f"{address}: {trouble}"
-            for address, trouble in sorted(down.items())
+            reason if address in reason else f"{address}: {reason}"
+            for address, reason in sorted(down.items())
         )
         if len(down) == len(known):
             return f"no node answers ({text})"

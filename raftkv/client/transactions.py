@@ -1,7 +1,7 @@
 """Client side of optimistic transactions.
 
 `transact` is the I/O-free generator behind `Client.transaction` and `AsyncClient.transaction`. It
-yields calls, pauses, and a `Gather` to run the caller's function. It leaves no state on any
+yields calls, pauses, and a `QueueCommands` to run the caller's function. It leaves no state on any
 connection: one request reads the revisions of the watched keys, and a second (`KV EXEC`) sends them
 with the commands.
 
@@ -33,7 +33,7 @@ class Transaction(Commands):
     """
 
 
-class Gather(NamedTuple):
+class QueueCommands(NamedTuple):
     """Effect: run the caller's function to queue the commands."""
 
     transaction: Transaction
@@ -47,7 +47,7 @@ def transact(
     chance: Callable[[], float],
     decode: bool,
     raise_first: bool,
-) -> Generator[Call[Any] | Gather | Pause, Any, list[Any]]:
+) -> Generator[Call[Any] | QueueCommands | Pause, Any, list[Any]]:
     """Retry a transaction until it is executed.
 
     Args:
@@ -71,7 +71,7 @@ def transact(
         if watched:
             revisions = yield make_call(_to_integers, "KV", "REVISIONS", *watched)
         transaction = Transaction()
-        yield Gather(transaction)
+        yield QueueCommands(transaction)
         calls = transaction.take_calls()
         replies = yield _execution(watched, revisions, calls)
         if replies is not None:

@@ -149,7 +149,7 @@ class Watching(Generic[V]):
         self._leave = ""
         self._error: RequestError | None = None
 
-    def go_on_after(self, revision: int) -> None:
+    def resume_after(self, revision: int) -> None:
         """Start after `revision`; call this before connecting."""
         self.revision = self._received = revision
 

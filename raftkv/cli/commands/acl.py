@@ -145,10 +145,10 @@ def _exchange(connection: Connection, *args: bytes) -> bytes:
         RaftKvError: The reply is an error or did not arrive.
     """
     from raftkv.client.protocol import encode_request
-    from raftkv.client.retry_policy import Fate
+    from raftkv.client.retry_policy import ExchangeStatus
 
     outcome = connection.exchange(encode_request(args), 1, reply_s_max=_REPLY_S_MAX)
-    if outcome.fate is not Fate.COMPLETE:
+    if outcome.fate is not ExchangeStatus.COMPLETE:
         raise ConnectionLostError(outcome.detail)
     (reply,) = outcome.replies
     if isinstance(reply, RaftKvError):

@@ -29,7 +29,7 @@ _WARNINGS = tuple(
 )
 
 
-def ask_all(client: Client[bytes]) -> list[NodeStatus]:
+def query_all(client: Client[bytes]) -> list[NodeStatus]:
     """Query the status of all known nodes concurrently."""
     statuses: dict[str, NodeStatus] = {}
     with ThreadPoolExecutor(max_workers=_THREADS_MAX) as threads:
@@ -138,7 +138,7 @@ def status(watch: bool, interval: float, target: Target) -> None:
             with contextlib.suppress(KeyboardInterrupt):
                 _watch(client, interval, target)
             return
-        statuses = ask_all(client)
+        statuses = query_all(client)
         _show_status(statuses, target)
         if all(one.error for one in statuses):
             raise SystemExit(terminal.EXIT_FAILED)
@@ -159,13 +159,13 @@ def _watch(client: Client[bytes], interval_s: float, target: Target) -> None:
     """Refresh the table: in place on a terminal, otherwise by printing it again."""
     if target.json or not terminal.is_terminal():
         while True:
-            _show_status(ask_all(client), target)
+            _show_status(query_all(client), target)
             time.sleep(interval_s)
     from rich.live import Live  # imported lazily: slower than a single status
 
     with Live(refresh_per_second=4, screen=False) as live:
         while True:
-            live.update(status_panel(ask_all(client)))
+            live.update(status_panel(query_all(client)))
             time.sleep(interval_s)
 
 

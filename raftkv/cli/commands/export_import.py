@@ -277,9 +277,9 @@ def import_(
         stack.enter_context(_file_errors(file))
         with _on_interrupt("nothing was imported"):
             from raftkv.cli.migrate.redis_source import is_address
-            from raftkv.cli.migrate.sources import Choices, open_file, open_redis
+            from raftkv.cli.migrate.sources import ImportOptions, open_file, open_redis
 
-            choices = Choices(offset, database, into, keep_existing)
+            choices = ImportOptions(offset, database, into, keep_existing)
             if is_address(file):
                 importer, advice = open_redis(file, choices, target, stack)
             else:
@@ -291,7 +291,7 @@ def import_(
             with _file_errors(file):
                 importer.run()
         except (RaftKvError, KeyboardInterrupt) as error:
-            done = _counted(importer.counts.keys, importer.thing)
+            done = _counted(importer.counts.keys, importer.unit)
             again = f"{done} done; resume {advice.format(importer.offset, importer.offset + 1)}"
             if selected := getattr(importer, "database_to_select", 0):
                 again += f", with SELECT {selected} as the first command"
@@ -304,7 +304,7 @@ def import_(
 def _report(importer: Importer | RedisImporter, seconds: float, target: Target) -> None:
     """Print the summary of an import, and exit with 1 if it is incomplete."""
     counts = importer.counts
-    phrases = [f"imported {_counted(counts.keys, importer.thing)}"]
+    phrases = [f"imported {_counted(counts.keys, importer.unit)}"]
     phrases += [
         f"{number:,} {what}"
         for number, what in (
@@ -359,8 +359,8 @@ def _file_errors(file: str) -> Iterator[None]:
         raise RaftKvError(f"{file}: {error}") from error
 
 
-def _counted(number: int, thing: str) -> str:
-    return f"{number:,} {thing}" if number == 1 else f"{number:,} {thing}s"
+def _counted(number: int, unit: str) -> str:
+    return f"{number:,} {unit}" if number == 1 else f"{number:,} {unit}s"
 
 
 def _summarise(counts: dict[str, Any], target: Target, text: str, *, err: bool) -> None:

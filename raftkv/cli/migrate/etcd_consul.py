@@ -16,9 +16,9 @@ from typing import Any, BinaryIO, Final, Literal
 
 from raftkv.cli.migrate.json_stream import JsonStream
 from raftkv.cli.migrate.redis_records import (
+    BATCH_BYTES,
+    BATCH_KEYS,
     EXAMPLE_BYTES_MAX,
-    TOGETHER_BYTES,
-    TOGETHER_KEYS,
     LeftOut,
     Record,
 )
@@ -35,7 +35,7 @@ _FLAGS_SHOWN: Final = 10
 _STRING: Final = bytes((STRING,))
 
 
-def maker_of(head: str) -> Maker | None:
+def detect_format(head: str) -> Maker | None:
     """Identify the tool that wrote a dump from its first characters; None if unknown."""
     text = head.lstrip()
     if text.startswith("["):
@@ -44,7 +44,7 @@ def maker_of(head: str) -> Maker | None:
 
 
 @dataclass
-class LostByDump(LeftOut):
+class DumpLeftOut(LeftOut):
     """Metadata in a dump that raftkv cannot import.
 
     Attributes:
@@ -88,12 +88,12 @@ class DumpFile:
 
         Args:
             stream: Positioned at `offset`.
-            maker: Result of `maker_of`.
+            maker: Result of `detect_format`.
             encoding: Text encoding.
             offset: Start of the text, or a resume offset from an earlier run.
             is_inside: `offset` is a resume offset, and so lies inside the key list.
         """
-        self._lost = LostByDump()
+        self._lost = DumpLeftOut()
         self.left_out: LeftOut = self._lost
         self.libraries: list[bytes] = []
         self._maker: Maker = maker
@@ -112,7 +112,7 @@ class DumpFile:
                 size += len(group[-1].key) + len(group[-1].value)
                 count += 1
                 resume_offset = self._json.offset
-                if len(group) >= TOGETHER_KEYS or size >= TOGETHER_BYTES:
+                if len(group) >= BATCH_KEYS or size >= BATCH_BYTES:
                     yield resume_offset, group
                     group, size = [], 0
         except RaftKvError:

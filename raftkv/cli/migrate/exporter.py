@@ -181,7 +181,7 @@ def _read_batch(
         # Adjacent reads in one pipeline are executed atomically.
         pipeline.command(*before, key, *after).pexpiretime(key)
     results = pipeline.execute(raise_first=False) if keys else []
-    left_out = leased.sort_out(client, (key for key, _ in keys))
+    left_out = leased.find_leased(client, (key for key, _ in keys))
     parts: list[Part] = []
     for (key, kind), value, deadline in zip(keys, results[::2], results[1::2], strict=True):
         _raise_unless_wrong_type(value)
@@ -211,8 +211,10 @@ def _with_field_deadlines(client: Client[bytes], parts: list[Part]) -> list[Part
     for part in parts:
         times = next(replies) if part.kind == "hash" else None
         if isinstance(times, list):
-            mortal = zip(part.items[::2], times, strict=False)
-            part = part._replace(mortal=tuple((field, ms) for field, ms in mortal if ms > 0))
+            field_deadlines = zip(part.items[::2], times, strict=False)
+            part = part._replace(
+                field_deadlines=tuple((field, ms) for field, ms in field_deadlines if ms > 0)
+            )
         found.append(part)
     return found
 
@@ -250,7 +252,7 @@ def _split(part: Part) -> Iterator[Part]:
 
 def _large(client: Client[bytes], key: bytes, kind: Kind, leased: LeasedKeys) -> Iterator[Part]:
     """Yield the parts of a large collection, starting over if its type changes."""
-    if leased.sort_out(client, [key]):
+    if leased.find_leased(client, [key]):
         return
     waiting: Part | None = None
     number = 0
@@ -268,7 +270,7 @@ def _large(client: Client[bytes], key: bytes, kind: Kind, leased: LeasedKeys) ->
         if now or not number:
             yield from now
             return
-    deadline = _GONE if leased.sort_out(client, [key]) else client.pexpiretime(key)
+    deadline = _GONE if leased.find_leased(client, [key]) else client.pexpiretime(key)
     if waiting is not None and (number or deadline != _GONE):
         expires_at_ms = _LONG_AGO_MS if deadline == _GONE else max(deadline, 0)
         yield waiting._replace(number=number, more=False, expires_at_ms=expires_at_ms)

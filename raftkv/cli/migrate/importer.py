@@ -23,7 +23,7 @@ from raftkv.cli.migrate.jsonl import (
     part_of,
     read_command,
 )
-from raftkv.cli.migrate.text_lines import Line, Place, TextLines, encoding_of
+from raftkv.cli.migrate.text_lines import Line, LinePosition, TextLines, encoding_of
 from raftkv.client.calls import request_of
 from raftkv.client.sessions import FENCED, RESULT_TOO_LARGE
 from raftkv.errors import (
@@ -78,7 +78,7 @@ class Importer:
     Attributes:
         counts: Progress so far.
         offset: Number of bytes that are fully imported.
-        thing: Unit of the file: `key` or `command`.
+        unit: Unit of the file: `key` or `command`.
         left_out: Always None; present to match `RedisImporter`.
     """
 
@@ -111,7 +111,7 @@ class Importer:
         self.counts = Counts()
         self.offset = offset
         self._database = database
-        self.thing = "key"
+        self.unit = "key"
         # Line number at `offset`; 0 if unknown.
         self._number = 0 if offset else 1
 
@@ -132,7 +132,7 @@ class Importer:
         if not head.removeprefix(mark).decode(encoding, "ignore").lstrip().startswith("*"):
             self._run_keys()
             return
-        self.thing = "command"
+        self.unit = "command"
         if encoding != "utf-8":
             raise RaftKvError(
                 "the file was converted to UTF-16, which breaks the byte lengths of Redis commands"
@@ -163,7 +163,7 @@ class Importer:
         batch: list[tuple[Part, list[Command]]] = []
         count = size = 0
         # Positions after the last complete key, and after the last line read.
-        end = last = Place(self.offset, self._number)
+        end = last = LinePosition(self.offset, self._number)
         for part, line in self._parts(lines.read_from(end)):
             commands = import_commands(part, keep_existing=self._keep_existing)
             batch.append((part, commands))
@@ -199,7 +199,7 @@ class Importer:
             expected = (location, part.kind, part.number + 1) if part.more else None
             yield part, line
 
-    def _send_keys(self, batch: list[tuple[Part, list[Command]]], end: Place) -> None:
+    def _send_keys(self, batch: list[tuple[Part, list[Command]]], end: LinePosition) -> None:
         counts = replace(self.counts)
         for database in sorted({part.database for part, _ in batch}):
             self._send_to(database, [one for one in batch if one[0].database == database], counts)

@@ -64,7 +64,7 @@ class Part(NamedTuple):
         expires_at_ms: Expiry as a Unix time, or 0.
         number: Index of the part within its key, from 0.
         more: Another part of this key follows.
-        mortal: Hash fields that have their own expiry, with the Unix times.
+        field_deadlines: Hash fields that have their own expiry, with the Unix times.
         database: Database of the key.
     """
 
@@ -74,7 +74,7 @@ class Part(NamedTuple):
     expires_at_ms: int = 0
     number: int = 0
     more: bool = False
-    mortal: tuple[tuple[bytes, int], ...] = ()
+    field_deadlines: tuple[tuple[bytes, int], ...] = ()
     database: int = 0
 
 
@@ -133,8 +133,8 @@ def line_of(part: Part) -> bytes:
         line["part"] = part.number
     if part.more:
         line["more"] = True
-    if part.mortal:
-        line["fields_expire_at_ms"] = [[as_json(field), ms] for field, ms in part.mortal]
+    if part.field_deadlines:
+        line["fields_expire_at_ms"] = [[as_json(field), ms] for field, ms in part.field_deadlines]
     return json.dumps(line, ensure_ascii=False).encode() + b"\n"
 
 
@@ -301,7 +301,7 @@ def _fill(key: bytes, part: Part) -> list[Command]:
         commands.append((_ADD[part.kind], key, *items))
     commands += (
         (b"HPEXPIREAT", key, b"%d" % expires_at_ms, b"FIELDS", b"1", field)
-        for field, expires_at_ms in part.mortal
+        for field, expires_at_ms in part.field_deadlines
     )
     if not part.more and part.expires_at_ms:
         commands.append((b"PEXPIREAT", key, b"%d" % part.expires_at_ms))

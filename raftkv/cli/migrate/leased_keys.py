@@ -25,7 +25,7 @@ class LeasedKeys:
         self.left_out: set[tuple[Client[bytes], bytes]] = set()
         self.unknown = ""
 
-    def sort_out(self, client: Client[bytes], keys: Iterable[bytes]) -> set[bytes]:
+    def find_leased(self, client: Client[bytes], keys: Iterable[bytes]) -> set[bytes]:
         """Return those of the just-read `keys` that may have been attached to a lease.
 
         Call this after reading: a key that was leased then is either still leased or has been

@@ -8,20 +8,20 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.migrate.rdb_values import MORTAL_FIELDS, STREAM_4, pass_string, pass_value
+from raftkv.cli.migrate.rdb_values import FIELD_TTL_TYPES, STREAM_4, skip_string, skip_value
 from raftkv.kv.rdb.hash_expire import MORTAL_HASH, MORTAL_HASHES, PACKED_MORTAL_HASH, TIME_BYTES
 from raftkv.kv.rdb.reader import STREAM_3, VERY_LONG, Reader, read_length
 
 # Valkey's RDB version numbers start here.
 VERSION_OF_VALKEY_MIN: Final = 80
 
-_RC_HASH, _RC_PACKED_HASH = sorted(set(MORTAL_FIELDS) - MORTAL_HASHES)
+_RC_HASH, _RC_PACKED_HASH = sorted(set(FIELD_TTL_TYPES) - MORTAL_HASHES)
 _HEAD: Final = bytes((MORTAL_HASH,))
 # Base time of a converted hash. Deadlines are stored as deadline - base + 1.
 _BASE_MS: Final = (1).to_bytes(TIME_BYTES, "little")
 
 
-def in_known_form(value: bytes, *, of_valkey: bool) -> bytes:
+def to_supported_encoding(value: bytes, *, of_valkey: bool) -> bytes:
     """Convert a value to an encoding that the store reads; return other values unchanged.
 
     Args:
@@ -36,7 +36,7 @@ def in_known_form(value: bytes, *, of_valkey: bool) -> bytes:
         # Drop the idempotent-producer state, which raftkv does not support.
         reader = Reader(value, bytes_max=0, items_max=0)
         reader.take(1)
-        pass_value(STREAM_3, reader)
+        skip_value(STREAM_3, reader)
         return bytes((STREAM_3,)) + value[1 : reader.position]
     if code == _RC_PACKED_HASH:
         return bytes((PACKED_MORTAL_HASH,)) + bytes(TIME_BYTES) + value[1:]
@@ -54,8 +54,8 @@ def _fields_of_valkey(value: bytes) -> bytes:
     parts = [value[1 : reader.position]]
     for _ in range(count):
         begin = reader.position
-        pass_string(reader)
-        pass_string(reader)
+        skip_string(reader)
+        skip_string(reader)
         field = value[begin : reader.position]
         deadline_ms = int.from_bytes(reader.take(TIME_BYTES), "little", signed=True)
         parts += (_length(max(deadline_ms, 0)), field)

@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import BinaryIO, Final
 
-from raftkv.cli.migrate.rdb_convert import in_known_form
-from raftkv.cli.migrate.rdb_values import pass_module_data, pass_string, pass_value
+from raftkv.cli.migrate.rdb_convert import to_supported_encoding
+from raftkv.cli.migrate.rdb_values import skip_module_data, skip_string, skip_value
 from raftkv.cli.migrate.redis_records import (
-    TOGETHER_BYTES,
-    TOGETHER_KEYS,
+    BATCH_BYTES,
+    BATCH_KEYS,
     LeftOut,
     Record,
-    reason_against,
+    skip_reason,
 )
 from raftkv.errors import ProtocolError, RaftKvError
 from raftkv.kv.algorithms.crc64 import crc64
@@ -142,7 +142,7 @@ class RdbFile:
                 resume_offset = self._reader.position
                 group.append(record)
                 size += len(record.key) + len(record.value)
-                if len(group) >= TOGETHER_KEYS or size >= TOGETHER_BYTES:
+                if len(group) >= BATCH_KEYS or size >= BATCH_BYTES:
                     yield resume_offset, group
                     group, size = [], 0
         except ProtocolError as error:
@@ -177,10 +177,10 @@ class RdbFile:
             else:
                 key = read_string(reader)
                 reader.taken()
-                pass_value(code, reader, of_valkey=self._of_valkey)
+                skip_value(code, reader, of_valkey=self._of_valkey)
                 value = reader.taken()
                 if reader.position > self._offset:
-                    value = in_known_form(bytes((code,)) + value, of_valkey=self._of_valkey)
+                    value = to_supported_encoding(bytes((code,)) + value, of_valkey=self._of_valkey)
                     if self._is_wanted(key, value[0]):
                         yield Record(key, value, expires_at_ms, self._selected)
                 expires_at_ms = 0
@@ -190,7 +190,7 @@ class RdbFile:
         if self._selected not in wanted:
             self.left_out.databases[self._selected] += 1
             return False
-        reason = reason_against(code)
+        reason = skip_reason(code)
         if reason is not None:
             self.left_out.add(key, reason)
         return reason is None
@@ -206,17 +206,17 @@ class RdbFile:
             for _ in range({_IDLE_TIME: 1, _SIZES: 2, _SLOT_INFO: 3}[code]):
                 read_length(reader)
         elif code == _NOTE:
-            pass_string(reader)
-            pass_string(reader)
+            skip_string(reader)
+            skip_string(reader)
         elif code == _FUNCTION:
             self.libraries.append(read_string(reader))
         elif code == _KEY_NOTES and not self._of_valkey:
             for _ in range(read_length(reader)):
                 reader.take(_KEY_NOTE_NAME_BYTES)
-                pass_module_data(reader)
+                skip_module_data(reader)
         elif code == _MODULE_DATA:
             read_length(reader)
-            pass_module_data(reader)
+            skip_module_data(reader)
         else:
             raise ProtocolError(f"unknown RDB opcode {code}")
 

@@ -33,7 +33,7 @@ from raftkv.kv.rdb.reader import (
 
 # Type codes of hashes with field TTLs, including release candidates. Source: src/rdb.h of Redis
 # 7.4.
-MORTAL_FIELDS: Final = (22, 23, 24, 25)
+FIELD_TTL_TYPES: Final = (22, 23, 24, 25)
 # Redis 8.6: a stream followed by its idempotent-producer state.
 STREAM_4: Final = 26
 _ID_BYTES: Final = 16
@@ -43,7 +43,7 @@ _DOUBLE_BYTES: Final = 8
 _SCORE_CODES: Final = 253
 
 
-def pass_string(reader: Reader) -> None:
+def skip_string(reader: Reader) -> None:
     length, is_special = read_head(reader)
     if not is_special:
         reader.take(length)
@@ -72,21 +72,21 @@ def _skip_length(reader: Reader) -> None:
 
 # Layout of one element, for the encodings that start with an element count.
 _ELEMENTS: Final[dict[int, tuple[Callable[[Reader], None], ...]]] = {
-    LIST: (pass_string,),
-    SET: (pass_string,),
-    HASH: (pass_string, pass_string),
-    ZSET: (pass_string, _skip_double),
-    ZSET_OF_TEXT: (pass_string, _skip_score),
-    QUICKLIST: (pass_string,),
-    QUICKLIST_2: (_skip_length, pass_string),
-    22: (_skip_length, pass_string, pass_string),
-    24: (_skip_length, pass_string, pass_string),
+    LIST: (skip_string,),
+    SET: (skip_string,),
+    HASH: (skip_string, skip_string),
+    ZSET: (skip_string, _skip_double),
+    ZSET_OF_TEXT: (skip_string, _skip_score),
+    QUICKLIST: (skip_string,),
+    QUICKLIST_2: (_skip_length, skip_string),
+    22: (_skip_length, skip_string, skip_string),
+    24: (_skip_length, skip_string, skip_string),
 }
 # Valkey 9 assigns its own meaning to the type codes that were added after Redis 7.2.
-_ELEMENTS_OF_VALKEY: Final = {**_ELEMENTS, 22: (pass_string, pass_string, _skip_double)}
+_ELEMENTS_OF_VALKEY: Final = {**_ELEMENTS, 22: (skip_string, skip_string, _skip_double)}
 
 
-def pass_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
+def skip_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
     """Skip a value.
 
     Args:
@@ -100,7 +100,7 @@ def pass_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
     if code in (24, 25):
         reader.take(_TIME_BYTES)
     if code in PACKED or code in (STRING, 23, 25):
-        pass_string(reader)
+        skip_string(reader)
     elif code in _ELEMENTS:
         parts = (_ELEMENTS_OF_VALKEY if of_valkey else _ELEMENTS)[code]
         for _ in range(read_length(reader)):
@@ -113,27 +113,27 @@ def pass_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
         _skip_producers(reader)
     elif code == MODULE:
         read_length(reader)
-        pass_module_data(reader)
+        skip_module_data(reader)
     else:
         raise ProtocolError(f"unknown RDB value type {code}")
 
 
 def _skip_stream(code: int, reader: Reader) -> None:
     for _ in range(read_length(reader)):
-        pass_string(reader)
-        pass_string(reader)
+        skip_string(reader)
+        skip_string(reader)
     # Number of entries and last id; then first and highest removed id, and entries ever added.
     for _ in range(3 if code == STREAM_1 else 8):
         read_length(reader)
     for _ in range(read_length(reader)):
-        pass_string(reader)
+        skip_string(reader)
         for _ in range(2 if code == STREAM_1 else 3):
             read_length(reader)
         for _ in range(read_length(reader)):
             reader.take(_ID_BYTES + _TIME_BYTES)
             read_length(reader)
         for _ in range(read_length(reader)):
-            pass_string(reader)
+            skip_string(reader)
             reader.take(2 * _TIME_BYTES if code == STREAM_3 else _TIME_BYTES)
             for _ in range(read_length(reader)):
                 reader.take(_ID_BYTES)
@@ -143,18 +143,18 @@ def _skip_producers(reader: Reader) -> None:
     read_length(reader)
     read_length(reader)
     for _ in range(read_length(reader)):
-        pass_string(reader)
+        skip_string(reader)
         for _ in range(read_length(reader)):
-            pass_string(reader)
+            skip_string(reader)
             read_length(reader)
             read_length(reader)
     read_length(reader)
     read_length(reader)
 
 
-def pass_module_data(reader: Reader) -> None:
+def skip_module_data(reader: Reader) -> None:
     """Skip module data up to its end marker."""
-    skippers = {1: _skip_length, 2: _skip_length, 4: _skip_double, 5: pass_string}
+    skippers = {1: _skip_length, 2: _skip_length, 4: _skip_double, 5: skip_string}
     while kind := read_length(reader):
         if kind == 3:
             reader.take(4)

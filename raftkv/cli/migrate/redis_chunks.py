@@ -47,9 +47,11 @@ def parts_of(record: Record) -> Iterator[Part]:
         if before is not None:
             yield before
             number += 1
-        mortal = tuple((one[0], one[2]) for one in piece if code in MORTAL_HASHES and one[2])
+        field_deadlines = tuple(
+            (one[0], one[2]) for one in piece if code in MORTAL_HASHES and one[2]
+        )
         args = flat_commands(piece) if kind == "stream" else _joined(piece)
-        before = Part(record.key, kind, args, 0, number, more=True, mortal=mortal)
+        before = Part(record.key, kind, args, 0, number, more=True, field_deadlines=field_deadlines)
     if before is not None:
         yield before._replace(more=False, expires_at_ms=record.expires_at_ms)
 

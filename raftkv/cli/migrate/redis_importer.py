@@ -61,7 +61,7 @@ class RedisImporter:
         offset: Offset to resume from.
     """
 
-    thing = "key"
+    unit = "key"
 
     def __init__(
         self,

@@ -13,8 +13,8 @@ from raftkv.kv.rdb.hash_expire import MORTAL_HASHES
 from raftkv.kv.rdb.reader import KINDS, MODULE
 
 # Limits of one batch of small keys.
-TOGETHER_KEYS = 500
-TOGETHER_BYTES = 512 * 1024
+BATCH_KEYS = 500
+BATCH_BYTES = 512 * 1024
 UNREADABLE = "values that are not readable"
 # Bytes of a key name that are shown as an example.
 EXAMPLE_BYTES_MAX = 100
@@ -113,7 +113,7 @@ def kind_of(code: int) -> str | None:
     return "hash" if code in MORTAL_HASHES else KINDS.get(code)
 
 
-def reason_against(code: int) -> str | None:
+def skip_reason(code: int) -> str | None:
     """Return why values with this type code cannot be imported; None if they can."""
     if kind_of(code) is not None:
         return None

@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 from zlib import crc32
 
-from raftkv.cli.migrate.rdb_convert import VERSION_OF_VALKEY_MIN, in_known_form
+from raftkv.cli.migrate.rdb_convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
 from raftkv.cli.migrate.redis_records import (
-    TOGETHER_BYTES,
-    TOGETHER_KEYS,
+    BATCH_BYTES,
+    BATCH_KEYS,
     UNREADABLE,
     LeftOut,
     Record,
-    reason_against,
+    skip_reason,
 )
 from raftkv.client._sync.connection import Connection, open_connection
 from raftkv.client.protocol import encode_arguments, encode_request
-from raftkv.client.retry_policy import Fate
+from raftkv.client.retry_policy import ExchangeStatus
 from raftkv.errors import ProtocolError, RaftKvError, RequestError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.rdb.reader import Reader, read_string
@@ -232,7 +232,7 @@ class RedisSource:
                 place = name
                 yield place, []
             while True:
-                cursor, found = self._execute("SCAN", self._cursor, "COUNT", TOGETHER_KEYS)
+                cursor, found = self._execute("SCAN", self._cursor, "COUNT", BATCH_KEYS)
                 for keys in self._batches(list(dict.fromkeys(found))):
                     yield place, self._dumps(keys, database)
                 self._cursor = int(cursor)
@@ -248,7 +248,7 @@ class RedisSource:
             self._selected = database
 
     def _batches(self, keys: Sequence[bytes]) -> Iterator[list[bytes]]:
-        """Group keys into batches whose dumps fit `TOGETHER_BYTES`."""
+        """Group keys into batches whose dumps fit `BATCH_BYTES`."""
         sizes = self._execute_all([("MEMORY", "USAGE", key) for key in keys])
         group: list[bytes] = []
         total = 0
@@ -256,7 +256,7 @@ class RedisSource:
             if size is None:
                 continue  # The key no longer exists.
             taken = size if isinstance(size, int) else _UNKNOWN_BYTES
-            if group and total + taken > TOGETHER_BYTES:
+            if group and total + taken > BATCH_BYTES:
                 yield group
                 group, total = [], 0
             group.append(key)
@@ -279,8 +279,8 @@ class RedisSource:
             version = int.from_bytes(payload[-_FOOTER_BYTES:][:2], "little")
             value = payload[:-_FOOTER_BYTES]
             try:
-                value = in_known_form(value, of_valkey=version >= VERSION_OF_VALKEY_MIN)
-                reason = reason_against(value[0])
+                value = to_supported_encoding(value, of_valkey=version >= VERSION_OF_VALKEY_MIN)
+                reason = skip_reason(value[0])
             except ProtocolError:
                 reason = UNREADABLE
             if reason is not None:
@@ -303,6 +303,6 @@ class RedisSource:
             return []
         payload = b"".join(encode_request(encode_arguments(args)) for args in requests)
         exchanged = self._connection.exchange(payload, len(requests), reply_s_max=_REPLY_S_MAX)
-        if exchanged.fate != Fate.COMPLETE:
+        if exchanged.fate != ExchangeStatus.COMPLETE:
             raise RaftKvError(f"source Redis: {exchanged.detail}")
         return list(exchanged.replies)

@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, Final, NamedTuple, cast
 import click
 
 from raftkv.cli.migrate.databases import open_clients
-from raftkv.cli.migrate.etcd_consul import DumpFile, maker_of
+from raftkv.cli.migrate.etcd_consul import DumpFile, detect_format
 from raftkv.cli.migrate.importer import Importer, selected_by
 from raftkv.cli.migrate.jsonl import read_command
 from raftkv.cli.migrate.progress import shown_progress
@@ -34,7 +34,7 @@ _GZIP: Final = b"\x1f\x8b"
 _HEAD_BYTES: Final = 256
 
 
-class Choices(NamedTuple):
+class ImportOptions(NamedTuple):
     """Options of an import.
 
     Attributes:
@@ -63,7 +63,7 @@ class Opened(NamedTuple):
 
 
 def open_redis(
-    address: str, choices: Choices, target: Target, stack: contextlib.ExitStack
+    address: str, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
 ) -> Opened:
     """Connect to a running Redis, and to the cluster."""
     try:
@@ -89,7 +89,7 @@ def open_redis(
 
 
 def open_file(
-    stream: BinaryIO, choices: Choices, target: Target, stack: contextlib.ExitStack
+    stream: BinaryIO, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
 ) -> Opened:
     """Detect a file's format and connect to the cluster."""
     offset, keep_existing = choices.offset, choices.keep_existing
@@ -146,7 +146,7 @@ def _selected_at(offset: int, stream: BinaryIO) -> int:
     return database
 
 
-def _source_in(stream: BinaryIO, choices: Choices, size: int | None) -> Source | None:
+def _source_in(stream: BinaryIO, choices: ImportOptions, size: int | None) -> Source | None:
     """Return the source for an RDB, etcd or Consul dump; None for a file that `Importer` reads.
 
     Args:
@@ -158,7 +158,7 @@ def _source_in(stream: BinaryIO, choices: Choices, size: int | None) -> Source |
     is_rdb_file = is_rdb(stream)
     head = peek(stream, _HEAD_BYTES)
     encoding, mark = encoding_of(head)
-    maker = maker_of(head.removeprefix(mark).decode(encoding, "ignore"))
+    maker = detect_format(head.removeprefix(mark).decode(encoding, "ignore"))
     _seek(offset, stream, size)
     # An append-only file has commands after its RDB part.
     if is_rdb_file and not (offset and begins_with(b"*", stream)):

@@ -21,7 +21,7 @@ def encoding_of(head: bytes) -> tuple[str, bytes]:
     return next(marks, ("utf-8", b""))
 
 
-class Place(NamedTuple):
+class LinePosition(NamedTuple):
     """The position of a line in a file.
 
     Attributes:
@@ -40,8 +40,8 @@ class Line(NamedTuple):
     """A non-blank line; `text` is UTF-8 regardless of the file's encoding."""
 
     text: bytes
-    begin: Place
-    end: Place
+    begin: LinePosition
+    end: LinePosition
 
 
 class TextLines:
@@ -69,7 +69,7 @@ class TextLines:
         head = self._stream.peek(3) if hasattr(self._stream, "peek") else b""
         self._encoding, self._mark = encoding_of(head)
 
-    def read_from(self, place: Place) -> Iterator[Line]:
+    def read_from(self, place: LinePosition) -> Iterator[Line]:
         """Yield the lines from the current stream position, which must be `place`.
 
         Raises:
@@ -77,7 +77,7 @@ class TextLines:
         """
         begin = place
         while data := self._read():
-            end = Place(begin.offset + len(data), begin.number and begin.number + 1)
+            end = LinePosition(begin.offset + len(data), begin.number and begin.number + 1)
             text = self._decode(data if begin.offset else data.removeprefix(self._mark), begin)
             if text and not text.isspace():
                 yield Line(text, begin, end)
@@ -98,7 +98,7 @@ class TextLines:
                 break
         return data
 
-    def _decode(self, data: bytes, begin: Place) -> bytes:
+    def _decode(self, data: bytes, begin: LinePosition) -> bytes:
         try:
             text = data.decode(self._encoding)
         except UnicodeDecodeError as error:

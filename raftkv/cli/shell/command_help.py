@@ -15,7 +15,7 @@ from raftkv.errors import ProtocolError, RequestError
 from raftkv.kv.catalog.table import ROWS
 
 
-class CommandBook:
+class CommandHelp:
     """Names (upper case), syntax and summaries of all known commands."""
 
     def __init__(self, summaries: Mapping[str, str] | None = None) -> None:
@@ -58,16 +58,16 @@ class CommandBook:
         return [text for text in (self.usage(name), self.summary(name)) if text]
 
 
-def load_book(client: Client[Any]) -> CommandBook:
+def load_command_help(client: Client[Any]) -> CommandHelp:
     """Return the command help, including the server's COMMAND DOCS if available."""
     try:
         documents = to_mapping(client.within(2.0).execute("COMMAND", "DOCS"))
-        return CommandBook({
+        return CommandHelp({
             name.upper(): str(to_mapping_text(document).get("summary", ""))
             for name, document in documents.items()
         })  # fmt: skip
     except (RequestError, ProtocolError):
-        return CommandBook()
+        return CommandHelp()
 
 
 def to_mapping_text(document: Any) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.cli.options import Target
 from raftkv.cli.replies import coloured, render, uncoloured
-from raftkv.cli.shell.command_help import CommandBook
+from raftkv.cli.shell.command_help import CommandHelp
 from raftkv.cli.shell.multi import ShellTransaction
 from raftkv.client.protocol import decode_text, encode_text
 from raftkv.errors import IndefiniteError, RaftKvError
@@ -82,7 +82,7 @@ class Shell:
         """Suggest the command that was probably meant."""
         import difflib  # imported only on this error path
 
-        near = difflib.get_close_matches(name.upper(), CommandBook().names)
+        near = difflib.get_close_matches(name.upper(), CommandHelp().names)
         # Prefer names with the same letters: transposition is the likeliest typo.
         near.sort(key=lambda one: sorted(one) != sorted(name.upper()))
         if near:

@@ -24,7 +24,7 @@ from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 from prompt_toolkit.styles import Style
 
 from raftkv import Client, __version__
-from raftkv.cli.shell.command_help import CommandBook, load_book
+from raftkv.cli.shell.command_help import CommandHelp, load_command_help
 from raftkv.cli.shell.evaluator import Shell
 
 # Commands that may contain a password, even if quoted or nested in a KV command.
@@ -45,7 +45,7 @@ Quote arguments that contain spaces; "\\x00" writes any byte."""
 class CommandCompleter(Completer):
     """Completes command and subcommand names, matching the case that was typed."""
 
-    def __init__(self, book: CommandBook) -> None:
+    def __init__(self, book: CommandHelp) -> None:
         self._book = book
 
     def get_completions(self, document: Document, event: CompleteEvent) -> Iterable[Completion]:
@@ -93,7 +93,7 @@ def prompt_loop(shell: Shell, client: Client[bytes], **session_options: Any) -> 
         client: Supplies the command list and the leader's address.
         session_options: Input and output overrides for tests.
     """
-    book = load_book(client)
+    book = load_command_help(client)
     session: PromptSession[str] = PromptSession(
         history=open_history(),
         completer=CommandCompleter(book),

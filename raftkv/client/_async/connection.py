@@ -21,8 +21,8 @@ from collections.abc import Iterable
 from typing import Any, cast
 
 from raftkv.client.protocol import NOT_READY, ReplyReader
-from raftkv.client.resolver import NAMES, Place
-from raftkv.client.retry_policy import Exchanged, Fate
+from raftkv.client.resolver import HOST_CACHE, SocketAddress
+from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
 
@@ -38,11 +38,11 @@ async def _open_socket(address: str, connect_s_max: float) -> socket.socket:
     failure: OSError | None = None
     try:
         async with asyncio.timeout(connect_s_max):
-            for place in await _places(address):
-                connected = socket.socket(place.family, socket.SOCK_STREAM)
+            for target in await _socket_addresses(address):
+                connected = socket.socket(target.family, socket.SOCK_STREAM)
                 try:
                     connected.setblocking(False)
-                    await asyncio.get_running_loop().sock_connect(connected, place.address)
+                    await asyncio.get_running_loop().sock_connect(connected, target.address)
                     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     return connected
                 except OSError as error:
@@ -55,7 +55,7 @@ async def _open_socket(address: str, connect_s_max: float) -> socket.socket:
                     raise
     except TimeoutError as error:
         failure = failure or error
-    NAMES.doubt(address)
+    HOST_CACHE.invalidate(address)
     raise failure or ConnectionError("the host name resolves to no address")
 
 
@@ -69,19 +69,19 @@ def _tls_options(address: str, tls: Tls | None, left_s: float) -> dict[str, Any]
     }
 
 
-async def _places(address: str) -> list[Place]:
+async def _socket_addresses(address: str) -> list[SocketAddress]:
     """Resolve an address, waiting for the lookup if necessary."""
     loop, known = asyncio.get_running_loop(), asyncio.Event()
 
-    def tell() -> None:
+    def notify() -> None:
         # The loop may be closed by now.
         with contextlib.suppress(RuntimeError):
             loop.call_soon_threadsafe(known.set)
 
-    while not (places := NAMES.places(address, tell)):
+    while not (addresses := HOST_CACHE.addresses(address, notify)):
         await known.wait()
         known.clear()
-    return places
+    return addresses
 
 
 class AsyncChannel:
@@ -158,7 +158,7 @@ class AsyncConnection(asyncio.Protocol):
         self._reader = ReplyReader()
         self._replies: list[object] = []
         self._reply_count = 0
-        self._done: asyncio.Future[Fate] | None = None
+        self._done: asyncio.Future[ExchangeStatus] | None = None
         self._detail = "closed by the server"
         self._transport: asyncio.Transport | None = None
 
@@ -177,16 +177,16 @@ class AsyncConnection(asyncio.Protocol):
         if self._done is None:
             self.close()  # Unsolicited reply: the connection is out of sync.
         elif len(self._replies) >= self._reply_count:
-            self._finish(Fate.COMPLETE)
+            self._finish(ExchangeStatus.COMPLETE)
 
     def connection_lost(self, error: Exception | None) -> None:
         if error is not None:
             self._detail = str(error) or "connection lost"
-        self._finish(Fate.LOST)
+        self._finish(ExchangeStatus.LOST)
         if not self.closed.done():
             self.closed.set_result(None)
 
-    def _finish(self, fate: Fate) -> None:
+    def _finish(self, fate: ExchangeStatus) -> None:
         if self._done is not None and not self._done.done():
             self._done.set_result(fate)
 
@@ -214,10 +214,14 @@ class AsyncConnection(asyncio.Protocol):
         if self._transport is not None and not self.closed.done():
             self._transport.abort()
 
-    async def exchange(self, payload: bytes, reply_count: int, *, reply_s_max: float) -> Exchanged:
+    async def exchange(
+        self, payload: bytes, reply_count: int, *, reply_s_max: float
+    ) -> ExchangeResult:
         """Send requests and collect their replies."""
         if self._transport is None or self._transport.is_closing():
-            return Exchanged(Fate.UNREACHABLE, detail=f"{self.address}: {self._detail}")
+            return ExchangeResult(
+                ExchangeStatus.UNREACHABLE, detail=f"{self.address}: {self._detail}"
+            )
         self._replies, self._reply_count = [], reply_count
         self._done = asyncio.get_running_loop().create_future()
         self._transport.write(payload)
@@ -225,10 +229,12 @@ class AsyncConnection(asyncio.Protocol):
             async with asyncio.timeout(reply_s_max):
                 fate = await self._done
         except TimeoutError:
-            return Exchanged(Fate.TIMED_OUT, self._replies, f"{self.address}: no reply in time")
+            return ExchangeResult(
+                ExchangeStatus.TIMED_OUT, self._replies, f"{self.address}: no reply in time"
+            )
         finally:
             self._done = None
-        return Exchanged(fate, self._replies, f"{self.address}: {self._detail}")
+        return ExchangeResult(fate, self._replies, f"{self.address}: {self._detail}")
 
 
 async def open_connection(

@@ -1,6 +1,6 @@
 """Runs the conversations of leases and recipes on a client.
 
-They depend only on the `AsyncAsker` protocol, not on the client class.
+They depend only on the `AsyncCallRunner` protocol, not on the client class.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftkv.errors import RaftKvError
 T = TypeVar("T")
 
 
-class AsyncAsker(Protocol):
+class AsyncCallRunner(Protocol):
     """The part of `AsyncClient` that leases and recipes use."""
 
     @property
@@ -31,15 +31,15 @@ class AsyncAsker(Protocol):
     async def run(self, call: Call[T]) -> T:
         """Send a call and return its result."""
 
-    def within_at_most(self, deadline_s: float | None) -> AsyncAsker:
+    def within_at_most(self, deadline_s: float | None) -> AsyncCallRunner:
         """Return a view whose deadline is at most `deadline_s`."""
 
-    def in_background(self) -> AsyncAsker:
+    def in_background(self) -> AsyncCallRunner:
         """Return a view whose calls never queue for a connection."""
 
 
 async def drive(
-    client: AsyncAsker, steps: Steps[T], pause: Callable[[float], Awaitable[None]] = sleep
+    client: AsyncCallRunner, steps: Steps[T], pause: Callable[[float], Awaitable[None]] = sleep
 ) -> T:
     """Run a conversation to its end and return its result.
 

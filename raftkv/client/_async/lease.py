@@ -12,13 +12,13 @@ from contextlib import suppress
 from types import TracebackType
 from typing import NamedTuple, Self
 
-from raftkv.client._async.driver import AsyncAsker, drive
-from raftkv.client._async.waiting import Bell, Event, Worker
+from raftkv.client._async.driver import AsyncCallRunner, drive
+from raftkv.client._async.waiting import Event, Wakeup, Worker
 from raftkv.client.commands import Text
 from raftkv.client.conversations import repeat
 from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id
 from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
-from raftkv.client.leases import Tenure, grant, ttl_to_ms
+from raftkv.client.leases import LeaseState, grant, ttl_to_ms
 from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import LeaseLostError, RequestError
 
@@ -26,7 +26,7 @@ from raftkv.errors import LeaseLostError, RequestError
 class _HeldKey(NamedTuple):
     """A recipe's key; its client may use another database or user than the lease's."""
 
-    client: AsyncAsker
+    client: AsyncCallRunner
     claim: Claim
     on_lost: Callable[[], object]
 
@@ -40,8 +40,8 @@ class AsyncLease:
 
     def __init__(
         self,
-        client: AsyncAsker,
-        tenure: Tenure,
+        client: AsyncCallRunner,
+        tenure: LeaseState,
         on_lost: Callable[[AsyncLease], object] | None = None,
     ) -> None:
         """Start renewing a newly granted lease; use `AsyncClient.lease` to get one.
@@ -53,23 +53,23 @@ class AsyncLease:
         """
         self._client = client
         self._tenure = tenure
-        self._told: dict[object, Callable[[AsyncLease], object]] = {}
+        self._callbacks: dict[object, Callable[[AsyncLease], object]] = {}
         self.tell(self, on_lost)
         self._held: dict[Claim, _HeldKey] = {}
         self._verified_s = tenure.renewed_s
-        self._bell = Bell()
+        self._wakeup = Wakeup()
         self.lost = Event()
         try:
             self._worker = Worker(self._keep, f"raftkv lease {tenure.lease_id}")
         except BaseException:
             # An interrupted caller never receives the lease, so do not renew it.
-            self._bell.stop()
+            self._wakeup.stop()
             raise
 
     @classmethod
     async def granted(
         cls,
-        client: AsyncAsker,
+        client: AsyncCallRunner,
         ttl_s: float,
         on_lost: Callable[[AsyncLease], object] | None = None,
     ) -> AsyncLease:
@@ -114,11 +114,13 @@ class AsyncLease:
     def tell(self, who: object, on_lost: Callable[[AsyncLease], object] | None) -> None:
         """Register a lease-lost callback under the key `who`; None removes it."""
         if on_lost is None:
-            self._told.pop(who, None)
+            self._callbacks.pop(who, None)
         else:
-            self._told[who] = on_lost
+            self._callbacks[who] = on_lost
 
-    def _watch_claim(self, client: AsyncAsker, claim: Claim, on_lost: Callable[[], object]) -> None:
+    def _watch_claim(
+        self, client: AsyncCallRunner, claim: Claim, on_lost: Callable[[], object]
+    ) -> None:
         """Verify a recipe's key after each renewal; call `on_lost` once if it is lost."""
         self._held[claim] = _HeldKey(client, claim, on_lost)
 
@@ -128,7 +130,7 @@ class AsyncLease:
     def stop(self) -> None:
         """Stop renewing, so that the lease expires within its TTL unless it is revoked first."""
         self._tenure.ended = True
-        self._bell.stop()
+        self._wakeup.stop()
         self._worker.cancel()
 
     async def close(self) -> bool:
@@ -158,7 +160,7 @@ class AsyncLease:
         traceback: TracebackType | None,
     ) -> None:
         """Close the lease; raise if it was lost and no other exception is in progress."""
-        was_lost = not self.remaining() and not self._bell.is_stopping
+        was_lost = not self.remaining() and not self._wakeup.is_stopping
         await self.close()
         if was_lost and kind is None:
             raise LeaseLostError(f"lease {self.id} was lost")
@@ -169,10 +171,10 @@ class AsyncLease:
             self._verified_s = self._tenure.renewed_s
             await self._verify_keys(end_s)
         if self.remaining():
-            await self._bell.wait(end_s - boot_s())
+            await self._wakeup.wait(end_s - boot_s())
 
     async def _verify_keys(self, end_s: float) -> None:
-        by_client: dict[AsyncAsker, list[_HeldKey]] = {}
+        by_client: dict[AsyncCallRunner, list[_HeldKey]] = {}
         for held in tuple(self._held.values()):
             by_client.setdefault(held.client, []).append(held)
         for client, keys in by_client.items():
@@ -189,7 +191,7 @@ class AsyncLease:
             await drive(self._client.in_background(), steps, self._between_renewals)
         finally:
             self._tenure.ended = True
-            if not self._bell.is_stopping:
+            if not self._wakeup.is_stopping:
                 self.lost.set()
-                for on_lost in tuple(self._told.values()):
+                for on_lost in tuple(self._callbacks.values()):
                     on_lost(self)

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from raftkv.client import retry_policy
 from raftkv.client._async.connection import AsyncConnection, end_all, open_connection
-from raftkv.client._async.waiting import Bell, begin_anew_in_forks, home, sleep
-from raftkv.client.pool import Idle, Living, Places
+from raftkv.client._async.waiting import Wakeup, current_loop, reset_after_fork, sleep
+from raftkv.client.pool import IdleConnections, Permits, WeakRegistry
 from raftkv.client.protocol import unreachable
-from raftkv.client.retry_policy import Conversation, Exchange, Exchanged, Fate, Pause
+from raftkv.client.retry_policy import Conversation, Exchange, ExchangeResult, ExchangeStatus, Pause
 from raftkv.client.topology import Route
 from raftkv.errors import CommandError, ConnectFailedError, ConnectionLostError
 
@@ -46,27 +46,27 @@ class AsyncPool:
         self._connections_max = connections_max
         self._keep_state = keep_state
         self.begin()
-        begin_anew_in_forks(self)
+        reset_after_fork(self)
 
     def begin(self) -> None:
         """Start with no connections; a forked child must not use its parent's."""
-        self._home: object = None
-        self._places: Places[Bell] = Places(self._connections_max)
-        self._idle: Idle[AsyncConnection] = Idle()
-        self._open: Living[AsyncConnection] = Living()
-        self._watches: Living[_Closable] = Living()
+        self._loop: object = None
+        self._permits: Permits[Wakeup] = Permits(self._connections_max)
+        self._idle: IdleConnections[AsyncConnection] = IdleConnections()
+        self._open: WeakRegistry[AsyncConnection] = WeakRegistry()
+        self._watches: WeakRegistry[_Closable] = WeakRegistry()
 
-    def check_home(self) -> None:
+    def check_loop(self) -> None:
         """Check that the pool is not used from a second event loop.
 
         Raises:
             ConnectFailedError: It belongs to another loop; nothing was sent.
         """
-        here = home()
-        if self._home is None:
-            self._home = here
-        if self._home is not here:
-            raise ConnectFailedError(retry_policy.ELSEWHERE)
+        here = current_loop()
+        if self._loop is None:
+            self._loop = here
+        if self._loop is not here:
+            raise ConnectFailedError(retry_policy.WRONG_LOOP)
 
     async def keep(self, watch: _Closable) -> None:
         """Register a watch to be closed with the pool.
@@ -116,31 +116,31 @@ class AsyncPool:
         """
         if self.is_closed:
             raise ConnectFailedError(retry_policy.CLOSED)
-        places = self._places
-        if turn_s_max is None or caller in places.callers:
-            return await self._carry_out(begin(), route)
+        permits = self._permits
+        if turn_s_max is None or caller in permits.callers:
+            return await self._run_conversation(begin(), route)
         try:
             await self._wait_for_turn(caller, turn_s_max)
-            return await self._carry_out(begin(), route)
+            return await self._run_conversation(begin(), route)
         finally:
-            places.callers.pop(caller, None)
-            places.wake_next()
+            permits.callers.pop(caller, None)
+            permits.wake_next()
 
     async def _wait_for_turn(self, caller: object, longest_s: float) -> None:
-        places = self._places
-        places.callers[caller] = None
-        if places.has_turn(caller):
+        permits = self._permits
+        permits.callers[caller] = None
+        if permits.has_turn(caller):
             return
-        bell = places.callers[caller] = Bell()
+        wakeup = permits.callers[caller] = Wakeup()
         end_s = time.monotonic() + longest_s
-        while not places.has_turn(caller):
+        while not permits.has_turn(caller):
             left_s = end_s - time.monotonic()
             if left_s <= 0:
                 raise ConnectFailedError("no connection became free before the deadline")
             # Poll: the caller that should wake this one may have been interrupted.
-            await bell.wait(min(left_s, 0.5))
+            await wakeup.wait(min(left_s, 0.5))
 
-    async def _carry_out(self, conversation: Conversation, route: Route) -> list[object]:
+    async def _run_conversation(self, conversation: Conversation, route: Route) -> list[object]:
         event: Any = None
         try:
             while True:
@@ -152,19 +152,21 @@ class AsyncPool:
         finally:
             conversation.close()
 
-    async def _perform(self, effect: Exchange | Pause, route: Route) -> Exchanged:
+    async def _perform(self, effect: Exchange | Pause, route: Route) -> ExchangeResult:
         if isinstance(effect, Pause):
             await sleep(effect.seconds)
-            return Exchanged(Fate.COMPLETE)
+            return ExchangeResult(ExchangeStatus.COMPLETE)
         if self.is_closed:
-            raise ConnectionLostError(retry_policy.CLOSED_UNDER_WAY)
+            raise ConnectionLostError(retry_policy.CLOSED_DURING_CALL)
         end_s = time.monotonic() + effect.reply_s_max
         try:
             connection = self._idle.take(effect.address) or await self._connect(effect, route)
         except CommandError as error:
-            return Exchanged(Fate.COMPLETE, [error] * effect.reply_count)
+            return ExchangeResult(ExchangeStatus.COMPLETE, [error] * effect.reply_count)
         except OSError as error:
-            return Exchanged(Fate.UNREACHABLE, detail=unreachable(effect.address, error))
+            return ExchangeResult(
+                ExchangeStatus.UNREACHABLE, detail=unreachable(effect.address, error)
+            )
         idle = self._idle.at(effect.address)
         is_idle = False
         try:
@@ -196,7 +198,7 @@ class AsyncPool:
             exchanged = await connection.exchange(
                 payload, reply_count, reply_s_max=end_s - time.monotonic()
             )
-            if exchanged.fate is not Fate.COMPLETE:
+            if exchanged.fate is not ExchangeStatus.COMPLETE:
                 raise ConnectionError(exchanged.detail)
             refusal = retry_policy.accept_handshake(route, effect.address, exchanged.replies)
             if refusal:

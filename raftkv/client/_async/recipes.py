@@ -1,7 +1,7 @@
 """Locks, semaphores, elections, barriers, counters and queues of the asyncio client.
 
 The logic is in client.recipes. Each recipe object is one holder, so use one per task. Recipes
-reach the client through `AsyncAsker` and wait with `client.conversations.poll`.
+reach the client through `AsyncCallRunner` and wait with `client.conversations.poll`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
-from raftkv.client._async.driver import AsyncAsker, drive
+from raftkv.client._async.driver import AsyncCallRunner, drive
 from raftkv.client._async.lease import AsyncLease
 from raftkv.client._async.waiting import Worker, caller
 from raftkv.client.collection_commands import build_llen, build_rpush
@@ -23,7 +23,7 @@ from raftkv.client.conversations import Steps
 from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id, new_mark
 from raftkv.client.leases import ttl_to_ms
 from raftkv.client.protocol import Argument, encode_arguments
-from raftkv.client.recipes.barriers import until_gone, until_held_anew
+from raftkv.client.recipes.barriers import until_gone, until_holder_changes
 from raftkv.client.recipes.locks import Claim, Holding, read_holding, unmarked
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.client.replies import decoded
@@ -49,7 +49,7 @@ class _Holder:
     wait_s: float | None = None
 
     def __init__(
-        self, client: AsyncAsker, keys: Sequence[Text], *, ttl_s: float,
+        self, client: AsyncCallRunner, keys: Sequence[Text], *, ttl_s: float,
         wait_s: float | None, lease: AsyncLease | None, on_lost: OnLost | None,
     ) -> None:  # fmt: skip
         self._client = client
@@ -59,8 +59,8 @@ class _Holder:
         self._on_lost = on_lost
         self._claim: Claim | None = None
         self._lease: AsyncLease | None = None
-        self._farewell: Worker | None = None
-        self._notice: Worker | None = None
+        self._cleanup: Worker | None = None
+        self._notifier: Worker | None = None
         self.wait_s = wait_s
 
     async def _drive(self, steps: Steps[T]) -> T:
@@ -74,7 +74,7 @@ class _Holder:
         if self.is_held:
             raise RuntimeError("already held")
         if self._claim is not None:
-            await self._give_back()  # It was lost.
+            await self._release_claim()  # It was lost.
         if self._shared is not None:
             self._shared.check()
         end_s = _end_s(self.wait_s if wait_s is None else wait_s)
@@ -101,8 +101,8 @@ class _Holder:
         if self._shared is not None:
             self._shared._unwatch_claim(claim)
         self._claim = self._lease = None
-        work = partial(_give_back, self._client.in_background(), claim)
-        self._farewell = Worker(work, "raftkv farewell")
+        work = partial(_release_claim, self._client.in_background(), claim)
+        self._cleanup = Worker(work, "raftkv farewell")
 
     def _hold(self, claim: Claim) -> None:
         self._claim = claim
@@ -122,7 +122,7 @@ class _Holder:
         elif self._on_lost is not None and self._claim is claim:
             lease.tell(self, None)
             # Use a separate worker: a slow or failing callback must not stop the renewals.
-            self._notice = Worker(partial(_notify, self._on_lost, lease), "raftkv lost key")
+            self._notifier = Worker(partial(_notify, self._on_lost, lease), "raftkv lost key")
 
     def _new_claim(self, value: bytes) -> Claim:
         shared_id = None if self._shared is None else self._shared.id
@@ -134,7 +134,7 @@ class _Holder:
             request_s_max=self._client.deadline_s,
         )
 
-    async def _give_back(self) -> bool:
+    async def _release_claim(self) -> bool:
         """Release the key; return False if it was already lost."""
         claim, lease = self._claim, self._lease
         if claim is None or lease is None:
@@ -143,7 +143,7 @@ class _Holder:
         try:
             self._claim = self._lease = None
             lease._unwatch_claim(claim)
-            steps = claim.give_back(end_s=self._end_of_request_s, outside=OUTSIDE)
+            steps = claim.release(end_s=self._end_of_request_s, outside=OUTSIDE)
             if lease is self._shared:
                 lease.tell(self, None)
                 return lease.remaining() > 0 and await self._drive(steps) and was_held
@@ -212,7 +212,7 @@ class _Guard(_Holder):
         Raises:
             LeaseLostError: The key was already lost.
         """
-        if not await self._give_back():
+        if not await self._release_claim():
             raise LeaseLostError(f"{_shown(self._keys[0])} was lost")
 
     @property
@@ -246,7 +246,7 @@ class AsyncLock(_Guard):
     """
 
     def __init__(
-        self, client: AsyncAsker, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
+        self, client: AsyncCallRunner, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
         wait_s: float | None = None, lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
         """Create the lock without acquiring it.
@@ -306,7 +306,7 @@ class AsyncSemaphore(_Guard):
     """A distributed counting semaphore; created by `AsyncClient.semaphore`."""
 
     def __init__(
-        self, client: AsyncAsker, name: str, permits: int, *, ttl_s: float = 10.0,
+        self, client: AsyncCallRunner, name: str, permits: int, *, ttl_s: float = 10.0,
         wait_s: float | None = None, lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
         """Create the semaphore without acquiring a permit.
@@ -330,8 +330,8 @@ class AsyncElection(_Holder, Generic[V]):
     """A candidate in a leader election; created by `AsyncClient.election`."""
 
     def __init__(
-        self, client: AsyncAsker, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
-        lease: AsyncLease | None = None, on_lost: OnLost | None = None,
+        self, client: AsyncCallRunner, name: Text, *, ttl_s: float = 10.0,
+        wait_s: float | None = None, lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
         """Create the candidate without campaigning; see `AsyncLock` for the arguments."""
         super().__init__(client, [name], ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
@@ -358,7 +358,7 @@ class AsyncElection(_Holder, Generic[V]):
 
     async def resign(self) -> bool:
         """Give up leadership; return False if it was already lost."""
-        return await self._give_back()
+        return await self._release_claim()
 
     async def leader(self) -> Holding[V] | None:
         """Return the leader's `value` and `token`, or None if there is no leader."""
@@ -374,7 +374,7 @@ class AsyncElection(_Holder, Generic[V]):
         known: Holding[bytes] | None = None
         while True:
             end_s = _end_s(wait_s)
-            steps = until_held_anew(self._keys[0], known, end_s=end_s, outside=OUTSIDE)
+            steps = until_holder_changes(self._keys[0], known, end_s=end_s, outside=OUTSIDE)
             known = await self._drive(steps)
             if known is None:
                 return
@@ -389,7 +389,7 @@ class AsyncElection(_Holder, Generic[V]):
 class AsyncBarrier:
     """A barrier that blocks waiters while it is held; created by `AsyncClient.barrier`."""
 
-    def __init__(self, client: AsyncAsker, name: Text) -> None:
+    def __init__(self, client: AsyncCallRunner, name: Text) -> None:
         self._client = client
         self._name = name
 
@@ -411,7 +411,7 @@ class AsyncBarrier:
 class AsyncCounter:
     """A shared integer counter; created by `AsyncClient.counter`."""
 
-    def __init__(self, client: AsyncAsker, name: Text) -> None:
+    def __init__(self, client: AsyncCallRunner, name: Text) -> None:
         self._client = client
         self._name = name
 
@@ -431,7 +431,7 @@ class AsyncCounter:
 class AsyncQueue(Generic[V]):
     """A work queue with at-least-once delivery; created by `AsyncClient.queue`."""
 
-    def __init__(self, client: AsyncAsker, name: str) -> None:
+    def __init__(self, client: AsyncCallRunner, name: str) -> None:
         self._client = client
         self._name = name
         self._steps = QueueSteps(name, request_s_max=client.deadline_s, outside=OUTSIDE)
@@ -482,7 +482,9 @@ class AsyncQueue(Generic[V]):
 class AsyncRecipes(Generic[V]):
     """The lease and recipe methods of `AsyncClient`."""
 
-    async def lease(self: AsyncAsker, ttl_s: float, *, on_lost: OnLost | None = None) -> AsyncLease:
+    async def lease(
+        self: AsyncCallRunner, ttl_s: float, *, on_lost: OnLost | None = None
+    ) -> AsyncLease:
         """Grant a lease and renew it in a background task until it is closed or lost.
 
         Args:
@@ -492,7 +494,7 @@ class AsyncRecipes(Generic[V]):
         return await AsyncLease.granted(self, ttl_s, on_lost)
 
     def lock(
-        self: AsyncAsker, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
+        self: AsyncCallRunner, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
         wait_s: float | None = None, lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> AsyncLock:  # fmt: skip
         """Return a lock that is not yet acquired; see `AsyncLock` for the arguments."""
@@ -502,7 +504,7 @@ class AsyncRecipes(Generic[V]):
         )  # fmt: skip
 
     def semaphore(
-        self: AsyncAsker, name: str, permits: int, *, ttl_s: float = 10.0,
+        self: AsyncCallRunner, name: str, permits: int, *, ttl_s: float = 10.0,
         wait_s: float | None = None, lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> AsyncSemaphore:  # fmt: skip
         """Return a semaphore that is not yet acquired; see `AsyncSemaphore`."""
@@ -511,26 +513,26 @@ class AsyncRecipes(Generic[V]):
         )
 
     def election(
-        self: AsyncAsker, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
+        self: AsyncCallRunner, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
         lease: AsyncLease | None = None, on_lost: OnLost | None = None,
     ) -> AsyncElection[V]:  # fmt: skip
         """Return a candidate for a leader election; see `AsyncLock` for the arguments."""
         return AsyncElection(self, name, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
-    def barrier(self: AsyncAsker, name: Text) -> AsyncBarrier:
+    def barrier(self: AsyncCallRunner, name: Text) -> AsyncBarrier:
         """Return the barrier stored at the key `name`, without changing its state."""
         return AsyncBarrier(self, name)
 
-    def counter(self: AsyncAsker, name: Text) -> AsyncCounter:
+    def counter(self: AsyncCallRunner, name: Text) -> AsyncCounter:
         """Return the counter stored at the key `name`."""
         return AsyncCounter(self, name)
 
-    def queue(self: AsyncAsker, name: str) -> AsyncQueue[V]:
+    def queue(self: AsyncCallRunner, name: str) -> AsyncQueue[V]:
         """Return the work queue stored at the key `name`."""
         return AsyncQueue(self, name)
 
 
-async def _give_back(client: AsyncAsker, claim: Claim) -> None:
+async def _release_claim(client: AsyncCallRunner, claim: Claim) -> None:
     """Release a key that may be held; on failure it expires with its lease."""
     with suppress(RaftKvError):
         await drive(client, claim.abandon(OUTSIDE))

@@ -26,7 +26,7 @@ def caller() -> object:
     return asyncio.current_task()
 
 
-def home() -> object:
+def current_loop() -> object:
     """Return the scope in which new connections are usable: the running loop."""
     return asyncio.get_running_loop()
 
@@ -42,11 +42,11 @@ async def finished(value: object) -> None:
         await value
 
 
-def begin_anew_in_forks(one: object) -> None:
+def reset_after_fork(one: object) -> None:
     """Do nothing: an event loop does not survive a fork."""
 
 
-class Bell:
+class Wakeup:
     """Wakes a waiting task, and carries a stop flag.
 
     Attributes:
@@ -57,7 +57,7 @@ class Bell:
         self.is_stopping = False
         self._event = asyncio.Event()
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """Wake the waiter."""
         self._event.set()
 
@@ -66,7 +66,7 @@ class Bell:
         self.is_stopping = True
 
     async def wait(self, seconds: float) -> None:
-        """Wait until `ring` is called, for at most `seconds`."""
+        """Wait until `notify` is called, for at most `seconds`."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._event.wait()

@@ -30,20 +30,20 @@ from raftkv.client.calls import Call
 from raftkv.client.pipeline import Commands, results_of
 from raftkv.client.protocol import (
     Argument,
-    asks_for_tls,
     encode_request,
     parse_addresses,
     parse_database,
     parse_login,
+    uses_tls_urls,
 )
-from raftkv.client.read_levels import Level, Reading, Session
+from raftkv.client.read_levels import Level, ReadOptions, ReadSession
 from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.revision_commands import build_history
-from raftkv.client.session_keepalive import DUTY_S_MAX, close_request
+from raftkv.client.session_keepalive import BACKGROUND_REQUEST_S_MAX, close_request
 from raftkv.client.sessions import Outcome, Sessions
 from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply
 from raftkv.client.topology import Route
-from raftkv.client.transactions import Gather, Transaction, transact
+from raftkv.client.transactions import QueueCommands, Transaction, transact
 from raftkv.client.watching import Watching
 from raftkv.errors import ConnectFailedError, ConnectionLostError, RequestError
 
@@ -134,14 +134,14 @@ class Client(Methods[V], Recipes[V]):
             login=parse_login(nodes, user, password),
         )
         trusted = None
-        if tls or cacert or cert or key or asks_for_tls(nodes):
+        if tls or cacert or cert or key or uses_tls_urls(nodes):
             # Imported lazily: ssl is slow to load.
             from raftkv.client.tls import Tls
 
             trusted = Tls(cacert, cert, key)
         self._pool = Pool(connections_max, keep_state=keep_state, tls=trusted)
         self._in_background = False
-        self._reading: Reading | None = None
+        self._reading: ReadOptions | None = None
         self._sessions: Sessions | None = None
         if exactly_once and not keep_state:
             self._sessions = Sessions(deadline_s)
@@ -150,7 +150,7 @@ class Client(Methods[V], Recipes[V]):
         self._reach_s_max = reach_s_max
         self.decode = decode
         if self._sessions is not None:
-            helper = self.within(DUTY_S_MAX).in_background()
+            helper = self.within(BACKGROUND_REQUEST_S_MAX).in_background()
             helper._sessions = None
             self._keeper = Keeper(helper.converse, self._sessions)
 
@@ -167,7 +167,7 @@ class Client(Methods[V], Recipes[V]):
 
     def close(self) -> None:
         """Close the connections, watches and session; later calls fail."""
-        self._pool.check_home()
+        self._pool.check_loop()
         if self._keeper is not None:
             self._keeper.stop()
         self._close_session()
@@ -186,7 +186,7 @@ class Client(Methods[V], Recipes[V]):
         *,
         route: Route | None = None,
         deadline_s: float | None = None,
-        reading: Reading | None = None,
+        reading: ReadOptions | None = None,
     ) -> Client[V]:
         view: Client[V] = object.__new__(Client)
         view.__dict__.update(self.__dict__)
@@ -234,14 +234,14 @@ class Client(Methods[V], Recipes[V]):
         Raises:
             ValueError: The level or the bound is invalid.
         """
-        return self._view(reading=Reading(level, bound_ms=bound_ms))
+        return self._view(reading=ReadOptions(level, bound_ms=bound_ms))
 
     def session(self) -> Client[V]:
         """Return a view that reads from any node and sees its own writes.
 
         Its reads are monotonic, but may miss recent writes of other callers.
         """
-        return self._view(reading=Reading("stale", session=Session()))
+        return self._view(reading=ReadOptions("stale", session=ReadSession()))
 
     def pipeline(self) -> Pipeline[V]:
         """Return an empty pipeline."""
@@ -282,7 +282,7 @@ class Client(Methods[V], Recipes[V]):
             except StopIteration as stop:
                 return cast("list[Any]", stop.value)
             value = None
-            if isinstance(step, Gather):
+            if isinstance(step, QueueCommands):
                 finished(compute(step.transaction))
             elif isinstance(step, Pause):
                 sleep(step.seconds)
@@ -311,7 +311,7 @@ class Client(Methods[V], Recipes[V]):
             NoLeaderError: `from_revision` is None, and no leader can report the latest one.
             ValueError: Both or neither of `key` and `prefix` are given, or the revision is below 1.
         """
-        self._pool.check_home()
+        self._pool.check_loop()
         if self._pool.is_closed:
             raise ConnectFailedError(retry_policy.CLOSED)
         watching: Watching[V] = Watching(
@@ -327,7 +327,7 @@ class Client(Methods[V], Recipes[V]):
         if from_revision is None and not self._route.pinned:
             # The node that serves the watch may not have applied this client's writes yet.
             history = self.reading("linearizable").run(build_history())
-            watching.go_on_after(history["newest"])
+            watching.resume_after(history["newest"])
         watch = Watch(watching, self._pool.tls)
         self._pool.keep(watch)
         watch.start()
@@ -412,7 +412,7 @@ class Client(Methods[V], Recipes[V]):
 
     def converse(self, requests: list[Request]) -> list[object]:
         """Send requests under the retry policy; return a reply or an error for each."""
-        self._pool.check_home()
+        self._pool.check_loop()
         end_s = time.monotonic() + self._deadline_s + sum(one.waits_s for one in requests)
         me = caller()
 
@@ -450,4 +450,4 @@ class Client(Methods[V], Recipes[V]):
         if outcome is None:
             (reply,) = self.converse([once.outcome_request(*write)])
             outcome = once.learn_outcome(self._sessions, write, reply)
-        return once.shown_outcome(outcome, decode=self.decode)
+        return once.decoded_outcome(outcome, decode=self.decode)

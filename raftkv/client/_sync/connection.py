@@ -18,10 +18,10 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from raftkv.client._sync.waiting import Bell
+from raftkv.client._sync.waiting import Wakeup
 from raftkv.client.protocol import NOT_READY, ReplyReader, unreachable
-from raftkv.client.resolver import NAMES, Place
-from raftkv.client.retry_policy import Exchanged, Fate
+from raftkv.client.resolver import HOST_CACHE, SocketAddress
+from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.errors import ProtocolError
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _RECEIVE_BYTES = 256 * 1024
 # Poll interval for a pending DNS lookup, in case its notification is lost.
-_LOOK_S = 0.5
+_POLL_S = 0.5
 
 
 class Channel:
@@ -116,11 +116,11 @@ def open_channel(address: str, *, connect_s_max: float, tls: Tls | None = None) 
     """
     end_s = time.monotonic() + connect_s_max
     failure: OSError | None = None
-    for place in _places(address, end_s):
-        connected = socket.socket(place.family, socket.SOCK_STREAM)
+    for target in _socket_addresses(address, end_s):
+        connected = socket.socket(target.family, socket.SOCK_STREAM)
         try:
             connected.settimeout(max(0.001, end_s - time.monotonic()))
-            connected.connect(place.address)
+            connected.connect(target.address)
             if tls is None:
                 return Channel(connected)
             # Imported lazily: ssl takes longer to load than the rest of the client.
@@ -133,19 +133,19 @@ def open_channel(address: str, *, connect_s_max: float, tls: Tls | None = None) 
         except BaseException:
             connected.close()
             raise
-    NAMES.doubt(address)
+    HOST_CACHE.invalidate(address)
     raise failure or TimeoutError("timed out resolving the host name")
 
 
-def _places(address: str, end_s: float) -> list[Place]:
+def _socket_addresses(address: str, end_s: float) -> list[SocketAddress]:
     """Resolve an address; return an empty list on timeout."""
-    bell = Bell()
-    while not (places := NAMES.places(address, bell.ring)):
+    wakeup = Wakeup()
+    while not (addresses := HOST_CACHE.addresses(address, wakeup.notify)):
         left_s = end_s - time.monotonic()
         if left_s <= 0:
             break
-        bell.wait(min(left_s, _LOOK_S))
-    return places
+        wakeup.wait(min(left_s, _POLL_S))
+    return addresses
 
 
 class Connection:
@@ -178,7 +178,7 @@ class Connection:
         """
         return self._channel.is_silent()
 
-    def exchange(self, payload: bytes, reply_count: int, *, reply_s_max: float) -> Exchanged:
+    def exchange(self, payload: bytes, reply_count: int, *, reply_s_max: float) -> ExchangeResult:
         """Send requests and collect their replies."""
         end_s = time.monotonic() + reply_s_max
         replies: list[object] = []
@@ -189,19 +189,25 @@ class Connection:
                     unsent = unsent[self._channel.send_some(unsent) :]
                 except OSError as error:
                     if len(unsent) == len(payload):
-                        return Exchanged(Fate.UNREACHABLE, detail=unreachable(self.address, error))
+                        return ExchangeResult(
+                            ExchangeStatus.UNREACHABLE, detail=unreachable(self.address, error)
+                        )
                     # The server may have sent an error before it closed.
                     unsent = unsent[:0]
             wanted = select.POLLIN | (select.POLLOUT if unsent else 0)
             try:
                 if not self._channel.wait(end_s - time.monotonic(), wanted):
-                    return Exchanged(Fate.TIMED_OUT, replies, f"{self.address}: no reply in time")
+                    return ExchangeResult(
+                        ExchangeStatus.TIMED_OUT, replies, f"{self.address}: no reply in time"
+                    )
                 self._reader.feed(self._channel.receive())
                 while (reply := self._reader.next_reply()) is not NOT_READY:
                     replies.append(reply)
             except (OSError, ProtocolError) as error:
-                return Exchanged(Fate.LOST, replies, unreachable(self.address, error))
-        return Exchanged(Fate.COMPLETE, replies)
+                return ExchangeResult(
+                    ExchangeStatus.LOST, replies, unreachable(self.address, error)
+                )
+        return ExchangeResult(ExchangeStatus.COMPLETE, replies)
 
 
 def open_connection(address: str, *, connect_s_max: float, tls: Tls | None = None) -> Connection:

@@ -1,7 +1,7 @@
 # Made from client/_async/driver.py by `python -m tests.tools.sync_client`: change it there.
 """Runs the conversations of leases and recipes on a client.
 
-They depend only on the `Asker` protocol, not on the client class.
+They depend only on the `CallRunner` protocol, not on the client class.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftkv.errors import RaftKvError
 T = TypeVar("T")
 
 
-class Asker(Protocol):
+class CallRunner(Protocol):
     """The part of `Client` that leases and recipes use."""
 
     @property
@@ -32,14 +32,14 @@ class Asker(Protocol):
     def run(self, call: Call[T]) -> T:
         """Send a call and return its result."""
 
-    def within_at_most(self, deadline_s: float | None) -> Asker:
+    def within_at_most(self, deadline_s: float | None) -> CallRunner:
         """Return a view whose deadline is at most `deadline_s`."""
 
-    def in_background(self) -> Asker:
+    def in_background(self) -> CallRunner:
         """Return a view whose calls never queue for a connection."""
 
 
-def drive(client: Asker, steps: Steps[T], pause: Callable[[float], None] = sleep) -> T:
+def drive(client: CallRunner, steps: Steps[T], pause: Callable[[float], None] = sleep) -> T:
     """Run a conversation to its end and return its result.
 
     The conversation always receives keys and values as bytes, regardless of `decode`.

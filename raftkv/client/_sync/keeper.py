@@ -13,9 +13,9 @@ import weakref
 from collections.abc import Callable
 from functools import partial
 
-from raftkv.client._sync.waiting import Bell, Worker, begin_anew_in_forks
+from raftkv.client._sync.waiting import Wakeup, Worker, reset_after_fork
 from raftkv.client.retry_policy import Pause, Request
-from raftkv.client.session_keepalive import duties
+from raftkv.client.session_keepalive import background_steps
 from raftkv.client.sessions import Sessions
 from raftkv.errors import RaftKvError
 
@@ -34,40 +34,40 @@ class Keeper:
         self._ask = ask
         self._sessions = sessions
         self.begin()
-        begin_anew_in_forks(self)
+        reset_after_fork(self)
 
     def begin(self) -> None:
         """Drop the session: a forked child must not reuse its parent's write numbers."""
-        self._bell = Bell()
+        self._wakeup = Wakeup()
         self._worker: Worker | None = None
         self._sessions.begin()
-        self._sessions.wake = self._bell.ring
-        weakref.finalize(self, self._bell.stop)
+        self._sessions.wake = self._wakeup.notify
+        weakref.finalize(self, self._wakeup.stop)
 
     def start_if_needed(self) -> None:
         """Start the worker if there is a session and no worker is running."""
-        if self._sessions.current is None or self._bell.is_stopping:
+        if self._sessions.current is None or self._wakeup.is_stopping:
             return
         if self._worker is None or not self._worker.is_alive():
-            work = partial(_keep, self._ask, self._sessions, self._bell)
+            work = partial(_keep, self._ask, self._sessions, self._wakeup)
             self._worker = Worker(work, "raftkv-session")
 
     def stop(self) -> None:
         """Stop the worker, abandoning any request in flight."""
-        self._bell.stop()
+        self._wakeup.stop()
         if self._worker is not None:
             self._worker.end()
 
 
-def _keep(ask: Ask, sessions: Sessions, bell: Bell) -> None:
+def _keep(ask: Ask, sessions: Sessions, wakeup: Wakeup) -> None:
     # An interrupted start can leave two workers running; the one that registers last wins.
     me = sessions.keeper = object()
-    steps = duties(sessions, time.monotonic)
+    steps = background_steps(sessions, time.monotonic)
     step = next(steps)
-    while not bell.is_stopping and sessions.keeper is me:
+    while not wakeup.is_stopping and sessions.keeper is me:
         reply: object = None
         if isinstance(step, Pause):
-            bell.wait(step.seconds)
+            wakeup.wait(step.seconds)
         else:
             try:
                 (reply,) = ask([step])

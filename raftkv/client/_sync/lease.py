@@ -13,13 +13,13 @@ from contextlib import suppress
 from types import TracebackType
 from typing import NamedTuple, Self
 
-from raftkv.client._sync.driver import Asker, drive
-from raftkv.client._sync.waiting import Bell, Event, Worker
+from raftkv.client._sync.driver import CallRunner, drive
+from raftkv.client._sync.waiting import Event, Wakeup, Worker
 from raftkv.client.commands import Text
 from raftkv.client.conversations import repeat
 from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id
 from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
-from raftkv.client.leases import Tenure, grant, ttl_to_ms
+from raftkv.client.leases import LeaseState, grant, ttl_to_ms
 from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import LeaseLostError, RequestError
 
@@ -27,7 +27,7 @@ from raftkv.errors import LeaseLostError, RequestError
 class _HeldKey(NamedTuple):
     """A recipe's key; its client may use another database or user than the lease's."""
 
-    client: Asker
+    client: CallRunner
     claim: Claim
     on_lost: Callable[[], object]
 
@@ -41,8 +41,8 @@ class Lease:
 
     def __init__(
         self,
-        client: Asker,
-        tenure: Tenure,
+        client: CallRunner,
+        tenure: LeaseState,
         on_lost: Callable[[Lease], object] | None = None,
     ) -> None:
         """Start renewing a newly granted lease; use `Client.lease` to get one.
@@ -54,23 +54,23 @@ class Lease:
         """
         self._client = client
         self._tenure = tenure
-        self._told: dict[object, Callable[[Lease], object]] = {}
+        self._callbacks: dict[object, Callable[[Lease], object]] = {}
         self.tell(self, on_lost)
         self._held: dict[Claim, _HeldKey] = {}
         self._verified_s = tenure.renewed_s
-        self._bell = Bell()
+        self._wakeup = Wakeup()
         self.lost = Event()
         try:
             self._worker = Worker(self._keep, f"raftkv lease {tenure.lease_id}")
         except BaseException:
             # An interrupted caller never receives the lease, so do not renew it.
-            self._bell.stop()
+            self._wakeup.stop()
             raise
 
     @classmethod
     def granted(
         cls,
-        client: Asker,
+        client: CallRunner,
         ttl_s: float,
         on_lost: Callable[[Lease], object] | None = None,
     ) -> Lease:
@@ -115,11 +115,11 @@ class Lease:
     def tell(self, who: object, on_lost: Callable[[Lease], object] | None) -> None:
         """Register a lease-lost callback under the key `who`; None removes it."""
         if on_lost is None:
-            self._told.pop(who, None)
+            self._callbacks.pop(who, None)
         else:
-            self._told[who] = on_lost
+            self._callbacks[who] = on_lost
 
-    def _watch_claim(self, client: Asker, claim: Claim, on_lost: Callable[[], object]) -> None:
+    def _watch_claim(self, client: CallRunner, claim: Claim, on_lost: Callable[[], object]) -> None:
         """Verify a recipe's key after each renewal; call `on_lost` once if it is lost."""
         self._held[claim] = _HeldKey(client, claim, on_lost)
 
@@ -129,7 +129,7 @@ class Lease:
     def stop(self) -> None:
         """Stop renewing, so that the lease expires within its TTL unless it is revoked first."""
         self._tenure.ended = True
-        self._bell.stop()
+        self._wakeup.stop()
         self._worker.cancel()
 
     def close(self) -> bool:
@@ -159,7 +159,7 @@ class Lease:
         traceback: TracebackType | None,
     ) -> None:
         """Close the lease; raise if it was lost and no other exception is in progress."""
-        was_lost = not self.remaining() and not self._bell.is_stopping
+        was_lost = not self.remaining() and not self._wakeup.is_stopping
         self.close()
         if was_lost and kind is None:
             raise LeaseLostError(f"lease {self.id} was lost")
@@ -170,10 +170,10 @@ class Lease:
             self._verified_s = self._tenure.renewed_s
             self._verify_keys(end_s)
         if self.remaining():
-            self._bell.wait(end_s - boot_s())
+            self._wakeup.wait(end_s - boot_s())
 
     def _verify_keys(self, end_s: float) -> None:
-        by_client: dict[Asker, list[_HeldKey]] = {}
+        by_client: dict[CallRunner, list[_HeldKey]] = {}
         for held in tuple(self._held.values()):
             by_client.setdefault(held.client, []).append(held)
         for client, keys in by_client.items():
@@ -190,7 +190,7 @@ class Lease:
             drive(self._client.in_background(), steps, self._between_renewals)
         finally:
             self._tenure.ended = True
-            if not self._bell.is_stopping:
+            if not self._wakeup.is_stopping:
                 self.lost.set()
-                for on_lost in tuple(self._told.values()):
+                for on_lost in tuple(self._callbacks.values()):
                     on_lost(self)

@@ -2,7 +2,7 @@
 """Locks, semaphores, elections, barriers, counters and queues of the blocking client.
 
 The logic is in client.recipes. Each recipe object is one holder, so use one per thread. Recipes
-reach the client through `Asker` and wait with `client.conversations.poll`.
+reach the client through `CallRunner` and wait with `client.conversations.poll`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
-from raftkv.client._sync.driver import Asker, drive
+from raftkv.client._sync.driver import CallRunner, drive
 from raftkv.client._sync.lease import Lease
 from raftkv.client._sync.waiting import Worker, caller
 from raftkv.client.collection_commands import build_llen, build_rpush
@@ -24,7 +24,7 @@ from raftkv.client.conversations import Steps
 from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id, new_mark
 from raftkv.client.leases import ttl_to_ms
 from raftkv.client.protocol import Argument, encode_arguments
-from raftkv.client.recipes.barriers import until_gone, until_held_anew
+from raftkv.client.recipes.barriers import until_gone, until_holder_changes
 from raftkv.client.recipes.locks import Claim, Holding, read_holding, unmarked
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.client.replies import decoded
@@ -50,7 +50,7 @@ class _Holder:
     wait_s: float | None = None
 
     def __init__(
-        self, client: Asker, keys: Sequence[Text], *, ttl_s: float,
+        self, client: CallRunner, keys: Sequence[Text], *, ttl_s: float,
         wait_s: float | None, lease: Lease | None, on_lost: OnLost | None,
     ) -> None:  # fmt: skip
         self._client = client
@@ -60,8 +60,8 @@ class _Holder:
         self._on_lost = on_lost
         self._claim: Claim | None = None
         self._lease: Lease | None = None
-        self._farewell: Worker | None = None
-        self._notice: Worker | None = None
+        self._cleanup: Worker | None = None
+        self._notifier: Worker | None = None
         self.wait_s = wait_s
 
     def _drive(self, steps: Steps[T]) -> T:
@@ -75,7 +75,7 @@ class _Holder:
         if self.is_held:
             raise RuntimeError("already held")
         if self._claim is not None:
-            self._give_back()  # It was lost.
+            self._release_claim()  # It was lost.
         if self._shared is not None:
             self._shared.check()
         end_s = _end_s(self.wait_s if wait_s is None else wait_s)
@@ -102,8 +102,8 @@ class _Holder:
         if self._shared is not None:
             self._shared._unwatch_claim(claim)
         self._claim = self._lease = None
-        work = partial(_give_back, self._client.in_background(), claim)
-        self._farewell = Worker(work, "raftkv farewell")
+        work = partial(_release_claim, self._client.in_background(), claim)
+        self._cleanup = Worker(work, "raftkv farewell")
 
     def _hold(self, claim: Claim) -> None:
         self._claim = claim
@@ -123,7 +123,7 @@ class _Holder:
         elif self._on_lost is not None and self._claim is claim:
             lease.tell(self, None)
             # Use a separate worker: a slow or failing callback must not stop the renewals.
-            self._notice = Worker(partial(_notify, self._on_lost, lease), "raftkv lost key")
+            self._notifier = Worker(partial(_notify, self._on_lost, lease), "raftkv lost key")
 
     def _new_claim(self, value: bytes) -> Claim:
         shared_id = None if self._shared is None else self._shared.id
@@ -135,7 +135,7 @@ class _Holder:
             request_s_max=self._client.deadline_s,
         )
 
-    def _give_back(self) -> bool:
+    def _release_claim(self) -> bool:
         """Release the key; return False if it was already lost."""
         claim, lease = self._claim, self._lease
         if claim is None or lease is None:
@@ -144,7 +144,7 @@ class _Holder:
         try:
             self._claim = self._lease = None
             lease._unwatch_claim(claim)
-            steps = claim.give_back(end_s=self._end_of_request_s, outside=OUTSIDE)
+            steps = claim.release(end_s=self._end_of_request_s, outside=OUTSIDE)
             if lease is self._shared:
                 lease.tell(self, None)
                 return lease.remaining() > 0 and self._drive(steps) and was_held
@@ -213,7 +213,7 @@ class _Guard(_Holder):
         Raises:
             LeaseLostError: The key was already lost.
         """
-        if not self._give_back():
+        if not self._release_claim():
             raise LeaseLostError(f"{_shown(self._keys[0])} was lost")
 
     @property
@@ -247,7 +247,7 @@ class Lock(_Guard):
     """
 
     def __init__(
-        self, client: Asker, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
+        self, client: CallRunner, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
         wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
         """Create the lock without acquiring it.
@@ -307,7 +307,7 @@ class Semaphore(_Guard):
     """A distributed counting semaphore; created by `Client.semaphore`."""
 
     def __init__(
-        self, client: Asker, name: str, permits: int, *, ttl_s: float = 10.0,
+        self, client: CallRunner, name: str, permits: int, *, ttl_s: float = 10.0,
         wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
         """Create the semaphore without acquiring a permit.
@@ -331,8 +331,8 @@ class Election(_Holder, Generic[V]):
     """A candidate in a leader election; created by `Client.election`."""
 
     def __init__(
-        self, client: Asker, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
-        lease: Lease | None = None, on_lost: OnLost | None = None,
+        self, client: CallRunner, name: Text, *, ttl_s: float = 10.0,
+        wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> None:  # fmt: skip
         """Create the candidate without campaigning; see `Lock` for the arguments."""
         super().__init__(client, [name], ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
@@ -359,7 +359,7 @@ class Election(_Holder, Generic[V]):
 
     def resign(self) -> bool:
         """Give up leadership; return False if it was already lost."""
-        return self._give_back()
+        return self._release_claim()
 
     def leader(self) -> Holding[V] | None:
         """Return the leader's `value` and `token`, or None if there is no leader."""
@@ -375,7 +375,7 @@ class Election(_Holder, Generic[V]):
         known: Holding[bytes] | None = None
         while True:
             end_s = _end_s(wait_s)
-            steps = until_held_anew(self._keys[0], known, end_s=end_s, outside=OUTSIDE)
+            steps = until_holder_changes(self._keys[0], known, end_s=end_s, outside=OUTSIDE)
             known = self._drive(steps)
             if known is None:
                 return
@@ -390,7 +390,7 @@ class Election(_Holder, Generic[V]):
 class Barrier:
     """A barrier that blocks waiters while it is held; created by `Client.barrier`."""
 
-    def __init__(self, client: Asker, name: Text) -> None:
+    def __init__(self, client: CallRunner, name: Text) -> None:
         self._client = client
         self._name = name
 
@@ -412,7 +412,7 @@ class Barrier:
 class Counter:
     """A shared integer counter; created by `Client.counter`."""
 
-    def __init__(self, client: Asker, name: Text) -> None:
+    def __init__(self, client: CallRunner, name: Text) -> None:
         self._client = client
         self._name = name
 
@@ -432,7 +432,7 @@ class Counter:
 class Queue(Generic[V]):
     """A work queue with at-least-once delivery; created by `Client.queue`."""
 
-    def __init__(self, client: Asker, name: str) -> None:
+    def __init__(self, client: CallRunner, name: str) -> None:
         self._client = client
         self._name = name
         self._steps = QueueSteps(name, request_s_max=client.deadline_s, outside=OUTSIDE)
@@ -483,7 +483,7 @@ class Queue(Generic[V]):
 class Recipes(Generic[V]):
     """The lease and recipe methods of `Client`."""
 
-    def lease(self: Asker, ttl_s: float, *, on_lost: OnLost | None = None) -> Lease:
+    def lease(self: CallRunner, ttl_s: float, *, on_lost: OnLost | None = None) -> Lease:
         """Grant a lease and renew it in a background thread until it is closed or lost.
 
         Args:
@@ -493,7 +493,7 @@ class Recipes(Generic[V]):
         return Lease.granted(self, ttl_s, on_lost)
 
     def lock(
-        self: Asker, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
+        self: CallRunner, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
         wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> Lock:  # fmt: skip
         """Return a lock that is not yet acquired; see `Lock` for the arguments."""
@@ -503,7 +503,7 @@ class Recipes(Generic[V]):
         )  # fmt: skip
 
     def semaphore(
-        self: Asker, name: str, permits: int, *, ttl_s: float = 10.0,
+        self: CallRunner, name: str, permits: int, *, ttl_s: float = 10.0,
         wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> Semaphore:  # fmt: skip
         """Return a semaphore that is not yet acquired; see `Semaphore`."""
@@ -512,26 +512,26 @@ class Recipes(Generic[V]):
         )
 
     def election(
-        self: Asker, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
+        self: CallRunner, name: Text, *, ttl_s: float = 10.0, wait_s: float | None = None,
         lease: Lease | None = None, on_lost: OnLost | None = None,
     ) -> Election[V]:  # fmt: skip
         """Return a candidate for a leader election; see `Lock` for the arguments."""
         return Election(self, name, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
-    def barrier(self: Asker, name: Text) -> Barrier:
+    def barrier(self: CallRunner, name: Text) -> Barrier:
         """Return the barrier stored at the key `name`, without changing its state."""
         return Barrier(self, name)
 
-    def counter(self: Asker, name: Text) -> Counter:
+    def counter(self: CallRunner, name: Text) -> Counter:
         """Return the counter stored at the key `name`."""
         return Counter(self, name)
 
-    def queue(self: Asker, name: str) -> Queue[V]:
+    def queue(self: CallRunner, name: str) -> Queue[V]:
         """Return the work queue stored at the key `name`."""
         return Queue(self, name)
 
 
-def _give_back(client: Asker, claim: Claim) -> None:
+def _release_claim(client: CallRunner, claim: Claim) -> None:
     """Release a key that may be held; on failure it expires with its lease."""
     with suppress(RaftKvError):
         drive(client, claim.abandon(OUTSIDE))

@@ -5,7 +5,7 @@ client._async.waiting implements the same names with tasks. Both modules are wri
 A signal handler can run between any two steps of the main thread, call the same client, and raise.
 So no lock is held while Python code runs: shared state is a queue or a dict, whose methods a
 handler cannot interrupt. Where a raising handler could lose a wake-up, the waiter polls every
-`LOOK_S`.
+`POLL_S`.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final, TypeVar, cast
 
-from raftkv.client.threads import begin_anew_in_forks as begin_anew_in_forks
+from raftkv.client.threads import reset_after_fork as reset_after_fork
 from raftkv.client.threads import start_thread
 
 T = TypeVar("T")
 S = TypeVar("S")
 
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 # Exceptions that a signal handler can raise at any point.
 INTERRUPTIONS: Final[tuple[type[BaseException], ...]] = (BaseException,)
 sleep = time.sleep
@@ -35,7 +35,7 @@ def caller() -> object:
     return threading.get_ident()
 
 
-def home() -> object:
+def current_loop() -> object:
     """Return the scope in which new connections are usable: None, meaning any thread."""
     return None
 
@@ -90,7 +90,7 @@ class Event(threading.Event):
     def wait(self, timeout: float | None = None) -> bool:
         end_s = None if timeout is None else time.monotonic() + timeout
         while not self._is_set:
-            left_s = LOOK_S if end_s is None else min(LOOK_S, end_s - time.monotonic())
+            left_s = POLL_S if end_s is None else min(POLL_S, end_s - time.monotonic())
             if left_s <= 0:
                 break
             with suppress(Empty):
@@ -100,7 +100,7 @@ class Event(threading.Event):
         return self._is_set
 
 
-class Bell:
+class Wakeup:
     """Wakes a waiting thread, and carries a stop flag.
 
     Attributes:
@@ -109,23 +109,23 @@ class Bell:
 
     def __init__(self) -> None:
         self.is_stopping = False
-        self._rings: SimpleQueue[None] = SimpleQueue()
+        self._signals: SimpleQueue[None] = SimpleQueue()
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """Wake the waiter."""
-        self._rings.put(None)
+        self._signals.put(None)
 
     def stop(self) -> None:
         """Wake the waiter and make it exit."""
         self.is_stopping = True
-        self._rings.put(None)
+        self._signals.put(None)
 
     def wait(self, seconds: float) -> None:
-        """Wait until `ring` is called, for at most `seconds`."""
+        """Wait until `notify` is called, for at most `seconds`."""
         with suppress(Empty):
-            self._rings.get(timeout=max(0.0, seconds))
+            self._signals.get(timeout=max(0.0, seconds))
             while True:
-                self._rings.get_nowait()
+                self._signals.get_nowait()
 
 
 class Worker:
@@ -146,7 +146,7 @@ class Worker:
         return not self._has_ended
 
     def cancel(self) -> None:
-        """Do nothing: the thread exits when its `Bell` is stopped."""
+        """Do nothing: the thread exits when its `Wakeup` is stopped."""
 
     def end(self) -> None:
         """Do nothing: a request still in flight is not worth waiting for."""

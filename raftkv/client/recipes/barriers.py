@@ -17,7 +17,7 @@ def until_gone(key: Text, *, end_s: float | None, outside: Outside) -> Steps[boo
     return (yield from poll(look, end_s=end_s, outside=outside)) is not None
 
 
-def until_held_anew(
+def until_holder_changes(
     key: Text, known: Holding[bytes] | None, *, end_s: float | None, outside: Outside
 ) -> Steps[Holding[bytes] | None]:
     """Wait until a key has a holder or value other than `known`; return None on timeout."""

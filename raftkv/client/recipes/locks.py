@@ -22,8 +22,14 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from raftkv.client.calls import Call
 from raftkv.client.commands import Text, build_delex, make_call
 from raftkv.client.conversations import Ask, Outside, Steps, poll, repeat, run
-from raftkv.client.lease_commands import Decided, Words, build_lease_revoke, build_lease_ttl, decide
-from raftkv.client.leases import NO_LEASE_CODE, Tenure
+from raftkv.client.lease_commands import (
+    Args,
+    TxnResult,
+    build_lease_revoke,
+    build_lease_ttl,
+    txn_call,
+)
+from raftkv.client.leases import NO_LEASE_CODE, LeaseState
 from raftkv.client.protocol import Argument, encode_arguments
 from raftkv.client.replies import to_bytes, to_integer
 from raftkv.errors import CommandError, IndefiniteError, RequestError
@@ -112,11 +118,11 @@ class Claim:
         self._request_s_max = request_s_max
         self.key: Text = keys[0]
         self.token = 0
-        self.tenure: Tenure | None = None
+        self.tenure: LeaseState | None = None
         self.is_lost = False
         # The modify revision at which the key was last seen with a value of this claim.
         self._revision = 0
-        self._is_given_back = False
+        self._is_released = False
 
     def take(self, *, end_s: float | None, outside: Outside) -> Steps[bool]:
         """Wait until a key is acquired or the deadline passes.
@@ -147,7 +153,7 @@ class Claim:
         """Try to release a key that may be held; on failure it expires with its lease."""
         with suppress(RequestError):
             if self.token:
-                yield from self.give_back(end_s=outside.clock() + _CLEANUP_S, outside=outside)
+                yield from self.release(end_s=outside.clock() + _CLEANUP_S, outside=outside)
             elif self._own_ttl_ms is None:
                 yield Ask(build_delex(self.key, ifeq=self._value), _CLEANUP_S)
             else:
@@ -168,7 +174,7 @@ class Claim:
         if self._own_ttl_ms is not None:
             taking.insert(0, ["KV", "LEASE", "GRANT", self._own_ttl_ms, "ID", self._lease_id])
         self.key = key
-        call = decide([(key, "CREATE", "=", 0)], taking, [["KV", "GET", key]])
+        call = txn_call([(key, "CREATE", "=", 0)], taking, [["KV", "GET", key]])
         sent_s = outside.clock()
         # Safe to retry: if the first attempt was executed, the retry finds its own value.
         decided = yield from repeat(call, end_s=sent_s + self._request_s_max, outside=outside)
@@ -181,27 +187,30 @@ class Claim:
         self.token = self._revision = token
         if self._own_ttl_ms is not None:
             # Measure from the first attempt, which may have granted the lease.
-            self.tenure = Tenure(self._lease_id, self._own_ttl_ms / 1000, sent_s)
+            self.tenure = LeaseState(self._lease_id, self._own_ttl_ms / 1000, sent_s)
         return True
 
-    def give_back(self, *, end_s: float, outside: Outside) -> Steps[bool]:
+    def release(self, *, end_s: float, outside: Outside) -> Steps[bool]:
         """Delete the key if it has this claim's value, and revoke the claim's own lease.
 
         Returns:
             False if the key was deleted or overwritten.
         """
-        self._is_given_back = True
-        commands: list[Words] = [["DEL", self.key]]
+        self._is_released = True
+        commands: list[Args] = [["DEL", self.key]]
         if self.tenure is not None:
             commands.append(["KV", "LEASE", "REVOKE", self._lease_id])
-        doubts: list[IndefiniteError] = []
+        indefinite_errors: list[IndefiniteError] = []
         decided = yield from self._if_held(
-            commands, lambda call: repeat(call, end_s=end_s, outside=outside, doubts=doubts)
+            commands,
+            lambda call: repeat(
+                call, end_s=end_s, outside=outside, indefinite_errors=indefinite_errors
+            ),
         )
         if decided.holds:
             return True
         # After a lost reply, the earlier attempt may be what removed key and lease.
-        self.is_lost = self.is_lost or not doubts
+        self.is_lost = self.is_lost or not indefinite_errors
         yield from self._detach_foreign_value(decided, end_s=end_s, outside=outside)
         if self.tenure is not None:
             try:
@@ -215,7 +224,7 @@ class Claim:
     def change(self, value: Argument, *, outside: Outside) -> Steps[bool]:
         """Replace the value if the key is still held, keeping its lease."""
         (text,) = encode_arguments((value,))
-        write: Words = ["SET", self.key, self._mark_of(text) + text, "KEEPTTL"]
+        write: Args = ["SET", self.key, self._mark_of(text) + text, "KEEPTTL"]
         decided = yield from self._if_held([write], run)
         if decided.holds:
             self._revision = decided.revision
@@ -234,17 +243,17 @@ class Claim:
         """
         if revision != self._revision:
             decided = yield from self._if_held([], partial(repeat, end_s=end_s, outside=outside))
-            if not decided.holds and not self._is_given_back:
+            if not decided.holds and not self._is_released:
                 yield from self._lose(decided, end_s=end_s, outside=outside)
 
     def _if_held(
-        self, commands: Sequence[Words], send: Callable[[Call[Decided]], Steps[Decided]]
-    ) -> Steps[Decided]:
+        self, commands: Sequence[Args], send: Callable[[Call[TxnResult]], Steps[TxnResult]]
+    ) -> Steps[TxnResult]:
         """Execute commands if the key holds this claim's value; otherwise read the key."""
         while True:
             # Compare the revision, because comparing the value fails on a key of another type.
             unchanged = (self.key, "MODIFY", "=", self._revision)
-            decided = yield from send(decide([unchanged], commands, [["KV", "GET", self.key]]))
+            decided = yield from send(txn_call([unchanged], commands, [["KV", "GET", self.key]]))
             if decided.holds or not decided.replies[0]:
                 return decided
             found = _fields_of(decided.replies[0])
@@ -262,14 +271,14 @@ class Claim:
             value == self._value or value[:MARK_BYTES] == self._mark_of(value[MARK_BYTES:])
         )
 
-    def _lose(self, decided: Decided, *, end_s: float, outside: Outside) -> Steps[None]:
+    def _lose(self, decided: TxnResult, *, end_s: float, outside: Outside) -> Steps[None]:
         self.is_lost = True
-        # `give_back` retries this.
+        # `release` retries this.
         with suppress(RequestError):
             yield from self._detach_foreign_value(decided, end_s=end_s, outside=outside)
 
     def _detach_foreign_value(
-        self, decided: Decided, *, end_s: float, outside: Outside
+        self, decided: TxnResult, *, end_s: float, outside: Outside
     ) -> Steps[None]:
         """Detach a key modified by APPEND or SET KEEPTTL, so that the lease does not delete it."""
         send = partial(repeat, end_s=end_s, outside=outside)
@@ -287,7 +296,7 @@ class Claim:
         (key,) = encode_arguments((self.key,))
         if lease_info and lease_info["key_count"] and key in lease_info.get("keys", [key]):
             same_key = (self.key, "CREATE", "=", self.token)
-            yield from send(decide([same_key], [["KV", "LEASE", "DETACH", self.key]]))
+            yield from send(txn_call([same_key], [["KV", "LEASE", "DETACH", self.key]]))
 
 
 def verify_claims(claims: Sequence[Claim], *, end_s: float, outside: Outside) -> Steps[None]:

@@ -24,7 +24,7 @@ from raftkv.client.conversations import (
     repeat,
     still_unknown,
 )
-from raftkv.client.lease_commands import decide
+from raftkv.client.lease_commands import txn_call
 from raftkv.client.protocol import Argument
 from raftkv.client.recipes.locks import read_holding
 from raftkv.client.retry_policy import Pause
@@ -104,7 +104,7 @@ class QueueSteps:
         claim_key = self._claim_key(element)
         write: list[Argument] = ["KV", "SET", claim_key, mark, "LEASE", lease_id]
         find: list[Argument] = ["LPOS", self._list_key, element]
-        call = decide([(claim_key, "CREATE", "=", 0)], [find, write], [find, ["GET", claim_key]])
+        call = txn_call([(claim_key, "CREATE", "=", 0)], [find, write], [find, ["GET", claim_key]])
         decided = yield from self._repeat(call)
         position, held_by = decided.replies
         if position is None:
@@ -126,7 +126,7 @@ class QueueSteps:
             False if the claim was lost; another worker may have taken or finished the item.
         """
         find: list[Argument] = ["LPOS", self._list_key, taken.element]
-        call = decide(
+        call = txn_call(
             [(taken.claim_key, "MODIFY", "=", taken.token)],
             [["LREM", self._list_key, 0, taken.element], ["DEL", taken.claim_key]],
             [find],
@@ -149,7 +149,7 @@ class QueueSteps:
     def put_back(self, taken: Taken[Any]) -> Steps[bool]:
         """Release the claim on an item, if this worker still holds it."""
         compares = [(taken.claim_key, "MODIFY", "=", taken.token)]
-        decided = yield from self._repeat(decide(compares, [["DEL", taken.claim_key]]))
+        decided = yield from self._repeat(txn_call(compares, [["DEL", taken.claim_key]]))
         return bool(decided.holds)
 
     def _repeat(self, call: Any) -> Steps[Any]:

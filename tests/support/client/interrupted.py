@@ -139,8 +139,8 @@ def main(address: str, kind: str, seconds: float) -> None:
 
 def after(client: Client[bytes], work: Work) -> None:
     """Check that nothing was lost."""
-    places: Any = client._pool._places
-    assert not places.callers
+    permits: Any = client._pool._permits
+    assert not permits.callers
     began_s = time.monotonic()
     for step in work.steps():
         step()

@@ -94,10 +94,10 @@ TABLE: list[tuple[Call[Any], str, Any, Any]] = [
     (d.build_lease_attach(7, "k", "l"), "KV LEASE ATTACH 7 k l", 2, 2),
     (d.build_lease_detach("k"), "KV LEASE DETACH k", 1, 1),
     (
-        d.decide([("k", "CREATE", "=", 0)], [["GET", "k"]]),
+        d.txn_call([("k", "CREATE", "=", 0)], [["GET", "k"]]),
         "KV TXN 1 k CREATE = 0 1 2 GET k 0",
         [1, [None], 5],
-        d.Decided(holds=True, replies=[None], revision=5),
+        d.TxnResult(holds=True, replies=[None], revision=5),
     ),
     (b.build_set("k", 1, lease=7, nx=True), "KV SET k 1 LEASE 7 NX", None, False),
     (b.build_set("k", 1), "SET k 1", b"OK", True),

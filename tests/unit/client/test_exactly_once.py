@@ -343,7 +343,7 @@ class TestPipelines:
     def test_a_long_one_goes_in_parts(
         self, cluster: FakeCluster, client: Any, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(exactly_once, "PART_NUMBERS_MAX", 10)
+        monkeypatch.setattr(exactly_once, "CHUNK_WRITES_MAX", 10)
         monkeypatch.setattr(sessions, "WINDOW_NUMBERS_MAX", 12)
         pipeline = client.pipeline()
         for _ in range(35):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftkv.client import leases
-from raftkv.client.leases import BELIEVED_SHARE, Tenure, grant, ttl_to_ms
-from raftkv.client.retry_policy import CLOSED, CLOSED_UNDER_WAY, Pause
+from raftkv.client.leases import TRUSTED_SHARE, LeaseState, grant, ttl_to_ms
+from raftkv.client.retry_policy import CLOSED, CLOSED_DURING_CALL, Pause
 from raftkv.errors import (
     CommandError,
     ConnectFailedError,
@@ -18,7 +18,7 @@ from raftkv.kv.commands.leases import LEASE_EXISTS, TOO_MANY_LEASES
 from tests.support.client.store_driver import World
 
 
-def granted(world: World, ttl_s: float = 3.0) -> Tenure:
+def granted(world: World, ttl_s: float = 3.0) -> LeaseState:
     steps = grant(7, int(ttl_s * 1000), end_s=world.now_s + 10, outside=world.outside)
     return world.drive(steps)
 
@@ -28,8 +28,8 @@ def is_alive(world: World, lease_id: int = 7) -> bool:
 
 
 def test_belief_counts_from_the_sending_and_leaves_room_for_clocks() -> None:
-    tenure = Tenure(7, 10.0, sent_s=100.0)
-    assert tenure.remaining_s(101.0) == pytest.approx(10 * BELIEVED_SHARE - 1)
+    tenure = LeaseState(7, 10.0, sent_s=100.0)
+    assert tenure.remaining_s(101.0) == pytest.approx(10 * TRUSTED_SHARE - 1)
     tenure.renew(103.0, 104.0)
     assert tenure.remaining_s(104.0) == pytest.approx(8.0)
     tenure.renew(102.0, 104.0)  # of an older request
@@ -37,11 +37,11 @@ def test_belief_counts_from_the_sending_and_leaves_room_for_clocks() -> None:
 
 
 def test_what_was_given_up_once_is_never_believed_again() -> None:
-    tenure = Tenure(7, 10.0, sent_s=100.0)
+    tenure = LeaseState(7, 10.0, sent_s=100.0)
     assert tenure.remaining_s(109.1) == 0
     tenure.renew(108.0, 109.2)
     assert tenure.remaining_s(108.5) == 0
-    late = Tenure(8, 10.0, sent_s=100.0)
+    late = LeaseState(8, 10.0, sent_s=100.0)
     late.renew(108.0, 109.1)  # nobody asked meanwhile, but it was over
     assert late.remaining_s(109.1) == 0
 
@@ -102,7 +102,7 @@ def test_a_lease_that_somebody_revoked_is_lost_at_the_next_renewal() -> None:
 
 def test_another_error_is_no_loss() -> None:
     world = World()
-    tenure = Tenure(7, 3.0, sent_s=world.now_s)
+    tenure = LeaseState(7, 3.0, sent_s=world.now_s)
     steps = tenure.keep(world.outside)
     next(steps)
     world.now_s += 1.1
@@ -156,7 +156,7 @@ def test_a_client_that_is_closed_waits_no_longer_for_what_became_of_a_grant() ->
     world = World()
     steps = grant(7, 3000, end_s=world.now_s + 10, outside=world.outside)
     next(steps)
-    steps.throw(ConnectionLostError(CLOSED_UNDER_WAY))
+    steps.throw(ConnectionLostError(CLOSED_DURING_CALL))
     steps.send(None)
     with pytest.raises(ConnectionLostError):
         steps.throw(ConnectFailedError(CLOSED))

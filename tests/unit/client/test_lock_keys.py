@@ -156,5 +156,5 @@ def test_a_leader_recognises_a_value_whose_reply_was_lost(world):
         world.drive(claim.change("second", outside=world.outside))
     verify(world, [claim])
     assert not claim.is_lost
-    assert world.drive(claim.give_back(end_s=world.now_s + 1, outside=world.outside))
+    assert world.drive(claim.release(end_s=world.now_s + 1, outside=world.outside))
     assert world.execute("EXISTS", "k") == 0

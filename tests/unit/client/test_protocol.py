@@ -139,10 +139,10 @@ def test_addresses() -> None:
 
 def test_tls_is_for_all_nodes_or_for_none() -> None:
     assert protocol.parse_addresses("rediss://a:1/0") == ("a:1",)
-    assert protocol.asks_for_tls("rediss://a:1, b:2")
-    assert not protocol.asks_for_tls(["redis://a:1", "b:2"])
+    assert protocol.uses_tls_urls("rediss://a:1, b:2")
+    assert not protocol.uses_tls_urls(["redis://a:1", "b:2"])
     with pytest.raises(ValueError, match="must not mix rediss"):
-        protocol.asks_for_tls("rediss://a:1,redis://b:2")
+        protocol.uses_tls_urls("rediss://a:1,redis://b:2")
 
 
 def test_who_logs_in() -> None:

@@ -9,8 +9,8 @@ import pytest
 
 from raftkv.client.calls import request_of
 from raftkv.client.protocol import encode_request
-from raftkv.client.read_levels import Reading, Session, converse
-from raftkv.client.retry_policy import Exchange, Exchanged, Fate, Pause
+from raftkv.client.read_levels import ReadOptions, ReadSession, converse
+from raftkv.client.retry_policy import Exchange, ExchangeResult, ExchangeStatus, Pause
 from raftkv.client.topology import Route
 from raftkv.errors import ConnectionLostError, NotAppliedError, NotLeaderError, OutcomeUnknownError
 
@@ -18,7 +18,7 @@ NODES = ("n1:1", "n2:2", "n3:3")
 GET = (b"GET", b"k")
 SET = (b"SET", b"k", b"v")
 
-Answer = Callable[[str, list[bytes]], Exchanged]
+Answer = Callable[[str, list[bytes]], ExchangeResult]
 
 
 def led_by(leader: str = "n1:1") -> Route:
@@ -40,10 +40,10 @@ def words_of(payload: bytes) -> list[str]:
 
 
 def play(
-    reading: Reading | None,
+    reading: ReadOptions | None,
     route: Route,
     commands: Sequence[tuple[bytes, ...]],
-    answers: list[Exchanged],
+    answers: list[ExchangeResult],
 ) -> tuple[list[object], list[tuple[str, list[str]]]]:
     """Run a conversation against scripted answers; return replies and what was sent."""
     conversation = converse(
@@ -60,7 +60,7 @@ def play(
         effect: Any = next(conversation)
         while True:
             if isinstance(effect, Pause):
-                effect = conversation.send(Exchanged(Fate.COMPLETE))
+                effect = conversation.send(ExchangeResult(ExchangeStatus.COMPLETE))
                 continue
             assert isinstance(effect, Exchange)
             sent.append((effect.address, words_of(effect.payload)))
@@ -69,8 +69,8 @@ def play(
         return stop.value, sent
 
 
-def complete(*replies: object) -> Exchanged:
-    return Exchanged(Fate.COMPLETE, replies)
+def complete(*replies: object) -> ExchangeResult:
+    return ExchangeResult(ExchangeStatus.COMPLETE, replies)
 
 
 def linearizable(*words: str) -> list[str]:
@@ -84,13 +84,15 @@ def test_without_a_level_nothing_is_added() -> None:
 
 
 def test_a_leased_read_asks_the_leader_and_leaves_the_connection_as_it_was() -> None:
-    replies, sent = play(Reading("lease"), led_by("n2:2"), [GET], [complete(b"OK", b"v", b"OK")])
+    replies, sent = play(
+        ReadOptions("lease"), led_by("n2:2"), [GET], [complete(b"OK", b"v", b"OK")]
+    )
     assert replies == [b"v"]
     assert sent == [("n2:2", ["RAFT READS lease", "GET k", "RAFT READS DEFAULT"])]
 
 
 def test_weaker_reads_go_round_the_nodes() -> None:
-    reading, route = Reading("bounded", bound_ms=50), led_by()
+    reading, route = ReadOptions("bounded", bound_ms=50), led_by()
     asked = []
     for _ in range(4):
         _, sent = play(reading, route, [GET], [complete(b"OK", b"v", b"OK")])
@@ -106,31 +108,33 @@ def test_weaker_reads_go_round_the_nodes() -> None:
         complete(NotAppliedError("x"), b"v", b"OK"),
     ],
 )
-def test_whatever_is_no_answer_is_asked_the_ordinary_way(first: Exchanged) -> None:
+def test_whatever_is_no_answer_is_asked_the_ordinary_way(first: ExchangeResult) -> None:
     second = complete(b"OK", b"v", b"OK")
-    replies, sent = play(Reading("stale"), led_by("n3:3"), [GET], [first, second])
+    replies, sent = play(ReadOptions("stale"), led_by("n3:3"), [GET], [first, second])
     assert replies == [b"v"]
     assert sent[1] == ("n3:3", linearizable("GET k"))
 
 
-@pytest.mark.parametrize("fate", [Fate.UNREACHABLE, Fate.LOST, Fate.TIMED_OUT])
-def test_a_stale_read_goes_on_to_a_node_that_answers(fate: Fate) -> None:
-    reading, route, answer = Reading("stale"), led_by("n3:3"), complete(b"OK", b"v", b"OK")
-    failed = Exchanged(fate, detail="dead")
+@pytest.mark.parametrize(
+    "fate", [ExchangeStatus.UNREACHABLE, ExchangeStatus.LOST, ExchangeStatus.TIMED_OUT]
+)
+def test_a_stale_read_goes_on_to_a_node_that_answers(fate: ExchangeStatus) -> None:
+    reading, route, answer = ReadOptions("stale"), led_by("n3:3"), complete(b"OK", b"v", b"OK")
+    failed = ExchangeResult(fate, detail="dead")
     replies, sent = play(reading, route, [GET], [failed, answer])
     assert replies == [b"v"]
     assert [address for address, _ in sent] == ["n1:1", "n2:2"]
     assert sent[0][1] == sent[1][1]
-    if fate is not Fate.LOST:
+    if fate is not ExchangeStatus.LOST:
         # Later on the one that is down comes last.
         asked = [play(reading, route, [GET], [answer])[1][0][0] for _ in range(4)]
         assert "n1:1" not in asked
 
 
 def test_when_no_node_answers_a_stale_read_goes_the_ordinary_way() -> None:
-    failed = Exchanged(Fate.UNREACHABLE, detail="dead")
+    failed = ExchangeResult(ExchangeStatus.UNREACHABLE, detail="dead")
     answers = [failed, failed, failed, complete(b"OK", b"v", b"OK")]
-    replies, sent = play(Reading("stale"), led_by("n3:3"), [GET], answers)
+    replies, sent = play(ReadOptions("stale"), led_by("n3:3"), [GET], answers)
     assert replies == [b"v"]
     assert sent[3] == ("n3:3", linearizable("GET k"))
 
@@ -138,9 +142,9 @@ def test_when_no_node_answers_a_stale_read_goes_the_ordinary_way() -> None:
 def test_a_linearizable_read_asks_the_leader_whatever_the_level_of_the_nodes() -> None:
     moved = complete(b"OK", NotLeaderError("n2:2"), b"OK")
     replies, sent = play(
-        Reading("linearizable"), led_by(), [GET, SET], [
+        ReadOptions("linearizable"), led_by(), [GET, SET], [
             complete(b"OK", NotLeaderError("n2:2"), NotLeaderError("n2:2"), b"OK"),
-            Exchanged(Fate.LOST, (b"OK", b"v")),
+            ExchangeResult(ExchangeStatus.LOST, (b"OK", b"v")),
         ],
     )  # fmt: skip
     assert replies[0] == b"v"
@@ -148,20 +152,20 @@ def test_a_linearizable_read_asks_the_leader_whatever_the_level_of_the_nodes() -
     assert sent[0] == ("n1:1", linearizable("GET k", "SET k v"))
     assert sent[1][0] == "n2:2"
     replies, sent = play(
-        Reading("linearizable"), led_by(), [GET], [moved, complete(b"OK", b"v", b"OK")]
+        ReadOptions("linearizable"), led_by(), [GET], [moved, complete(b"OK", b"v", b"OK")]
     )
     assert replies == [b"v"]
 
 
 def test_writes_go_the_ordinary_way() -> None:
-    _, sent = play(Reading("stale"), led_by(), [SET], [complete(b"OK")])
+    _, sent = play(ReadOptions("stale"), led_by(), [SET], [complete(b"OK")])
     assert sent == [("n1:1", ["SET k v"])]
 
 
 class TestSession:
-    def reading(self) -> tuple[Reading, Session]:
-        session = Session()
-        return Reading("stale", session=session), session
+    def reading(self) -> tuple[ReadOptions, ReadSession]:
+        session = ReadSession()
+        return ReadOptions("stale", session=session), session
 
     def test_a_write_brings_a_token_and_the_next_read_waits_for_it(self) -> None:
         reading, session = self.reading()
@@ -182,7 +186,7 @@ class TestSession:
         assert session.token == b"1/9"
 
     def test_a_token_never_goes_back(self) -> None:
-        session = Session()
+        session = ReadSession()
         assert session.note(b"2/10")
         assert session.note(b"3/9")
         assert session.token == b"2/10"
@@ -249,7 +253,7 @@ class TestSession:
 )
 def test_levels_that_do_not_exist_are_refused(level: Any, bound_ms: int | None) -> None:
     with pytest.raises(ValueError, match=r"lease|bound"):
-        Reading(level, bound_ms=bound_ms)
+        ReadOptions(level, bound_ms=bound_ms)
 
 
 def test_requests_are_sent_as_they_are() -> None:

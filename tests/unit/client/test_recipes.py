@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.client.leases import Tenure
-from raftkv.client.recipes.barriers import until_gone, until_held_anew
+from raftkv.client.leases import LeaseState
+from raftkv.client.recipes.barriers import until_gone, until_holder_changes
 from raftkv.client.recipes.locks import MARK_BYTES, Claim, read_holding, unmarked
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.errors import CommandError
@@ -56,7 +56,7 @@ class Contender:
         work_s = self.world.random.uniform(0.0, 3 * TTL_S)
         self.world.after(work_s, lambda: self.leave(claim, tenure, began_s, alive=alive))
 
-    def leave(self, claim: Claim, tenure: Tenure, began_s: float, *, alive: bool) -> None:
+    def leave(self, claim: Claim, tenure: LeaseState, began_s: float, *, alive: bool) -> None:
         end_s = self.world.now_s
         if not tenure.remaining_s(end_s):
             # It stopped believing then, or earlier.
@@ -66,7 +66,7 @@ class Contender:
         if alive:
             tenure.ended = True
             self.world.start(
-                claim.give_back(end_s=self.world.now_s + 1, outside=self.world.outside),
+                claim.release(end_s=self.world.now_s + 1, outside=self.world.outside),
                 lambda _: None,
                 failed=lambda error: None,
             )
@@ -158,14 +158,14 @@ def test_a_leader_says_something_else_and_keeps_token_and_lease() -> None:
     mark = b"m" * MARK_BYTES
     claim = Claim(["e"], mark + b"first", 7, own_ttl_ms=2000, request_s_max=3.0)
     assert world.drive(claim.take(end_s=None, outside=world.outside))
-    first = world.drive(until_held_anew("e", None, end_s=None, outside=world.outside))
+    first = world.drive(until_holder_changes("e", None, end_s=None, outside=world.outside))
     assert first is not None
     assert unmarked(first).value == b"first"
     assert world.drive(claim.change("second", outside=world.outside))
-    second = world.drive(until_held_anew("e", first, end_s=None, outside=world.outside))
+    second = world.drive(until_holder_changes("e", first, end_s=None, outside=world.outside))
     assert second is not None
     assert (unmarked(second).value, second.token) == (b"second", first.token)
-    nothing = until_held_anew("e", second, end_s=world.now_s + 1, outside=world.outside)
+    nothing = until_holder_changes("e", second, end_s=world.now_s + 1, outside=world.outside)
     assert world.drive(nothing) is None
     world.run(2.5)
     assert world.execute("EXISTS", "e") == 0
@@ -201,7 +201,7 @@ class Worker:
     def begin(self) -> None:
         self.lease_id = self.world.random.randrange(1, 2**53)
         self.world.execute("KV", "LEASE", "GRANT", "2000", "ID", str(self.lease_id))
-        self.tenure = Tenure(self.lease_id, TTL_S, self.world.now_s)
+        self.tenure = LeaseState(self.lease_id, TTL_S, self.world.now_s)
         self.world.start(self.tenure.keep(self.world.outside), lambda _: None)
         self.take()
 

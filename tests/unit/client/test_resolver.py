@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftkv.client import resolver
-from raftkv.client.resolver import Names
+from raftkv.client.resolver import HostCache
 from raftkv.errors import ConnectFailedError
 from tests.support.client.fake_cluster import FakeCluster
 
@@ -48,42 +48,42 @@ def server() -> Iterator[Server]:
 @pytest.fixture
 def slow(server: Server, monkeypatch: pytest.MonkeyPatch) -> Server:
     """The server that both clients ask."""
-    monkeypatch.setattr(resolver, "NAMES", Names(server.resolve))
+    monkeypatch.setattr(resolver, "HOST_CACHE", HostCache(server.resolve))
     for module in ("_async", "_sync"):
-        monkeypatch.setattr(f"raftkv.client.{module}.connection.NAMES", resolver.NAMES)
+        monkeypatch.setattr(f"raftkv.client.{module}.connection.HOST_CACHE", resolver.HOST_CACHE)
     return server
 
 
-def settle(known: Names, address: str) -> list[str]:
+def settle(known: HostCache, address: str) -> list[str]:
     """Ask until there is an answer."""
     told = threading.Event()
-    while not (places := known.places(address, told.set)):
+    while not (addresses := known.addresses(address, told.set)):
         assert told.wait(WAIT_S)
         told.clear()
-    return [place.address[0] for place in places]
+    return [target.address[0] for target in addresses]
 
 
 def test_a_name_is_looked_up_once_and_remembered(server: Server) -> None:
-    known, told = Names(server.resolve), threading.Event()
-    assert [known.places(f"n:{port}", told.set) for port in (1, 2, 3)] == [[], [], []]
+    known, told = HostCache(server.resolve), threading.Event()
+    assert [known.addresses(f"n:{port}", told.set) for port in (1, 2, 3)] == [[], [], []]
     server.free.set()
     assert told.wait(WAIT_S)
-    (place,) = known.places("n:7", told.set)
-    assert place.address == ("127.0.0.1", 7)
+    (target,) = known.addresses("n:7", told.set)
+    assert target.address == ("127.0.0.1", 7)
     assert server.asked == ["n"]
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:7", "[::1]:7"])
 def test_a_number_is_no_name(server: Server, address: str) -> None:
-    (place,) = Names(server.resolve).places(address, lambda: None)
-    assert place.address[1] == 7
+    (target,) = HostCache(server.resolve).addresses(address, lambda: None)
+    assert target.address[1] == 7
     assert server.asked == []
 
 
 def test_a_name_that_nobody_has_is_an_error_until_somebody_has_it(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    known = Names(server.resolve)
+    known = HostCache(server.resolve)
     server.free.set()
     server.answers["n"] = socket.gaierror(-2, "Name or service not known")
     with pytest.raises(socket.gaierror, match="not known"):
@@ -94,11 +94,11 @@ def test_a_name_that_nobody_has_is_an_error_until_somebody_has_it(
 
 
 def test_where_nobody_answers_any_more_is_looked_up_beside_its_use(server: Server) -> None:
-    known = Names(server.resolve)
+    known = HostCache(server.resolve)
     server.free.set()
     assert settle(known, "n:1") == ["127.0.0.1"]
     server.answers["n"] = "127.0.0.2"
-    known.doubt("n:1")
+    known.invalidate("n:1")
     end_s = time.monotonic() + WAIT_S
     while settle(known, "n:1") != ["127.0.0.2"]:
         assert time.monotonic() < end_s

@@ -10,7 +10,7 @@ from raftkv.client import retry_policy
 from raftkv.client.calls import request_of
 from raftkv.client.exactly_once import outcome_request
 from raftkv.client.protocol import encode_request
-from raftkv.client.retry_policy import Exchange, Exchanged, Fate, Pause
+from raftkv.client.retry_policy import Exchange, ExchangeResult, ExchangeStatus, Pause
 from raftkv.client.sessions import ClientSession, NumberedRequest
 from raftkv.client.topology import ADDRESSES_MAX, Route
 from raftkv.errors import (
@@ -56,7 +56,7 @@ class Talk:
         self.effect: Exchange | Pause | None = None
         self._advance(None)
 
-    def _advance(self, event: Exchanged | None) -> None:
+    def _advance(self, event: ExchangeResult | None) -> None:
         try:
             if event is None:
                 self.effect = next(self.conversation)
@@ -69,7 +69,7 @@ class Talk:
         """Let the clock run through pauses, if there are any."""
         while isinstance(self.effect, Pause):
             self.now_s += self.effect.seconds
-            self._advance(Exchanged(Fate.COMPLETE))
+            self._advance(ExchangeResult(ExchangeStatus.COMPLETE))
         return self
 
     @property
@@ -78,9 +78,14 @@ class Talk:
         assert isinstance(self.effect, Exchange), self.results
         return self.effect
 
-    def reply(self, *replies: object, fate: Fate = Fate.COMPLETE, detail: str = "detail") -> Talk:
+    def reply(
+        self,
+        *replies: object,
+        fate: ExchangeStatus = ExchangeStatus.COMPLETE,
+        detail: str = "detail",
+    ) -> Talk:
         assert isinstance(self.effect, Exchange), self.effect
-        self._advance(Exchanged(fate, replies, detail))
+        self._advance(ExchangeResult(fate, replies, detail))
         return self
 
 
@@ -126,18 +131,18 @@ def test_two_nodes_that_name_each_other_are_not_asked_in_a_tight_loop() -> None:
 
 
 def test_an_unreachable_node_is_passed_over_at_once() -> None:
-    talk = Talk(SET).reply(fate=Fate.UNREACHABLE)
+    talk = Talk(SET).reply(fate=ExchangeStatus.UNREACHABLE)
     assert isinstance(talk.effect, Exchange)
     assert talk.exchange.address == B
-    talk.reply(fate=Fate.UNREACHABLE)
+    talk.reply(fate=ExchangeStatus.UNREACHABLE)
     assert talk.exchange.address == C
 
 
 def test_a_try_that_the_deadline_cut_short_hides_no_earlier_reason() -> None:
     talk = Talk(SET)
-    talk.reply(fate=Fate.UNREACHABLE, detail="a:1: ERR max number of clients reached")
+    talk.reply(fate=ExchangeStatus.UNREACHABLE, detail="a:1: ERR max number of clients reached")
     talk.now_s = 110.0
-    talk.reply(fate=Fate.UNREACHABLE, detail="b:2: no answer in time")
+    talk.reply(fate=ExchangeStatus.UNREACHABLE, detail="b:2: no answer in time")
     assert talk.results is not None
     assert "max number of clients" in str(talk.results[0])
 
@@ -145,7 +150,7 @@ def test_a_try_that_the_deadline_cut_short_hides_no_earlier_reason() -> None:
 def test_the_first_try_tells_that_the_deadline_cut_it_short() -> None:
     talk = Talk(SET)
     talk.now_s = 110.0
-    talk.reply(fate=Fate.UNREACHABLE, detail="a:1: no answer in time")
+    talk.reply(fate=ExchangeStatus.UNREACHABLE, detail="a:1: no answer in time")
     assert talk.results is not None
     assert "no answer in time" in str(talk.results[0])
 
@@ -153,7 +158,7 @@ def test_the_first_try_tells_that_the_deadline_cut_it_short() -> None:
 def test_when_nobody_can_be_reached_the_deadline_ends_it_definitely() -> None:
     talk = Talk(SET)
     while talk.results is None:
-        talk.reply(fate=Fate.UNREACHABLE).wait()
+        talk.reply(fate=ExchangeStatus.UNREACHABLE).wait()
     assert kinds(talk.results) == [ConnectFailedError]
 
 
@@ -161,21 +166,24 @@ def test_a_cluster_that_cannot_be_reached_at_all_may_be_given_up_earlier() -> No
     talk = Talk(SET, reach_s_max=2.0)
     talk.reply(NoLeaderError("no leader elected"))
     while talk.results is None:
-        talk.wait().reply(fate=Fate.UNREACHABLE).wait()
+        talk.wait().reply(fate=ExchangeStatus.UNREACHABLE).wait()
     assert kinds(talk.results) == [ConnectFailedError]
     assert 102.0 < talk.now_s < 103.0
 
 
-@pytest.mark.parametrize("fate", [Fate.LOST, Fate.TIMED_OUT])
-def test_a_write_that_was_sent_is_never_sent_again(fate: Fate) -> None:
+@pytest.mark.parametrize("fate", [ExchangeStatus.LOST, ExchangeStatus.TIMED_OUT])
+def test_a_write_that_was_sent_is_never_sent_again(fate: ExchangeStatus) -> None:
     talk = Talk(SET).reply(fate=fate)
-    lost = {Fate.LOST: ConnectionLostError, Fate.TIMED_OUT: DeadlineExceededError}[fate]
+    lost = {
+        ExchangeStatus.LOST: ConnectionLostError,
+        ExchangeStatus.TIMED_OUT: DeadlineExceededError,
+    }[fate]
     assert kinds(talk.results) == [lost]
     assert Talk(GET, route=talk.route).exchange.address == B
 
 
-@pytest.mark.parametrize("fate", [Fate.LOST, Fate.TIMED_OUT])
-def test_a_read_is_asked_elsewhere(fate: Fate) -> None:
+@pytest.mark.parametrize("fate", [ExchangeStatus.LOST, ExchangeStatus.TIMED_OUT])
+def test_a_read_is_asked_elsewhere(fate: ExchangeStatus) -> None:
     talk = Talk(GET)
     assert talk.exchange.reply_s_max == retry_policy.READ_REPLY_S_MAX
     talk.reply(fate=fate)
@@ -279,17 +287,17 @@ def test_nothing_is_sent_again_behind_an_unknown_outcome() -> None:
 
 
 def test_a_connection_lost_in_a_pipeline_leaves_its_tail_unknown() -> None:
-    talk = Talk(SET, INCR, INCR).reply(b"OK", fate=Fate.LOST)
+    talk = Talk(SET, INCR, INCR).reply(b"OK", fate=ExchangeStatus.LOST)
     assert kinds(talk.results) == [bytes, ConnectionLostError, ConnectionLostError]
 
 
 def test_a_read_has_no_unknown_outcome() -> None:
-    talk = Talk(INCR, GET).reply(fate=Fate.LOST)
+    talk = Talk(INCR, GET).reply(fate=ExchangeStatus.LOST)
     assert kinds(talk.results) == [ConnectionLostError, ConnectFailedError]
     talk = Talk(GET)
     while talk.results is None:
         talk.now_s += 5.0
-        talk.reply(fate=Fate.TIMED_OUT).wait()
+        talk.reply(fate=ExchangeStatus.TIMED_OUT).wait()
     assert kinds(talk.results) == [ConnectFailedError]
 
 
@@ -301,7 +309,7 @@ def test_a_majority_is_waited_for_as_long_as_was_said(command: tuple[bytes, ...]
     talk.now_s += PATIENCE_S
     talk.reply(NoLeaderError("no leader elected"))
     for _ in (B, C):
-        talk.wait().reply(fate=Fate.UNREACHABLE)
+        talk.wait().reply(fate=ExchangeStatus.UNREACHABLE)
     assert talk.wait().exchange.address == A
     assert talk.exchange.payload == encode_request((b"RAFT", b"STATUS"))
     (error,) = talk.reply({b"raft_leader_id": b""}).results or ()
@@ -359,19 +367,19 @@ def test_a_leader_that_others_can_reach_is_waited_for() -> None:
 
 
 def test_a_lost_tail_of_reads_is_asked_again() -> None:
-    talk = Talk(SET, GET, GET).reply(b"OK", fate=Fate.LOST)
+    talk = Talk(SET, GET, GET).reply(b"OK", fate=ExchangeStatus.LOST)
     assert talk.exchange.reply_count == 2
     assert talk.reply(b"v", b"v").results == [b"OK", b"v", b"v"]
 
 
 def test_refusals_before_a_lost_write_are_not_sent_again() -> None:
-    talk = Talk(SET, INCR).reply(MOVED_B, fate=Fate.LOST)
+    talk = Talk(SET, INCR).reply(MOVED_B, fate=ExchangeStatus.LOST)
     assert kinds(talk.results) == [NotLeaderError, ConnectionLostError]
 
 
 def test_a_pinned_route_follows_nothing_and_repeats_nothing() -> None:
     assert Talk(SET, route=Route([B, C]).pin(A)).reply(MOVED_B).results == [MOVED_B]
-    talk = Talk(GET, route=Route([B, C]).pin(A)).reply(fate=Fate.UNREACHABLE)
+    talk = Talk(GET, route=Route([B, C]).pin(A)).reply(fate=ExchangeStatus.UNREACHABLE)
     assert kinds(talk.results) == [ConnectFailedError]
 
 

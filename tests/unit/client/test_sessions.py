@@ -162,7 +162,7 @@ def test_numbers_that_an_ended_call_left_are_given_up() -> None:
     one.left.append(numbers)
     woken = []
     for _ in range(2):
-        one.tidy(lambda: woken.append(True))
+        one.collect_abandoned(lambda: woken.append(True))
         assert woken == [True]
     assert one.next_given_up() == 1
     one.settle(1)

@@ -14,7 +14,7 @@ from prompt_toolkit.output import DummyOutput
 
 from raftkv import Client
 from raftkv.cli.options import Target
-from raftkv.cli.shell.command_help import CommandBook, load_book
+from raftkv.cli.shell.command_help import CommandHelp, load_command_help
 from raftkv.cli.shell.evaluator import Shell
 from raftkv.cli.shell.prompt import CommandCompleter, open_history, prompt_loop
 from raftkv.errors import CommandError
@@ -106,7 +106,7 @@ def test_a_connection_keeps_its_state(run: Run, cluster: FakeCluster) -> None:
 
 
 def complete(text: str) -> list[str]:
-    book = CommandBook({"NEWCOMER": "Does something new"})
+    book = CommandHelp({"NEWCOMER": "Does something new"})
     completer = CommandCompleter(book)
     return [one.text for one in completer.get_completions(Document(text), None)]  # type: ignore[arg-type]
 
@@ -123,7 +123,7 @@ def test_completion() -> None:
 
 
 def test_hints_tell_arguments_and_meaning() -> None:
-    book = CommandBook({"GET": "Return the string at a key"})
+    book = CommandHelp({"GET": "Return the string at a key"})
     assert book.hint("get ") == "GET key   Return the string at a key"
     assert book.hint("APPEND x") == "APPEND key value   Append to the string at a key"
     assert book.hint("config").startswith("CONFIG GET | SET | RESETSTAT | HELP   ")
@@ -141,13 +141,13 @@ def test_hints_tell_arguments_and_meaning() -> None:
 def test_the_server_explains_its_commands(cluster: FakeCluster, documents: object) -> None:
     cluster.canned[b"COMMAND"] = documents
     with Client(cluster.addresses) as client:
-        assert load_book(client).summary("GET") == "Says it"
+        assert load_command_help(client).summary("GET") == "Says it"
 
 
 def test_a_server_without_explanations_is_fine(cluster: FakeCluster) -> None:
     cluster.canned[b"COMMAND"] = Failing("ERR unknown command")
     with Client(cluster.addresses) as client:
-        assert "GET" in load_book(client).names
+        assert "GET" in load_command_help(client).names
 
 
 def test_the_history_is_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

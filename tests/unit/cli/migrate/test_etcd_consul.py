@@ -107,7 +107,7 @@ def test_a_dump_that_is_not_all_is_told(
 def test_a_damaged_dump_is_gone_on_with(
     address: str, client: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(etcd_consul, "TOGETHER_KEYS", 2)
+    monkeypatch.setattr(etcd_consul, "BATCH_KEYS", 2)
     file = tmp_path / "dump.json"
     keys = {b"k%d" % number: b"v" * 50 for number in range(9)}
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):

@@ -111,11 +111,14 @@ def test_strings_and_collections_whose_time_is_over_are_counted_alike(
 
 
 def test_a_string_with_a_deadline_is_set_and_keeps_it(address: str, client: Client[bytes]) -> None:
-    mortal = line("string", "new", expires_at_ms=1 << 45)
-    assert run_import(address, [mortal]).output == "imported 1 key\n"
+    field_deadlines = line("string", "new", expires_at_ms=1 << 45)
+    assert run_import(address, [field_deadlines]).output == "imported 1 key\n"
     assert (client.keys(), client.pexpiretime("k")) == ([b"k"], 1 << 45)
     client.set("k", "older")
-    assert run_import(address, [mortal], "--keep-existing").output == "imported 0 keys, 1 kept\n"
+    assert (
+        run_import(address, [field_deadlines], "--keep-existing").output
+        == "imported 0 keys, 1 kept\n"
+    )
     assert (client.keys(), client.get("k")) == ([b"k"], b"older")
 
 

@@ -75,7 +75,7 @@ def test_fields_keep_their_deadlines(origin: str) -> None:
     (found, after) = read(data)[1]
     (part,) = parts_of(found)
     assert part.items == [b"f", b"v", b"g", b"w"]
-    assert part.mortal == ((b"f", DEADLINE_MS),)
+    assert part.field_deadlines == ((b"f", DEADLINE_MS),)
     assert after == Record(b"k", string(b"v"), 0)
 
 
@@ -89,7 +89,7 @@ def test_streams_of_redis_8_6_are_read_without_what_producers_sent() -> None:
 
 
 def test_reading_goes_on_from_each_place(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rdb_file, "TOGETHER_KEYS", 1)
+    monkeypatch.setattr(rdb_file, "BATCH_KEYS", 1)
     for number in (None, 0, 3):
         places = [place for place, _ in RdbFile(BytesIO(EVERYTHING), database=number).groups()]
         _, everything = read(EVERYTHING, number=number)

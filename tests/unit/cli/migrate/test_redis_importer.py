@@ -199,7 +199,7 @@ def test_what_the_cluster_refuses_is_left_out(
 def test_a_failed_import_goes_on_where_it_says(
     address: str, client: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rdb_file, "TOGETHER_KEYS", 2)
+    monkeypatch.setattr(rdb_file, "BATCH_KEYS", 2)
     file = tmp_path / "dump.rdb"
     data = file_of(database(0, *(entry(b"%d" % n, string(b"v")) for n in range(9))))
     file.write_bytes(data[:-40])
