@@ -167,7 +167,7 @@ def test_an_interrupted_copy_goes_on(
     monkeypatch: pytest.MonkeyPatch,
     database: int | None,
 ) -> None:
-    monkeypatch.setattr(redis_source, "TOGETHER_KEYS", 100)
+    monkeypatch.setattr(redis_source, "BATCH_KEYS", 100)
     _, every = keys_from(port, 0, 10_000, database)
     assert len(every) == (1541 if database is None else 1540)
     for most in (1, 5, 20, 40):
