@@ -1,6 +1,6 @@
-"""The Redis 7.2 commands that raftkv lacks, with the reasons, for docs/reference/commands.md.
+"""The commands of Redis 7.2 that raftkv lacks, with reasons, for docs/reference/commands.md.
 
-A test checks this list and the command table against a real redis-server.
+A test compares this list and the command table with a real redis-server.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Every accepted difference between our replies and those of Redis 7.0, with its reason.
+"""Every accepted difference from the replies of Redis 7.0, with its reason.
 
-An entry names the commands, and what each side answers. Keep it as narrow as the difference. The
-full sweep fails for an entry that no case needs, so whoever removes a difference removes its entry.
+An entry names the commands and both replies; keep it as narrow as possible. The full sweep fails on
+an unused entry, so remove the entry together with the difference.
 """
 
 from __future__ import annotations
