@@ -259,9 +259,9 @@ class CommandTable:
                     spec.make_long_form()
             self._add(spec)
         self._once = self.find([b"kv", b"once"])
-        self.in_runs = {word: spec for word, spec in self.by_word.items() if not spec.is_audited}
-        for word, run_parser in run_parsers.items():
-            self.by_word[word].parse_run = run_parser
+        self.in_runs = {name: spec for name, spec in self.by_word.items() if not spec.is_audited}
+        for name, run_parser in run_parsers.items():
+            self.by_word[name].parse_run = run_parser
 
     def _add(self, spec: CommandSpec) -> None:
         container, _, subcommand = spec.name.partition("|")
@@ -287,8 +287,8 @@ class CommandTable:
         Raises:
             CommandError: Redis' text for an unknown command or subcommand, or a wrong arity.
         """
-        word = arguments[0].lower()
-        spec = self.by_word.get(word)
+        command = arguments[0].lower()
+        spec = self.by_word.get(command)
         if spec is None:
             raise CommandError(_unknown_command(arguments))
         if spec.subcommands:
@@ -366,9 +366,9 @@ def _audited_form(spec: CommandSpec, arguments: list[bytes]) -> CommandSpec:
     return spec.audited_form
 
 
-def printable(word: bytes, size_max: int = _SHOWN_BYTES_MAX) -> str:
+def printable(argument: bytes, size_max: int = _SHOWN_BYTES_MAX) -> str:
     """Format an argument for an error as Redis does: truncated, and cut at the first NUL."""
-    return word.split(b"\0", 1)[0][:size_max].decode("utf-8", "surrogateescape")
+    return argument.split(b"\0", 1)[0][:size_max].decode("utf-8", "surrogateescape")
 
 
 def _unknown_command(arguments: list[bytes]) -> str:

@@ -44,8 +44,8 @@ watched, the connection's reads are linearizable.
 
 ```text
 KV TXN <compares> [<key> <target> <op> <operand>]...
-       <commands> [<words> <word>...]...    if all compares hold
-       <commands> [<words> <word>...]...    otherwise
+       <commands> [<argc> <arg>...]...    if all compares hold
+       <commands> [<argc> <arg>...]...    otherwise
 ```
 
 Each list starts with its length, and each command with its number of arguments, including its name.

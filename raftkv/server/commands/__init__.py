@@ -1,1 +1,1 @@
-"""Commands that a node answers itself, without the log."""
+"""Handlers for the commands that a node executes locally, and the parsers of KV."""

@@ -127,7 +127,7 @@ def handle_countkeysinslot(context: CommandContext, arguments: list[bytes]) -> o
         raise CommandError("ERR Invalid slot")
     command = (Opcode.COUNTKEYSINSLOT.value, slot)
     replica = context.node.replica
-    return Later(lambda answer: replica.read_sliced(command, answer, linearizable=False))
+    return Later(lambda slot: replica.read_sliced(command, slot, linearizable=False))
 
 
 def handle_help(context: CommandContext, arguments: list[bytes]) -> object:

@@ -73,12 +73,12 @@ HISTORY
     Return the newest and oldest readable revisions, and the size of the history.
 REVISIONS <key> [<key> ...]
     Return the modify revision of each key, or 0 if it does not exist.
-TXN <n> [<key> <target> <op> <operand>]... <n> [<words> <word>...]... <n> [<words> <word>...]...
+TXN <n> [<key> <target> <op> <operand>]... <n> [<argc> <arg>...]... <n> [<argc> <arg>...]...
     If all compares hold, execute the first list of commands, otherwise the second. Targets are
     VALUE, EXISTS, CREATE, MODIFY and VERSION; ops are =, !=, < and >. Each list starts with its
     length, and each command with its number of arguments, including its name. Returns 1 or 0,
     the replies, and the revision.
-EXEC <n> [<key> <revision>]... <n> [<words> <word>...]...
+EXEC <n> [<key> <revision>]... <n> [<argc> <arg>...]...
     Execute the commands as one transaction if each key still has the given modify revision.
 {LEASE_HELP}
 WATCH KEY <key> | PREFIX <prefix> [FROM <revision>] [PREV]
