@@ -1451,10 +1451,10 @@ KV|HISTORY
 KV|REVISIONS key [key ...]
     Return the modify revisions of keys
     kv 0.2.0 O(N); readonly fast; keys RO
-KV|TXN compares [key target op operand ...] commands [words word ...] commands [words word ...]
+KV|TXN compares [key target op operand ...] commands [argc arg ...] commands [argc arg ...]
     Evaluate comparisons, then atomically execute one of two command lists
     kv 0.2.0 O(N); write denyoom; log TXN; own outside
-KV|EXEC keys [key revision ...] commands [words word ...]
+KV|EXEC keys [key revision ...] commands [argc arg ...]
     Execute a whole MULTI transaction in one request
     kv 0.2.0 O(N); write denyoom; log EXEC; own outside
 KV|LEASE GRANT|KEEPALIVE|REVOKE|TTL|LIST|ATTACH|DETACH [argument ...]
