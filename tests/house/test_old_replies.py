@@ -13,7 +13,12 @@ from tests.tools.golden.write_replies import replies
 
 RELEASED = sorted((GOLDEN / "surface").glob("replies-*.bin"))
 # Replies that were wrong, or could not tell something then; the changelog says so.
-CORRECTED: dict[bytes, bytes] = {}
+CORRECTED: dict[bytes, bytes] = {
+    # Reworded. The parser raises it before the log, and no released client matches it.
+    b"KV TXN 2 a VERSION > 1 a MOD > 1 1 2 GET a 0": (
+        b"-ERR compare target must be VALUE, EXISTS, CREATE, MODIFY or VERSION, got 'MOD'\r\n"
+    ),
+}
 
 
 @pytest.mark.parametrize("released", RELEASED, ids=lambda path: path.stem)
