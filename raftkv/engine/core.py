@@ -27,7 +27,7 @@ from raftkv.engine.ready import (
     RecoveredLog,
     Wanted,
 )
-from raftkv.engine.syncobj_library import CANDIDATE, LEADER, WORLD, RandomSource
+from raftkv.engine.syncobj_library import CANDIDATE, LEADER, STEP_ENV, RandomSource
 from raftkv.engine.syncobj_snapshot import SnapshotMends
 from raftkv.engine.syncobj_state import ContradictionError, EngineSettings, SafetyViolationError
 from raftkv.types import (
@@ -107,7 +107,7 @@ class RaftCore:
         history = ConfigurationHistory(configuration)
         if snapshot is not None:
             history.reset(snapshot.index, snapshot.configuration)
-        self._world(now_ms)
+        self._set_step_env(now_ms)
         self._engine = self.engine_class(
             node_id=node_id,
             disk_id=disk_id,
@@ -176,9 +176,9 @@ class RaftCore:
         that the leader is still notifying. Until this node is admitted they also include the
         members in its config file, because the early log may name other nodes.
         """
-        in_force, committed, admitted, farewells = self._contacts_source()
+        in_force, committed, admitted, removed_members = self._contacts_source()
         members = {} if admitted else {member.id: member for member in self._first_members}
-        for group in (farewells, committed.members, in_force.members):
+        for group in (removed_members, committed.members, in_force.members):
             members.update((member.id, member) for member in group)
         return tuple(members[node_id] for node_id in sorted(members))
 
@@ -187,8 +187,8 @@ class RaftCore:
     ) -> tuple[Configuration, Configuration, bool, tuple[Member, ...]]:
         engine = self._engine
         history = engine.configurations
-        farewells = tuple(member for member, _ in engine.farewells.values())
-        return history.in_force, history.at(engine.commit_index), engine.admitted, farewells
+        removed_members = tuple(member for member, _ in engine.removed_members.values())
+        return history.in_force, history.at(engine.commit_index), engine.admitted, removed_members
 
     @property
     def is_removed(self) -> bool:
@@ -228,9 +228,9 @@ class RaftCore:
         return self._engine.voters_wall_ms()
 
     @property
-    def all_walls_known(self) -> bool:
+    def all_wall_clocks_known(self) -> bool:
         """Whether every voter has reported its wall clock."""
-        return self._engine.all_walls_known()
+        return self._engine.all_wall_clocks_known()
 
     @property
     def role(self) -> Role:
@@ -325,7 +325,7 @@ class RaftCore:
         """Return the index of an uncommitted proposal, or None."""
         return self._engine.index_of(token)
 
-    def fed_from(self) -> Index | None:
+    def lowest_follower_match(self) -> Index | None:
         """Return the lowest match index of the connected followers that replicate from the log."""
         engine = self._engine
         if not engine.is_leader:
@@ -351,7 +351,7 @@ class RaftCore:
             engine.commit_index < last
             or self._reads.pending
             or engine.transfer_target is not None
-            or not engine.counting().settled
+            or not engine.quorum_view().settled
             or any(
                 state.connected and engine.next_indexes[state.node] <= last
                 for state in engine.peers.values()
@@ -364,7 +364,7 @@ class RaftCore:
         if not engine.is_leader:
             return False
         commit = engine.commit_index
-        return engine.counting().quorum == 1 or any(
+        return engine.quorum_view().quorum == 1 or any(
             match > commit for match in engine.match_indexes.values()
         )
 
@@ -407,7 +407,7 @@ class RaftCore:
                 performing any effect of this step.
         """
         engine = self._engine
-        self._world(now_ms)
+        self._set_step_env(now_ms)
         engine.now_ms = now_ms
         engine.wall_ms = wall_ms
         engine.log_time_ms = log_time_ms
@@ -464,9 +464,9 @@ class RaftCore:
 
     # ---------------------------------------------------------------- internal
 
-    def _world(self, now_ms: int) -> None:
-        WORLD.now_s = now_ms / 1000
-        WORLD.source = self._random
+    def _set_step_env(self, now_ms: int) -> None:
+        STEP_ENV.now_s = now_ms / 1000
+        STEP_ENV.source = self._random
 
     def _register_reads(self, ready: Ready, *, reads: bool) -> None:
         engine = self._engine
@@ -483,15 +483,15 @@ class RaftCore:
 
     def _lead_or_follow(self, ready: Ready) -> None:
         engine = self._engine
-        engine.try_found()
+        engine.try_bootstrap()
         engine.tick()
-        engine.say_farewell()
+        engine.notify_removed()
         if engine.is_leader:
-            engine.found_cluster(self._new_cluster_id)
+            engine.bootstrap_cluster(self._new_cluster_id)
             engine.advance_commit()
-            if not engine.counting().settled:
-                engine.let_in_new_disk()
-                engine.name_learner()
+            if not engine.quorum_view().settled:
+                engine.admit_new_disk()
+                engine.record_learner_disk()
                 engine.measure_learners()
         if engine.transfer_target is not None:
             engine.tick_transfer()
@@ -502,17 +502,17 @@ class RaftCore:
                 confirmed = engine.confirmed_round()
                 ready.reads = self._reads.confirm(confirmed)
                 engine.answer_index_requests(confirmed)
-            engine.leave_office()
+            engine.step_down_if_removed()
 
     def _finish(self, ready: Ready, led_term: Term | None) -> None:
         engine = self._engine
         if led_term is not None and not (engine.is_leader and engine.term == led_term):
-            engine.lose_office()
+            engine.on_leadership_lost()
             self._reads.clear()
             engine.drop_index_requests()
             ready.reads_failed = True
             ready.reads = None
-        elif engine.awaits_fate:
+        elif engine.has_undecided_proposals:
             engine.answer_lost_proposals()
         ready.records = engine.log.take_records()
         ready.sequence = engine.log.last_sequence

@@ -10,11 +10,11 @@ from raftkv.engine.ready import (
     DiskSpace,
     EntriesRead,
     Inbound,
+    LogRegression,
     PeerBusy,
     PeerDown,
     PeerMessage,
     PeerUp,
-    Regress,
     SnapshotReceived,
     SnapshotTaken,
     Synced,
@@ -58,7 +58,7 @@ def take(engine: SnapshotMends, item: Inbound) -> None:
 
 def _peer_up(engine: SnapshotMends, item: PeerUp) -> None:
     state = engine.ensure_peer(item.node)
-    state.reached = state.reached or item.node in engine.farewells
+    state.reached = state.reached or item.node in engine.removed_members
     if state.hello is None or state.hello.disk_id != item.hello.disk_id:
         engine.match_indexes[state.node] = 0
         state.admitted = False
@@ -72,8 +72,8 @@ def _peer_up(engine: SnapshotMends, item: PeerUp) -> None:
         # it acknowledged, or it would reject every append from `match` on forever. Committed
         # entries stay committed; only future quorums are affected.
         if engine.is_leader:
-            regress = Regress(item.node, Index(match), Index(item.hello.last_index))
-            engine.ready.regresses += (regress,)
+            regression = LogRegression(item.node, Index(match), Index(item.hello.last_index))
+            engine.ready.regressions += (regression,)
         match = engine.match_indexes[state.node] = 0
     guess = min(item.hello.last_index, engine.log.last_index) + 1
     engine.rewind(state, max(match + 1, guess))
@@ -92,7 +92,7 @@ def _peer_down(engine: SnapshotMends, node_id: NodeId) -> None:
     state.wants_snapshot = False
     state.forget_inflight()
     if not state.reached:
-        engine.forget_stranger(node_id)
+        engine.forget_non_member(node_id)
 
 
 def _receive(engine: SnapshotMends, node_id: NodeId, message: messages.Message) -> None:

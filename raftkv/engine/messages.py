@@ -174,7 +174,7 @@ _ENTRY_BYTES_MIN = 5
 _COUNTED_BYTES_MIN = 1024
 
 # Fields that may differ between two messages when the later one supersedes the earlier.
-_PASSING: dict[type, dict[str, int]] = {
+_SUPERSEDED_FIELDS: dict[type, dict[str, int]] = {
     AppendReply: {"round": 0, "wall_ms": 0},
     RoundReply: {"round": 0},
     VoteReply: {"wall_ms": 0, "log_time_ms": 0},
@@ -211,8 +211,8 @@ def subject(body: bytes) -> Message | bytes:
         body: A message encoded by this module.
     """
     message = _DECODER.decode(body)
-    passing = _PASSING.get(type(message))
-    return body if passing is None else replace(message, **passing)
+    superseded = _SUPERSEDED_FIELDS.get(type(message))
+    return body if superseded is None else replace(message, **superseded)
 
 
 def is_reply(body: bytes) -> bool:

@@ -326,7 +326,7 @@ class Wanted(NamedTuple):
     bytes_max: int
 
 
-class Regress(NamedTuple):
+class LogRegression(NamedTuple):
     """A peer whose log is now shorter than it had acknowledged.
 
     Attributes:
@@ -366,4 +366,4 @@ class Ready:
     leader_changed: bool = False
     admission_changed: bool = False
     violators: list[tuple[NodeId, str]] = field(default_factory=list)
-    regresses: tuple[Regress, ...] = ()
+    regressions: tuple[LogRegression, ...] = ()

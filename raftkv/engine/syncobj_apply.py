@@ -22,7 +22,7 @@ from raftkv.engine.ready import (
     Outcome,
     Proposal,
 )
-from raftkv.engine.syncobj_conf_change import ChangeMends
+from raftkv.engine.syncobj_conf_change import ConfChangeOverrides
 from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.types import Index, Term
 
@@ -32,14 +32,14 @@ APPLY_OVERHEAD_BYTES = 16 * 1024
 _COMMANDS_PREFIX = bytes((KIND_COMMANDS,))
 
 
-class ApplyMends(ChangeMends):
+class ApplyOverrides(ConfChangeOverrides):
     """Appends proposals, and hands out committed entries.
 
     Attributes:
-        awaits_fate: Another leader may still commit entries that this node proposed.
+        has_undecided_proposals: Another leader may still commit entries that this node proposed.
     """
 
-    awaits_fate = False
+    has_undecided_proposals = False
     _lost_ms = 0
 
     def propose(self, proposal: Proposal) -> None:
@@ -92,7 +92,7 @@ class ApplyMends(ChangeMends):
         self.apply_backlog = self.applied_index < self.commit_index
         return False
 
-    def lose_office(self) -> None:
+    def on_leadership_lost(self) -> None:
         """Start tracking the proposals that another leader may still commit."""
         self._lost_ms = self.now_ms
         self.answer_lost_proposals()
@@ -108,7 +108,7 @@ class ApplyMends(ChangeMends):
         committed_term = self.log.term_at(self.commit_index) or 0
         patience_ms = self.settings.election_timeout_max_ms
         is_late = self.leader_id is None and self.now_ms - self._lost_ms > patience_ms
-        self.awaits_fate = False
+        self.has_undecided_proposals = False
         for index in sorted(waiting):
             is_committed = index <= self.commit_index
             # There is no term if a snapshot covers the index; it may contain the proposal.
@@ -123,7 +123,7 @@ class ApplyMends(ChangeMends):
                     self.ready.outcomes.append(Outcome(token, False, "leadership lost"))
                 else:
                     kept.append((term, token))
-                    self.awaits_fate = True
+                    self.has_undecided_proposals = True
             if kept:
                 waiting[index] = kept
             else:

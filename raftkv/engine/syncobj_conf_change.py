@@ -20,16 +20,16 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from raftkv.engine.ready import ChangeRequest, Outcome
-from raftkv.engine.syncobj_leader_transfer import TransferMends
+from raftkv.engine.syncobj_leader_transfer import TransferOverrides
 from raftkv.engine.syncobj_membership import with_disk
 from raftkv.types import ChangeKind, Configuration, Member, MembershipChange, NodeId
 
 # How long the leader keeps sending to a removed node after the removal is committed.
-FAREWELL_MS = 10_000
+REMOVAL_NOTICE_MS = 10_000
 
 
 @dataclass(slots=True)
-class _Lap:
+class _CatchUp:
     """One round in which a learner catches up to a recent end of the leader's log.
 
     Attributes:
@@ -43,10 +43,10 @@ class _Lap:
     kept_up: bool = False
 
 
-class ChangeMends(TransferMends):
+class ConfChangeOverrides(TransferOverrides):
     """The leader's checks before a membership change, and its duties afterwards."""
 
-    _laps_term = -1
+    _catch_ups_term = -1
     _leave_term = -1
 
     # ---------------------------------------------------------------- requests
@@ -54,7 +54,7 @@ class ChangeMends(TransferMends):
     def propose_change(self, request: ChangeRequest) -> None:
         """Append the resulting configuration, or reject the change with a definite outcome."""
         change = request.change
-        lasting = self.lasting_refusal(change) if self.is_leader else ""
+        lasting = self.permanent_refusal(change) if self.is_leader else ""
         refusal = lasting or self.passing_refusal(change)
         if refusal:
             self.ready.outcomes.append(Outcome(request.token, True, refusal, bool(lasting)))
@@ -63,7 +63,7 @@ class ChangeMends(TransferMends):
         waiting = self._SyncObj__commandsWaitingCommit
         waiting[self.log.last_index].append((self.term, request.token))
 
-    def lasting_refusal(self, change: MembershipChange) -> str:
+    def permanent_refusal(self, change: MembershipChange) -> str:
         """Return the reason why a change is invalid for the current members, or "" if valid."""
         configuration = self.configurations.in_force
         member = configuration.member(change.node)
@@ -107,8 +107,8 @@ class ChangeMends(TransferMends):
         # The current configuration is committed at this point, and so is this disk.
         if member.disk_id != state.hello.disk_id:
             return f"{node_id} has not been let in with its disk yet"
-        lap = self._laps.get(node_id)
-        if lap is None or not lap.kept_up:
+        catch_up = self._catch_ups.get(node_id)
+        if catch_up is None or not catch_up.kept_up:
             behind = self.log.last_index - self.match_indexes[state.node]
             return f"{node_id} has not caught up yet: {behind} entries to go"
         return ""
@@ -135,31 +135,31 @@ class ChangeMends(TransferMends):
     # ---------------------------------------------------------------- learners
 
     @property
-    def _laps(self) -> dict[NodeId, _Lap]:
+    def _catch_ups(self) -> dict[NodeId, _CatchUp]:
         """Catch-up progress of each learner in this term."""
-        if self._laps_term != self.term:
-            self._laps_term = self.term
-            self._laps_of_term: dict[NodeId, _Lap] = {}
-        return self._laps_of_term
+        if self._catch_ups_term != self.term:
+            self._catch_ups_term = self.term
+            self._catch_ups_of_term: dict[NodeId, _CatchUp] = {}
+        return self._catch_ups_of_term
 
     def measure_learners(self) -> None:
         """Track which learners reach the end of the log within an election timeout."""
-        laps = self._laps
+        catch_ups = self._catch_ups
         for member in self.configurations.in_force.members:
             if member.voter or member.id == self.node_id:
                 continue
             state = self.peers[member.id]
             if not state.connected:
-                laps.pop(member.id, None)
+                catch_ups.pop(member.id, None)
                 continue
-            lap = laps.setdefault(member.id, _Lap(self.log.last_index, self.now_ms))
-            in_time = self.now_ms - lap.since_ms <= self.settings.election_timeout_max_ms
-            if self.match_indexes[state.node] >= lap.goal:
-                laps[member.id] = _Lap(self.log.last_index, self.now_ms, kept_up=in_time)
+            catch_up = catch_ups.setdefault(member.id, _CatchUp(self.log.last_index, self.now_ms))
+            in_time = self.now_ms - catch_up.since_ms <= self.settings.election_timeout_max_ms
+            if self.match_indexes[state.node] >= catch_up.goal:
+                catch_ups[member.id] = _CatchUp(self.log.last_index, self.now_ms, kept_up=in_time)
             elif not in_time:
-                lap.kept_up = False
+                catch_up.kept_up = False
 
-    def name_learner(self) -> None:
+    def record_learner_disk(self) -> None:
         """Record a new learner's disk in the configuration once the learner is linked."""
         configuration = self.configurations.in_force
         for member in configuration.members:
@@ -172,37 +172,37 @@ class ChangeMends(TransferMends):
 
     # --------------------------------------------------------- removed members
 
-    def say_farewell(self) -> None:
+    def notify_removed(self) -> None:
         """Keep sending to nodes that may not have learned of their removal."""
-        if not self.farewells and self.configurations.last_index <= self.commit_index:
+        if not self.removed_members and self.configurations.last_index <= self.commit_index:
             return
         if not self.is_leader:
-            self._end_farewells(list(self.farewells))
+            self._forget_removed(list(self.removed_members))
             return
         if self.configurations.last_index > self.commit_index:
             in_force = self.configurations.in_force
             for member in self.configurations.at(self.commit_index).members:
                 if in_force.member(member.id) is None and member.id != self.node_id:
-                    self.farewells[member.id] = (member, self.now_ms + FAREWELL_MS)
+                    self.removed_members[member.id] = (member, self.now_ms + REMOVAL_NOTICE_MS)
                     self.members_changed()
                     if member.id in self.peers:
                         self.peers[member.id].reached = True
-        self._end_farewells(
-            [node for node, (_, until_ms) in self.farewells.items() if until_ms < self.now_ms]
+        self._forget_removed(
+            [node for node, (_, until_ms) in self.removed_members.items() if until_ms < self.now_ms]
         )
 
-    def _end_farewells(self, nodes: list[NodeId]) -> None:
+    def _forget_removed(self, nodes: list[NodeId]) -> None:
         for node_id in nodes:
             self.members_changed()
-            del self.farewells[node_id]
+            del self.removed_members[node_id]
             if node_id in self.peers:
-                self.forget_stranger(node_id)
+                self.forget_non_member(node_id)
 
     # ----------------------------------------------------------------- leaving
 
-    def leave_office(self) -> None:
+    def step_down_if_removed(self) -> None:
         """Transfer leadership and step down once this leader's removal or demotion commits."""
-        if self.counting().own or not self.is_leader:
+        if self.quorum_view().own or not self.is_leader:
             return
         if self.configurations.last_index > self.commit_index:
             return
@@ -227,7 +227,7 @@ class ChangeMends(TransferMends):
         configurations that do not include it. The node must also have reached the leader's commit
         index, because a later entry may override an old one.
         """
-        if self.is_leader or not self.admitted or self.counting().own:
+        if self.is_leader or not self.admitted or self.quorum_view().own:
             return False
         if (self._SyncObj__leaderCommitIndex or 0) > self.commit_index:
             return False

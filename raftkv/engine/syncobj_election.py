@@ -21,11 +21,11 @@ from __future__ import annotations
 from raftkv.engine.messages import VoteReply, VoteRequest
 from raftkv.engine.ready import PeerBusy
 from raftkv.engine.syncobj_library import CANDIDATE, SyncObj
-from raftkv.engine.syncobj_replication import ReplicationMends
+from raftkv.engine.syncobj_replication import ReplicationOverrides
 from raftkv.types import Index, NodeId
 
 
-class ElectionMends(ReplicationMends):
+class ElectionOverrides(ReplicationOverrides):
     """The voter's and the candidate's side of an election, and stepping down."""
 
     # ------------------------------------------------------------------- voter
@@ -146,9 +146,10 @@ class ElectionMends(ReplicationMends):
         crashed as the only holder of the entry that removes or demotes it. Or it may be a learner
         whose vote a candidate needs, because of an entry that the learner lacks, while the
         learner's log is ahead of that candidate's. Such a node needs a quorum of its own
-        configuration without its own vote, and transfers leadership once elected (`leave_office`).
+        configuration without its own vote, and transfers leadership once elected
+        (`step_down_if_removed`).
         """
-        if self.counting().own:
+        if self.quorum_view().own:
             return True
         if self.counted_ms > self.leader_contact_ms and self.admitted and self.member is not None:
             return True
@@ -224,7 +225,7 @@ class ElectionMends(ReplicationMends):
         # A single clock, possibly this node's, cannot be trusted.
         return _lower_median(walls) if len(walls) >= self.configurations.in_force.quorum else None
 
-    def all_walls_known(self) -> bool:
+    def all_wall_clocks_known(self) -> bool:
         """Whether every voter has reported its wall clock."""
         states = [
             self.peers.get(member.id)
@@ -283,7 +284,7 @@ class ElectionMends(ReplicationMends):
 
     def _hears_quorum(self) -> bool:
         heard_s = self._SyncObj__lastResponseTime
-        peers, own, quorum, _ = self.counting()
+        peers, own, quorum, _ = self.quorum_view()
         count: int = own
         for state in peers:
             heard_ms = round(heard_s[state.node] * 1000)

@@ -11,11 +11,11 @@ neither holds proposals back nor gives up.
 from __future__ import annotations
 
 from raftkv.engine.messages import TimeoutNow
-from raftkv.engine.syncobj_election import ElectionMends
+from raftkv.engine.syncobj_election import ElectionOverrides
 from raftkv.types import NodeId
 
 
-class TransferMends(ElectionMends):
+class TransferOverrides(ElectionOverrides):
     """The leader's and the target's side of a transfer."""
 
     _transfer_deadline_ms = 0

@@ -2,7 +2,7 @@
 
 * The version is pinned, and every private method that the engine relies on is looked up at import,
   so that another release fails immediately and names what is missing.
-* The library's clock and random generator are replaced by `WORLD`, which `RaftCore.step` sets
+* The library's clock and random generator are replaced by `STEP_ENV`, which `RaftCore.step` sets
   before any library code runs.
 * The name `pickle` in every library module is replaced by an object that raises. Otherwise the
   library's membership, version, transmission and dump code could unpickle bytes from the network or
@@ -24,7 +24,7 @@ __all__ = [
     "CANDIDATE",
     "FOLLOWER",
     "LEADER",
-    "WORLD",
+    "STEP_ENV",
     "Node",
     "SyncObj",
     "SyncObjConf",
@@ -90,7 +90,7 @@ class RandomSource(Protocol):
         ...
 
 
-class _World:
+class _StepEnvironment:
     """The clock and random generator that library code sees during a step."""
 
     def __init__(self) -> None:
@@ -113,7 +113,7 @@ class _PickleRefused:
         raise RuntimeError(f"pickle.{name} is refused: no code runs from the network or the disk")
 
 
-WORLD = _World()
+STEP_ENV = _StepEnvironment()
 
 
 def _verify_release() -> None:
@@ -128,10 +128,10 @@ def _refuse(*_: object, **__: object) -> NoReturn:
     raise RuntimeError("pickle is refused: no code runs from the network or the disk")
 
 
-def _replace_world_and_pickle() -> None:
+def _patch_library() -> None:
     library: Any = pysyncobj.syncobj
-    library.monotonicTime = WORLD.monotonic
-    library.random = WORLD
+    library.monotonicTime = STEP_ENV.monotonic
+    library.random = STEP_ENV
     refused = _PickleRefused()
     modules = [
         module
@@ -148,4 +148,4 @@ def _replace_world_and_pickle() -> None:
 
 
 _verify_release()
-_replace_world_and_pickle()
+_patch_library()

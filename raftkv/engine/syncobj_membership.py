@@ -19,11 +19,11 @@ from dataclasses import replace
 
 from raftkv.engine.configuration import decode_configuration, encode_configuration
 from raftkv.engine.ready import KIND_CONFIGURATION, PeerHello
-from raftkv.engine.syncobj_state import Counting, EngineState, PeerNode, PeerState
+from raftkv.engine.syncobj_state import EngineState, PeerNode, PeerState, QuorumView
 from raftkv.types import Configuration, Index, Member, NodeId
 
 
-class MembershipMends(EngineState):
+class MembershipOverrides(EngineState):
     """Tracks the current configuration, and the nodes that count towards a quorum."""
 
     def refresh_members(self) -> None:
@@ -33,9 +33,9 @@ class MembershipMends(EngineState):
         others = [member for member in configuration.members if member.id != self.node_id]
         kept = {member.id for member in others}
         for node_id in [node_id for node_id in self.peers if node_id not in kept]:
-            self.forget_stranger(node_id)
+            self.forget_non_member(node_id)
         for member in others:
-            self.farewells.pop(member.id, None)
+            self.removed_members.pop(member.id, None)
             self.ensure_peer(member.id).reached = True
         self.peers = {node_id: self.peers[node_id] for node_id in sorted(self.peers)}
         self._SyncObj__otherNodes = {
@@ -55,7 +55,7 @@ class MembershipMends(EngineState):
             self._SyncObj__lastResponseTime[state.node] = self.now_ms / 1000
         return state
 
-    def forget_stranger(self, node_id: NodeId) -> None:
+    def forget_non_member(self, node_id: NodeId) -> None:
         """Drop a non-member. If it is still linked, keep its state but send it nothing.
 
         It may be the leader, and a member through an entry that this node lacks and that no other
@@ -63,7 +63,7 @@ class MembershipMends(EngineState):
         """
         self.members_changed()
         state = self.peers[node_id]
-        state.reached = node_id in self.farewells
+        state.reached = node_id in self.removed_members
         state.wants_snapshot = state.wants_snapshot and state.reached
         if state.connected:
             return
@@ -129,21 +129,21 @@ class MembershipMends(EngineState):
             state.admitted = committed is not None and committed.disk_id == state.hello.disk_id
         return state.admitted
 
-    def counting(self) -> Counting:
+    def quorum_view(self) -> QuorumView:
         """Return the nodes that count towards a quorum; cached until `members_changed`."""
-        counting = self.known_counting
-        if counting is None:
-            counting = self.known_counting = Counting(
+        quorum_view = self.cached_quorum_view
+        if quorum_view is None:
+            quorum_view = self.cached_quorum_view = QuorumView(
                 [state for node_id, state in self.peers.items() if self.counts(node_id, state)],
                 self.may_vote,
                 self.configurations.in_force.quorum,
                 self._is_settled(),
             )
-        return counting
+        return quorum_view
 
     def counted_peers(self) -> list[PeerState]:
         """Return the peers that count, connected or not. Callers must not modify the list."""
-        return self.counting().peers
+        return self.quorum_view().peers
 
     def _is_settled(self) -> bool:
         """Whether no member is a learner or is waiting for the admission of a new disk."""
@@ -172,7 +172,7 @@ class MembershipMends(EngineState):
             if state.reached and not state.connected
         )
 
-    def try_found(self) -> None:
+    def try_bootstrap(self) -> None:
         """Join the first election once every member is known to have an empty log."""
         if self.admitted or not self.is_blank or self.member is None:
             return
@@ -225,7 +225,7 @@ class MembershipMends(EngineState):
         self.append_entry(command, self.log.last_index + 1, self.term)
         self.broadcast_requested = True
 
-    def found_cluster(self, cluster_id: str) -> None:
+    def bootstrap_cluster(self, cluster_id: str) -> None:
         """Append the first configuration, with the cluster id and every member's disk id."""
         configuration = self.configurations.in_force
         if configuration.cluster_id:
@@ -241,7 +241,7 @@ class MembershipMends(EngineState):
         hello = self.peers[member.id].hello
         return member.disk_id if hello is None else hello.disk_id
 
-    def let_in_new_disk(self) -> None:
+    def admit_new_disk(self) -> None:
         """Propose the new disk of a wiped member that has caught up.
 
         The entry commits without that disk (see `counts`), and every node that receives it stops
@@ -272,7 +272,7 @@ class MembershipMends(EngineState):
             values: One value per counted peer.
             own: This node's value, used only if it counts itself.
         """
-        _, own_counts, quorum, _ = self.counting()
+        _, own_counts, quorum, _ = self.quorum_view()
         if own_counts:
             values.append(own)
         if len(values) < quorum:

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 from raftkv.engine.messages import Freshness, ReadIndexReply, ReadIndexRequest
 from raftkv.engine.ready import ReadsReady
-from raftkv.engine.syncobj_membership import MembershipMends
+from raftkv.engine.syncobj_membership import MembershipOverrides
 from raftkv.engine.syncobj_state import PeerState
 from raftkv.types import Index, NodeId, Term
 
@@ -46,7 +46,7 @@ _HEARD_EVERY_MS = 8
 _PROOFS_KEPT = 16
 
 
-class _Heard(NamedTuple):
+class _ReceivedRound(NamedTuple):
     """When a follower received a round. It had received no later round before then."""
 
     round: int
@@ -73,7 +73,7 @@ class _ProofBegun(NamedTuple):
     answered: dict[NodeId, int]
 
 
-class ReadMends(MembershipMends):
+class ReadOverrides(MembershipOverrides):
     """The leader lease, freshness proofs and read index requests from followers."""
 
     transfer_target: NodeId | None = None
@@ -84,7 +84,7 @@ class ReadMends(MembershipMends):
         # Set before the library's __init__: see `EngineState`.
         self.round_begun_ms: list[int] = [0] * _ROUNDS_KEPT
         # Rounds of the current term only; those of other terms prove nothing.
-        self._heard: deque[_Heard] = deque(maxlen=_HEARD_KEPT)
+        self._heard: deque[_ReceivedRound] = deque(maxlen=_HEARD_KEPT)
         self._heard_term = Term(0)
         self._heard_highest = 0
         self._proofs: deque[_Proof] = deque(maxlen=_PROOFS_KEPT)
@@ -148,7 +148,7 @@ class ReadMends(MembershipMends):
         """Return the leader if it is another node, linked, and supports read index requests."""
         leader = self.leader_id
         state = None if leader is None else self.peers.get(leader)
-        return leader if state is not None and state.connected and _speaks(state) else None
+        return leader if state is not None and state.connected and _supports_reads(state) else None
 
     def ask_read_index(self) -> int:
         """Request the read index from the leader, for reads that have already arrived.
@@ -201,7 +201,7 @@ class ReadMends(MembershipMends):
 
     # ---------------------------------------------------------------- freshness
 
-    def note_heard(self, round_: int) -> None:
+    def note_round_received(self, round_: int) -> None:
         """Record when a round first arrived, at most once every few milliseconds."""
         heard = self._heard
         if self.term != self._heard_term:
@@ -212,7 +212,7 @@ class ReadMends(MembershipMends):
             return
         self._heard_highest = round_
         if not heard or self.now_ms - heard[-1].at_ms >= _HEARD_EVERY_MS:
-            heard.append(_Heard(round_, self.now_ms))
+            heard.append(_ReceivedRound(round_, self.now_ms))
 
     def prove_freshness(self) -> None:
         """Send the previous freshness proof once its round is confirmed, and start the next."""
@@ -224,7 +224,7 @@ class ReadMends(MembershipMends):
             self._add_proof(begun.proof)
             for node_id, round_ in begun.answered.items():
                 state = self.peers.get(node_id)
-                if round_ and state is not None and state.connected and _speaks(state):
+                if round_ and state is not None and state.connected and _supports_reads(state):
                     message = Freshness(term=self.term, round=round_, index=begun.proof.index)
                     self.send(node_id, message)
         index = max(self.commit_index, self.noop_index)
@@ -261,6 +261,6 @@ class ReadMends(MembershipMends):
         return max(0, now_ms - proofs[0].since_ms)
 
 
-def _speaks(state: PeerState) -> bool:
+def _supports_reads(state: PeerState) -> bool:
     """Whether a peer supports the read index and freshness messages."""
     return state.hello is not None and state.hello.refusal_ms > 0

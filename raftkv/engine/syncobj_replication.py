@@ -21,7 +21,7 @@ from raftkv.engine.configuration import decode_configuration
 from raftkv.engine.messages import Append, AppendReply, Heartbeat, RoundReply, WireEntry
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, EntriesRead, LogEntry
 from raftkv.engine.syncobj_library import FOLLOWER, SyncObj
-from raftkv.engine.syncobj_reads import ReadMends
+from raftkv.engine.syncobj_reads import ReadOverrides
 from raftkv.engine.syncobj_state import ContradictionError, PeerState, SafetyViolationError
 from raftkv.types import Index, NodeId, WriteSequence
 
@@ -29,7 +29,7 @@ from raftkv.types import Index, NodeId, WriteSequence
 _REFUSED = Index(0)
 
 
-class ReplicationMends(ReadMends):
+class ReplicationOverrides(ReadOverrides):
     """Both sides of AppendEntries, and the commit rule."""
 
     # ---------------------------------------------------------------- follower
@@ -40,7 +40,7 @@ class ReplicationMends(ReadMends):
             self._refuse_stale_leader(node_id)
             return
         self._follow(node_id, message.term)
-        self.note_heard(message.round)
+        self.note_round_received(message.round)
         self.send(node_id, RoundReply(term=self.term, round=message.round))
 
     def on_append(self, node_id: NodeId, message: Append) -> None:
@@ -52,7 +52,7 @@ class ReplicationMends(ReadMends):
             if command[0] == KIND_CONFIGURATION:
                 decode_configuration(memoryview(command)[1:])
         self._follow(node_id, message.term)
-        self.note_heard(message.round)
+        self.note_round_received(message.round)
         verified = message.prev_index + len(message.entries)
         if verified <= self.log.base_index:
             # This node's snapshot covers all of these entries, so they are committed.
@@ -242,7 +242,7 @@ class ReplicationMends(ReadMends):
         """Whether the leader and a quorum have disk space for entries."""
         if self.disk_full:
             return False
-        peers, own, quorum, _ = self.counting()
+        peers, own, quorum, _ = self.quorum_view()
         return own + sum(not state.full for state in peers) >= quorum
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802

@@ -14,12 +14,12 @@ from __future__ import annotations
 from typing import NoReturn
 
 from raftkv.engine.messages import AppendReply
-from raftkv.engine.syncobj_apply import ApplyMends
+from raftkv.engine.syncobj_apply import ApplyOverrides
 from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.types import Index, NodeId, SnapshotMeta
 
 
-class SnapshotMends(ApplyMends):
+class SnapshotMends(ApplyOverrides):
     """Updates the log for durable snapshots. The last class of the chain: the complete engine."""
 
     def on_snapshot_taken(self, keep_from: Index) -> None:

@@ -65,7 +65,7 @@ class EngineSettings:
     log_memory_bytes_max: int = 4 << 20
 
 
-class Counting(NamedTuple):
+class QuorumView(NamedTuple):
     """The nodes that count towards a quorum, cached until `EngineState.members_changed`.
 
     Attributes:
@@ -196,10 +196,10 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.sync_progress_ms = now_ms
         self.own_stalls = OwnStalls()
         self.peers: dict[NodeId, PeerState] = {}
-        self.known_counting: Counting | None = None
+        self.cached_quorum_view: QuorumView | None = None
         self.members_version = 0
         # Removed members, and the time until which the leader keeps notifying each.
-        self.farewells: dict[NodeId, tuple[Member, int]] = {}
+        self.removed_members: dict[NodeId, tuple[Member, int]] = {}
         self.disk_full = False
         self.round = 0
         self.round_requested = False
@@ -338,7 +338,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         Called on rare events only: a configuration is appended or committed, an admission changes,
         a link comes up or goes down, or a vote arrives.
         """
-        self.known_counting = None
+        self.cached_quorum_view = None
         self.members_version += 1
 
     def postpone_election(self) -> None:

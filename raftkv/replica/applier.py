@@ -11,13 +11,13 @@ from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, CommittedEntr
 from raftkv.errors import StorageError
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.time_keeper import TimeKeeper
-from raftkv.replica.cluster.address_check import Placement
-from raftkv.replica.cluster.admission import Standing
+from raftkv.replica.cluster.address_check import AddressCheck
+from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.membership import PendingChange
 from raftkv.replica.cluster.version_upgrade import LevelSwitch
 from raftkv.replica.ports import Collector, Listener, Stopwatches
 from raftkv.replica.snapshot_manager import SnapshotManager
-from raftkv.replica.snapshots.corruption_check import Agreement
+from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.writes.apply import EntryFailedError
 from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.seams import Clock, Observer
@@ -42,10 +42,10 @@ class Applier:
         observer: Observer,
         batches: Batches,
         snapshots: SnapshotManager,
-        agreement: Agreement,
-        standing: Standing,
-        placement: Placement,
-        levels: LevelSwitch,
+        corruption_check: CorruptionCheck,
+        admission: Admission,
+        address_check: AddressCheck,
+        version_upgrade: LevelSwitch,
         time_keeper: TimeKeeper,
         collector: Collector | None,
         stopwatches: Stopwatches,
@@ -54,12 +54,12 @@ class Applier:
         self._clock = clock
         self._observer = observer
         self._batches = batches
-        self._compactor = snapshots.compactor
+        self._snapshotter = snapshots.snapshotter
         self._checkpoints = snapshots.checkpoints
-        self._agreement = agreement
-        self._standing = standing
-        self._placement = placement
-        self._levels = levels
+        self._agreement = corruption_check
+        self._admission = admission
+        self._address_check = address_check
+        self._levels = version_upgrade
         self._time_keeper = time_keeper
         self._collector = collector
         self._stopwatches = stopwatches
@@ -89,10 +89,10 @@ class Applier:
             apply.end(begun_s, 1)
 
     def _apply(self, ready: Ready, store: KvStore, listener: Listener | None) -> None:
-        agreement = self._agreement
-        stamped, level, skipped = 0, store.level, self._standing.identity.skipped
+        corruption_check = self._agreement
+        stamped, level, skipped = 0, store.level, self._admission.identity.skipped
         for entry in ready.committed:
-            self._compactor.note_applied(len(entry.payload))
+            self._snapshotter.note_applied(len(entry.payload))
             if entry.kind != KIND_COMMANDS:
                 self._apply_raft_entry(entry, store)
             elif skipped and (entry.index, entry.term) in skipped:
@@ -105,7 +105,7 @@ class Applier:
                 level = store.level
                 self._levels.raised(level, entry.index)
             self.applied_term = entry.term
-            agreement.note_applied(entry.index, store.state_hash)
+            corruption_check.note_applied(entry.index, store.state_hash)
             if store.at_checkpoint:
                 self._reach_checkpoint(entry, store)
         self._core.pace_applying(slowly=store.is_expiring)
@@ -135,8 +135,8 @@ class Applier:
         """Apply a configuration or a no-op."""
         store.skip(entry.index)
         if entry.kind == KIND_CONFIGURATION:
-            self._standing.note_committed(self._core.committed_configuration)
-            self._placement.compare(self._core.committed_configuration)
+            self._admission.note_committed(self._core.committed_configuration)
+            self._address_check.compare(self._core.committed_configuration)
         if type(entry.token) is PendingChange:
             entry.token.resolve()
 

@@ -176,15 +176,15 @@ class SyncWorker(ThreadWorker):
         self._took = took
         self._fast_s = fast_s
         self._slow_s = slow_s
-        self._under_way = False
+        self._in_flight = False
         self._average_s = 0.0
         self._slow_left = 0
         self._fastest_s = math.inf
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Run `job` immediately or on the thread, then `done` on the loop."""
-        if self._under_way or self._slow_left > 0 or self._others_busy():
-            self._under_way = True
+        if self._in_flight or self._slow_left > 0 or self._others_busy():
+            self._in_flight = True
             super().submit(partial(_timed, job), partial(self._finished, done))
             return
         outcome, seconds = _timed(job)
@@ -193,7 +193,7 @@ class SyncWorker(ThreadWorker):
         done(outcome)
 
     def _finished(self, done: Callable[[T | BaseException], None], result: Any) -> None:
-        self._under_way = False
+        self._in_flight = False
         outcome, seconds = result
         self._took(seconds)
         if self._slow_left > 0:

@@ -14,7 +14,7 @@ from raftkv.replica.writes.delivery import deliver
 from raftkv.seams import Failure, Slot
 
 
-class Slices:
+class IncrementalWork:
     """Queues of unfinished sliced reads and of stores to free."""
 
     def __init__(self) -> None:
@@ -26,9 +26,9 @@ class Slices:
         """Whether there is another slice to run."""
         return bool(self._reads or self._retired)
 
-    def add(self, generator: Generator[None, None, object], slot: Slot) -> None:
+    def add(self, generator: Generator[None, None, object], completion: Slot) -> None:
         """Run a read one slice at a time, and complete with its one result."""
-        self._reads.append((generator, slot))
+        self._reads.append((generator, completion))
 
     def retire(self, store: KvStore) -> None:
         """Free a store that has been replaced."""
@@ -38,13 +38,13 @@ class Slices:
     def run_one(self) -> None:
         """Run one slice of the next read, and one of freeing."""
         if self._reads:
-            generator, slot = self._reads.popleft()
+            generator, completion = self._reads.popleft()
             try:
                 next(generator)
             except StopIteration as stop:
-                deliver(slot, [stop.value])
+                deliver(completion, [stop.value])
             else:
-                self._reads.append((generator, slot))
+                self._reads.append((generator, completion))
         if self._retired:
             store = self._retired[0]
             if not store.free_slice() and not store.is_viewed:
@@ -53,6 +53,6 @@ class Slices:
     def close(self, failure: Failure) -> None:
         """Fail the unfinished reads."""
         while self._reads:
-            generator, slot = self._reads.popleft()
+            generator, completion = self._reads.popleft()
             generator.close()
-            slot.fail(failure)
+            completion.fail(failure)

@@ -17,9 +17,9 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.batch_clock import BatchClock
-from raftkv.replica.cluster.leader_transfer import Handover
+from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.version_upgrade import LevelSwitch
-from raftkv.replica.log.group_commit import Gathering
+from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.ports import RandomSource
 from raftkv.replica.writes.proposals import Batch, Batches, Command
 from raftkv.replica.writes.script_barrier import ScriptStops
@@ -35,19 +35,19 @@ class Proposer:
         core: RaftCore,
         batches: Batches,
         batch_clock: BatchClock,
-        gathering: Gathering,
+        group_commit: GroupCommit,
         scripts: ScriptStops,
-        handover: Handover,
-        levels: LevelSwitch,
+        leader_transfer: LeaderTransfer,
+        version_upgrade: LevelSwitch,
         random: RandomSource,
     ) -> None:
         self._core = core
         self._batches = batches
         self._batch_clock = batch_clock
-        self._gathering = gathering
+        self._group_commit = group_commit
         self._scripts = scripts
-        self._handover = handover
-        self._levels = levels
+        self._handover = leader_transfer
+        self._levels = version_upgrade
         self._random = random
 
     def take(self, now_ms: int, store: KvStore) -> list[Proposal]:
@@ -55,7 +55,7 @@ class Proposer:
         core, batches = self._core, self._batches
         can_stamp = not core.is_leader or self._batch_clock.begin(now_ms, store)
         if self._handover.pending or not can_stamp:
-            batches.hold_up(now_ms)
+            batches.hold_back(now_ms)
             return []
         if not batches.has_new:
             due = core.has_own_noop and not batches.pending
@@ -66,20 +66,20 @@ class Proposer:
             batches.fail_new(NOT_LEADER)
             return []
         proposals: list[Proposal] = []
-        batches.cuts_up = store.level >= cluster_version.SAID
+        batches.chunking_enabled = store.level >= cluster_version.SAID
         if batches.has_scripts:
             if not self._scripts.may_run(store):
-                batches.hold_up(now_ms)
+                batches.hold_back(now_ms)
                 return []
             times = self._batch_clock.stamp(store)
             level = self._levels.written(store.level)
             proposals.append(self._scripts.propose(now_ms, store, times, level))
-        elif self._gathering.goes_on(now_ms, under_way=batches.pending):
+        elif self._group_commit.keeps_waiting(now_ms, in_flight=batches.pending):
             return []
         if not batches.has_scripts:
             proposals += batches.take(now_ms, partial(self._encode, store))
         clients = sum(len(cast(Batch, proposal.token).runs) for proposal in proposals)
-        self._gathering.begin(now_ms, clients)
+        self._group_commit.begin(now_ms, clients)
         return proposals
 
     def _encode(self, store: KvStore, commands: Sequence[Command]) -> bytes:

@@ -28,15 +28,15 @@ class ReadLevels(ReplicaRequests):
     _clock: Clock
     _follower_reads: FollowerReads
 
-    def read_leased(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read_leased(self, commands: Sequence[Command], completion: Slot) -> None:
         """Evaluate reads linearizably on the leader: at once under a lease, else like `read`."""
         core = self._core
         # Another node may already have served entries that are committed but not applied here.
         is_current = self.stopped is None and self.store.applied_index >= core.commit_index
         if is_current and core.lease_holds(self._clock.now_ms()):
-            slot.resolve(self.store.execute_all(list(commands)))
+            completion.resolve(self.store.execute_all(list(commands)))
         else:
-            self.read(commands, slot)
+            self.read(commands, completion)
 
     @property
     def can_read_by_index(self) -> bool:
@@ -44,16 +44,16 @@ class ReadLevels(ReplicaRequests):
         staleness_ms = self.staleness_ms()
         return staleness_ms is not None and staleness_ms <= _KEEPS_UP_MS and self._core.can_ask
 
-    def read_by_index(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read_by_index(self, commands: Sequence[Command], completion: Slot) -> None:
         """Evaluate reads linearizably on this node's store, using the leader's read index.
 
         Fails with `NOT_LEADER` if there is no leader to ask, or the leader changes before it
         replies.
         """
         if self.stopped is not None:
-            slot.fail(SHUTTING_DOWN)
+            completion.fail(SHUTTING_DOWN)
             return
-        self._follower_reads.add(Read(list(commands), slot, sliced=False))
+        self._follower_reads.add(Read(list(commands), completion, sliced=False))
         self._wake()
 
     def read_local(self, command: Command, bound_ms: int | None, floor_index: Index) -> object:
@@ -90,47 +90,47 @@ class ReadLevels(ReplicaRequests):
 
     # ------------------------------------------------------------------- tokens
 
-    def take_token(self, slot: Slot, *, ask: bool) -> None:
+    def take_token(self, completion: Slot, *, ask: bool) -> None:
         """Complete with a token: a log position at or after everything replied to so far.
 
         Args:
-            slot: Receives one result, `term/index` as bytes.
+            completion: Receives one result, `term/index` as bytes.
             ask: Another node may have sent replies, so cover what it had applied too.
         """
         if not ask:
-            slot.resolve([self.token()])
+            completion.resolve([self.token()])
         elif self.is_leader:
             # A new leader may not yet have applied everything that its predecessor acknowledged.
-            self.read([], _TokenSlot(self, slot))
+            self.read([], _TokenSlot(self, completion))
         else:
-            self.read_by_index([], _TokenSlot(self, slot))
+            self.read_by_index([], _TokenSlot(self, completion))
 
     def token(self) -> bytes:
         """Return the position that this node's store has reached."""
         index = Index(self.store.applied_index)
         return b"%d/%d" % (self._core.log.term_at(index) or 0, index)
 
-    def await_token(self, term: Term, index: Index, slot: Slot) -> None:
+    def await_token(self, term: Term, index: Index, completion: Slot) -> None:
         """Complete once the store has reached a token; fail with a definite error on timeout."""
         held = self._core.log.term_at(index)
         if held is not None and term and index <= self.store.applied_index and held != term:
-            slot.resolve([ErrorReply("ERR the token is of another history")])
+            completion.resolve([ErrorReply("ERR the token is of another history")])
         elif self.stopped is not None:
-            slot.fail(SHUTTING_DOWN)
+            completion.fail(SHUTTING_DOWN)
         else:
-            self._follower_reads.await_applied(index, self._clock.now_ms(), slot)
+            self._follower_reads.await_applied(index, self._clock.now_ms(), completion)
             self._wake()
 
 
 class _TokenSlot:
     """Completion that returns a token for the moment at which a read would be served."""
 
-    def __init__(self, levels: ReadLevels, slot: Slot) -> None:
-        self._levels = levels
-        self._slot = slot
+    def __init__(self, replica: ReadLevels, completion: Slot) -> None:
+        self._replica = replica
+        self._completion = completion
 
     def resolve(self, _results: Sequence[object]) -> None:
-        self._slot.resolve([self._levels.token()])
+        self._completion.resolve([self._replica.token()])
 
     def fail(self, failure: Failure) -> None:
-        self._slot.fail(failure)
+        self._completion.fail(failure)

@@ -24,7 +24,7 @@ from raftkv.engine.ready import (
 from raftkv.errors import ProtocolError
 from raftkv.kv.snapshot_loader import ImageLoader
 from raftkv.kv.store import KvStore
-from raftkv.replica.cluster.admission import Standing
+from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.snapshots.corruption_check import check_not_diverged
 from raftkv.replica.writes.apply import replay_entry
 from raftkv.seams import Clock, Disk, Observer
@@ -254,6 +254,6 @@ def _note_cluster(
     committed = core.committed_configuration
     if not committed.cluster_id:
         return identity
-    standing = Standing(disk, identity, wal, observer)
-    standing.note_committed(committed)
-    return standing.identity
+    admission = Admission(disk, identity, wal, observer)
+    admission.note_committed(committed)
+    return admission.identity

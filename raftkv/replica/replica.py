@@ -43,16 +43,16 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.applier import Applier
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.clock.time_keeper import TimeKeeper
-from raftkv.replica.cluster.address_check import Placement
-from raftkv.replica.cluster.admission import Standing
-from raftkv.replica.cluster.leader_transfer import Handover
+from raftkv.replica.cluster.address_check import AddressCheck
+from raftkv.replica.cluster.admission import Admission
+from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership, PendingChange
 from raftkv.replica.cluster.version_upgrade import LevelSwitch
-from raftkv.replica.incremental_work import Slices
+from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.disk_space import DiskSpaceGuard, needed_bytes
 from raftkv.replica.log.durability import Durability
-from raftkv.replica.log.group_commit import GATHER_CLIENTS_MIN, STOP_RETURN_MS, Gathering
-from raftkv.replica.log.inbox import ARRIVALS_BYTES_MAX, Arrivals
+from raftkv.replica.log.group_commit import BARRIER_RETURN_MS, GATHER_CLIENTS_MIN, GroupCommit
+from raftkv.replica.log.inbox import ARRIVALS_BYTES_MAX, Inbox
 from raftkv.replica.log.outbox import Outbox
 from raftkv.replica.log.reader import LogReader
 from raftkv.replica.ports import (
@@ -72,11 +72,11 @@ from raftkv.replica.runtime.guarded_worker import GuardedWorker
 from raftkv.replica.runtime.stalls import Stalls, decode_busy
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots import transfer
-from raftkv.replica.snapshots.corruption_check import Agreement
-from raftkv.replica.tracing import Journeys
+from raftkv.replica.snapshots.corruption_check import CorruptionCheck
+from raftkv.replica.tracing import Tracer
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
 from raftkv.replica.writes.history_compaction import HistoryBounds
-from raftkv.replica.writes.maxmemory import DatasetLimit
+from raftkv.replica.writes.maxmemory import MaxmemoryProposal
 from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.replica.writes.script_barrier import ScriptStops
 from raftkv.seams import (
@@ -188,7 +188,7 @@ class Replica(ReadLevels):
     def _init_log(self, syncer: Worker, background: Worker, arrivals_bytes_max: int) -> None:
         core, wal, clock, fail = self._core, self._wal, self._clock, self.fail
         settings = self._config.durability
-        self._arrivals = Arrivals(arrivals_bytes_max)
+        self._arrivals = Inbox(arrivals_bytes_max)
         self._outbox = Outbox(self._network, core.log.synced)
         self._durability = Durability(
             settings=settings,
@@ -205,22 +205,22 @@ class Replica(ReadLevels):
         self._reader = LogReader(
             disk=self._disk, wal=wal, background=background, deliver=self._entries_read, fail=fail
         )
-        self._journeys = Journeys(core, waits_for_syncs=settings.sync == "always")
+        self._tracer = Tracer(core, waits_for_syncs=settings.sync == "always")
 
     def _init_cluster(self, identity: Identity, newest_level: int) -> None:
         config, core, observer = self._config, self._core, self._observer
-        self._standing = Standing(self._disk, identity, self._wal, observer)
-        self._handover = Handover(core, config.timing.request_timeout_ms)
+        self._admission = Admission(self._disk, identity, self._wal, observer)
+        self._handover = LeaderTransfer(core, config.timing.request_timeout_ms)
         self._membership = Membership(core, observer, config.timing.request_timeout_ms)
         own = next((member for member in config.members if member.id == config.node.id), None)
-        self._placement = Placement(own, observer)
-        self._placement.compare(core.committed_configuration)
+        self._address_check = AddressCheck(own, observer)
+        self._address_check.compare(core.committed_configuration)
         # No peer is linked yet, and every hello will carry the result.
-        self._placement.take_untold()
+        self._address_check.take_unannounced()
         self._levels = LevelSwitch(
             config.node.id, observer, newest_level, config.limits, core.log.last_index
         )
-        self._agreement = Agreement(
+        self._agreement = CorruptionCheck(
             node_id=config.node.id,
             disk=self._disk,
             network=self._network,
@@ -250,9 +250,9 @@ class Replica(ReadLevels):
     def _init_reads(self, gather_clients_min: int, stopwatches: Stopwatches) -> None:
         timeout_ms = self._config.timing.request_timeout_ms
         self._reads = Reads(timeout_ms, stopwatches.read)
-        self._read_gathering = Gathering(gather_clients_min)
+        self._read_group_commit = GroupCommit(gather_clients_min)
         self._follower_reads = FollowerReads(timeout_ms)
-        self._slices = Slices()
+        self._incremental = IncrementalWork()
 
     def _init_snapshots(self, recovered: Recovered, background: Worker) -> None:
         self._snapshots = SnapshotManager(
@@ -262,10 +262,10 @@ class Replica(ReadLevels):
             network=self._network,
             background=background,
             observer=self._observer,
-            agreement=self._agreement,
+            corruption_check=self._agreement,
             space=self._space,
             step_now=self._step_now,
-            discard=self._slices.retire,
+            discard=self._incremental.retire,
             wake=self._wake,
             fail=self.fail,
         )
@@ -281,23 +281,23 @@ class Replica(ReadLevels):
             make_number=lambda: random.getrandbits(63),
             wake=self._wake,
         )
-        self._batch_gathering = Gathering(gather_clients_min)
+        self._batch_group_commit = GroupCommit(gather_clients_min)
         self._scripts = ScriptStops(config, core, self._batches, self._clock, random)
         self._scripts.serve(self.store)
         self._leader_proposals = (
             self._snapshots.checkpoints,
             self._levels,
             HistoryBounds(limits),
-            DatasetLimit(limits.maxmemory),
+            MaxmemoryProposal(limits.maxmemory),
         )
         self._proposer = Proposer(
             core=core,
             batches=self._batches,
             batch_clock=self._batch_clock,
-            gathering=self._batch_gathering,
+            group_commit=self._batch_group_commit,
             scripts=self._scripts,
-            handover=self._handover,
-            levels=self._levels,
+            leader_transfer=self._handover,
+            version_upgrade=self._levels,
             random=random,
         )
         self._applier = Applier(
@@ -306,10 +306,10 @@ class Replica(ReadLevels):
             observer=self._observer,
             batches=self._batches,
             snapshots=self._snapshots,
-            agreement=self._agreement,
-            standing=self._standing,
-            placement=self._placement,
-            levels=self._levels,
+            corruption_check=self._agreement,
+            admission=self._admission,
+            address_check=self._address_check,
+            version_upgrade=self._levels,
             time_keeper=self._time_keeper,
             collector=self._collector,
             stopwatches=stopwatches,
@@ -319,12 +319,12 @@ class Replica(ReadLevels):
 
     def peer_up(self, node: NodeId, hello: PeerHello) -> None:
         """Called when a link to a member is established."""
-        if hello.skipped and hello.skipped != self._standing.identity.skipped:
+        if hello.skipped and hello.skipped != self._admission.identity.skipped:
             self._adopt_skipped(node, hello)
         self._membership.linked(node)
         self._levels.linked(node, hello)
         self._time_keeper.note_old(hello.last_index)
-        self._placement.linked(node, hello)
+        self._address_check.linked(node, hello)
         self._arrivals.add(PeerUp(node, hello))
         self._wake()
 
@@ -333,12 +333,12 @@ class Replica(ReadLevels):
 
         The handshake lets the lists differ only on a new node.
         """
-        if self._standing.identity.skipped or not self._core.hello().founding:
+        if self._admission.identity.skipped or not self._core.hello().founding:
             # Since that handshake, another link has delivered entries or a skip list.
             self.fail(IdentityRefusedError(f"{node}: {RefusalReason.OTHER_SKIPS.text}"))
             return
         try:
-            self._standing.adopt_skipped(hello.skipped)
+            self._admission.adopt_skipped(hello.skipped)
         except StorageError as error:
             self.fail(error)
             return
@@ -349,7 +349,7 @@ class Replica(ReadLevels):
         """Called when a link to a member is lost."""
         self._outbox.forget(node)
         self._levels.lost(node)
-        self._placement.lost(node)
+        self._address_check.lost(node)
         self._arrivals.add(PeerDown(node))
         self._wake()
 
@@ -398,9 +398,9 @@ class Replica(ReadLevels):
         if self._arrivals:
             return False
         now_ms = self._clock.now_ms()
-        return self._batch_gathering.grows(
+        return self._batch_group_commit.grows(
             now_ms, self._batches.new_count
-        ) or self._read_gathering.grows(now_ms, self._reads.new_count)
+        ) or self._read_group_commit.grows(now_ms, self._reads.new_count)
 
     def turn(self) -> None:
         """Run one step and its effects. Must not be called from a completion."""
@@ -423,8 +423,8 @@ class Replica(ReadLevels):
             now_ms = self._clock.now_ms()
         ready = self._step(now_ms, proposals, stalled_ms)
         self._persist(ready)
-        if self._journeys.followed:
-            self._journeys.stepped(ready)
+        if self._tracer.followed:
+            self._tracer.stepped(ready)
         self._outbox.post(ready.messages)
         # Flush now, so that the peers work while this node applies and replies.
         self._network.flush()
@@ -438,15 +438,15 @@ class Replica(ReadLevels):
         if ready.committed:
             self.stalls.is_applying = True
             self._applier.apply(ready, self.store, self.listener)
-            if self._journeys.followed:
-                self._journeys.applied(ready)
+            if self._tracer.followed:
+                self._tracer.applied(ready)
             self.stalls.is_applying = False
         self._answer(ready, now_ms)
-        self._end_gathering(now_ms)
+        self._end_group_commit(now_ms)
         self._housekeeping(ready, now_ms)
         self._network.flush()
         if self.listener is not None:
-            self._tell_listener(ready)
+            self._notify_listener(ready)
         if self._collector is not None and self.stalls.length_ms > self._long_stall_ms:
             # A collector pass over everything that a long command allocated could not be
             # interrupted.
@@ -456,7 +456,7 @@ class Replica(ReadLevels):
         self._durability.start_sync()
         if self.stopped is not None:
             return
-        if self._core.has_backlog() or self._slices.pending:
+        if self._core.has_backlog() or self._incremental.pending:
             self._wake()
         retirement = self._membership.retirement()
         if retirement is not None:
@@ -482,8 +482,8 @@ class Replica(ReadLevels):
 
     def _step(self, now_ms: int, proposals: list[Proposal], stalled_ms: int) -> Ready:
         """Pass everything that has arrived to the engine."""
-        if self._journeys.followed:
-            self._journeys.batched(proposals)
+        if self._tracer.followed:
+            self._tracer.batched(proposals)
         inbox = self._take_inbox(proposals)
         has_reads = self._takes_reads(now_ms, proposals)
         ready = self._core.step(
@@ -498,9 +498,9 @@ class Replica(ReadLevels):
             stalled_ms=stalled_ms if stalled_ms > self._long_stall_ms else 0,
         )
         if has_reads and ready.read_ticket:
-            if self._journeys.followed:
-                self._journeys.asked(self._reads.new, ready.read_ticket)
-            self._read_gathering.begin(now_ms, self._reads.new_count)
+            if self._tracer.followed:
+                self._tracer.asked(self._reads.new, ready.read_ticket)
+            self._read_group_commit.begin(now_ms, self._reads.new_count)
             self._reads.begin(ready.read_ticket, now_ms)
         return ready
 
@@ -508,19 +508,19 @@ class Replica(ReadLevels):
         """Whether this step starts a read round. A step that proposes gets one for free."""
         if not self._reads.has_new:
             return False
-        gathers = self._read_gathering.goes_on(now_ms, under_way=self._reads.waits_for_round)
-        return bool(proposals) or not gathers
+        waits = self._read_group_commit.keeps_waiting(now_ms, in_flight=self._reads.waits_for_round)
+        return bool(proposals) or not waits
 
-    def _end_gathering(self, now_ms: int) -> None:
+    def _end_group_commit(self, now_ms: int) -> None:
         """Request another turn for the requests that waited for a batch or round that has ended."""
         batches, reads = self._batches, self._reads
         if batches.has_scripts and self._scripts.may_run(self.store):
             # Clients that just got a reply often send again at once; let them join the batch.
-            self._batch_gathering.expect_return(now_ms, STOP_RETURN_MS)
+            self._batch_group_commit.expect_return(now_ms, BARRIER_RETURN_MS)
             self._wake()
-        if self._batch_gathering.ends(now_ms, under_way=batches.pending) and batches.has_new:
+        if self._batch_group_commit.ends(now_ms, in_flight=batches.pending) and batches.has_new:
             self._wake()
-        if self._read_gathering.ends(now_ms, under_way=reads.waits_for_round) and reads.has_new:
+        if self._read_group_commit.ends(now_ms, in_flight=reads.waits_for_round) and reads.has_new:
             self._wake()
 
     def _take_inbox(self, proposals: list[Proposal]) -> list[Inbound]:
@@ -535,14 +535,14 @@ class Replica(ReadLevels):
 
     def _persist(self, ready: Ready) -> None:
         if ready.admission_changed:
-            self._standing.note_admission(
+            self._admission.note_admission(
                 self._core.admitted,
                 self._core.committed_configuration.member(self.node_id),
                 ready.sequence,
             )
         if ready.records:
             self._durability.append(ready, reserve=self._space.full)
-        self._standing.note_durable(self._outbox.synced)
+        self._admission.note_durable(self._outbox.synced)
 
     def _report_synced(self, sequence: WriteSequence) -> None:
         """Send the messages that waited for this write, and notify the engine."""
@@ -550,12 +550,12 @@ class Replica(ReadLevels):
             return
         try:
             # Save the admission before any vote that waited for this write is sent.
-            self._standing.note_durable(sequence)
+            self._admission.note_durable(sequence)
         except StorageError as error:
             self.fail(error)
             return
-        if self._journeys.followed:
-            self._journeys.synced(sequence)
+        if self._tracer.followed:
+            self._tracer.synced(sequence)
         self._outbox.release(sequence)
         self._arrivals.add(Synced(sequence))
         self._network.flush()
@@ -568,7 +568,7 @@ class Replica(ReadLevels):
             self._on_configuration(Configuration(self.cluster_id, ready.contacts))
         for node, reason in ready.violators:
             self._observer.event("peer_protocol_error", peer=node, reason=reason)
-        for node, acknowledged, last_index in ready.regresses:
+        for node, acknowledged, last_index in ready.regressions:
             self._observer.event(
                 "peer_log_regressed", peer=node, acknowledged=acknowledged, last_index=last_index
             )
@@ -589,14 +589,14 @@ class Replica(ReadLevels):
         store = self._snapshots.take_loaded(meta)
         if store.level != self.store.level:
             self._levels.raised(store.level, meta.index)
-        self._slices.retire(self.store)
+        self._incremental.retire(self.store)
         store.count_on(self.store.counts)
         self.store = store
         store.await_keys(self._awaited)
         self._scripts.serve(store)
         self._snapshots.note_installed(meta)
-        self._standing.note_committed(meta.configuration)
-        self._placement.compare(meta.configuration)
+        self._admission.note_committed(meta.configuration)
+        self._address_check.compare(meta.configuration)
         self._observer.event("snapshot_installed", index=meta.index, keys=meta.keys)
 
     def _report_alarms(self) -> None:
@@ -634,13 +634,13 @@ class Replica(ReadLevels):
         if ready.wanted:
             self._reader.start(ready.wanted)
         self._space.prepare()
-        if self._slices.pending:
-            self._slices.run_one()
+        if self._incremental.pending:
+            self._incremental.run_one()
         if (
             now_ms >= self._upkeep_ms
             or ready.leader_changed
-            or self._snapshots.compactor.is_busy
-            or self._snapshots.checkpoints.is_walking
+            or self._snapshots.snapshotter.is_busy
+            or self._snapshots.checkpoints.is_hashing
         ):
             self._upkeep_ms = now_ms + UPKEEP_INTERVAL_MS
             self._upkeep(ready, now_ms)
@@ -654,11 +654,11 @@ class Replica(ReadLevels):
         core, store = self._core, self.store
         leads = core.has_own_noop
         self._snapshots.sender.turn(ready.snapshot_peers, core.term, now_ms)
-        self._snapshots.compactor.turn(store, now_ms)
+        self._snapshots.snapshotter.turn(store, now_ms)
         self._durability.mark_if_quiet(now_ms)
         self._time_keeper.turn(now_ms)
         self._handover.turn(now_ms)
-        self._placement.turn(core, self._network, self._handover, now_ms)
+        self._address_check.turn(core, self._network, self._handover, now_ms)
         self._snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
         if leads:
             self._batch_clock.steer(now_ms)
@@ -686,7 +686,7 @@ class Replica(ReadLevels):
         self.turn()
         return self.stopped is None
 
-    def _tell_listener(self, ready: Ready) -> None:
+    def _notify_listener(self, ready: Ready) -> None:
         listener = self.listener
         if listener is None:
             return
@@ -708,9 +708,9 @@ class Replica(ReadLevels):
             self._membership.next_deadline_ms(),
             self._space.retry_ms(),
             self._snapshots.checkpoints.next_ms(),
-            self._snapshots.compactor.next_ms(),
-            self._batch_gathering.until_ms,
-            self._read_gathering.until_ms,
+            self._snapshots.snapshotter.next_ms(),
+            self._batch_group_commit.until_ms,
+            self._read_group_commit.until_ms,
             self._batch_clock.next_tick_ms(self.store) if leads else None,
         ):
             if other is not None and other < deadline:
@@ -738,8 +738,8 @@ class Replica(ReadLevels):
         if self.stopped is None:
             self.stopped = Stopped(0, "closed")
         self.stalls.close()
-        self._snapshots.compactor.close(SHUTTING_DOWN)
-        self._slices.close(SHUTTING_DOWN)
+        self._snapshots.snapshotter.close(SHUTTING_DOWN)
+        self._incremental.close(SHUTTING_DOWN)
         self._handover.close(SHUTTING_DOWN)
         self._membership.close(SHUTTING_DOWN)
         self._follower_reads.close(SHUTTING_DOWN)

@@ -10,14 +10,14 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.replica.cluster.leader_transfer import Handover
+from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership
 from raftkv.replica.cluster.version_upgrade import LevelSwitch
-from raftkv.replica.incremental_work import Slices
-from raftkv.replica.log.group_commit import Gathering
+from raftkv.replica.incremental_work import IncrementalWork
+from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.ports import Stopped
 from raftkv.replica.reads.linearizable import Read, Reads
-from raftkv.replica.tracing import Journeys
+from raftkv.replica.tracing import Tracer
 from raftkv.replica.views import ReplicaViews
 from raftkv.replica.writes.delivery import deliver
 from raftkv.replica.writes.proposals import Batches
@@ -35,20 +35,20 @@ class ReplicaRequests(ReplicaViews):
 
     _batches: Batches
     _reads: Reads
-    _batch_gathering: Gathering
-    _read_gathering: Gathering
-    _handover: Handover
+    _batch_group_commit: GroupCommit
+    _read_group_commit: GroupCommit
+    _handover: LeaderTransfer
     _membership: Membership
     _levels: LevelSwitch
     _scripts: ScriptStops
-    _journeys: Journeys
-    _slices: Slices
+    _tracer: Tracer
+    _incremental: IncrementalWork
     _wake: Callable[[], None]
     _draining: bool
     _awaited: Container[bytes] = ()
     stopped: Stopped | None
 
-    def propose(self, commands: Sequence[Command], slot: Slot) -> None:
+    def propose(self, commands: Sequence[Command], completion: Slot) -> None:
         """Propose a run of commands, to be executed in order through the log.
 
         Reads in the run are evaluated at their position. The completion is called exactly once.
@@ -56,31 +56,33 @@ class ReplicaRequests(ReplicaViews):
         nothing was proposed.
         """
         if not self._core.is_leader:
-            slot.fail(NOT_LEADER)
+            completion.fail(NOT_LEADER)
         elif self._draining or self.stopped is not None:
-            slot.fail(SHUTTING_DOWN)
+            completion.fail(SHUTTING_DOWN)
         elif self._batches.uncommitted_bytes > self._config.limits.uncommitted_bytes_max:
-            slot.fail(OVERLOADED)
+            completion.fail(OVERLOADED)
         elif self.store.level < self._levels.newest and (
             refusals := self._levels.refusals(commands, self.store.level)
         ):
-            self._refuse(commands, refusals, slot)
+            self._refuse(commands, refusals, completion)
         else:
-            self._batches.add(list(commands), slot)
-            if not self._batch_gathering.active:
+            self._batches.add(list(commands), completion)
+            if not self._batch_group_commit.active:
                 # While a script waits for its barrier, a turn could not propose anything.
                 if not self._batches.has_scripts or self._scripts.may_run(self.store):
                     self._wake()
 
-    def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
-        """Trace a client's requests: call `tell` with each stage and a detail. None stops it."""
-        self._journeys.follow(asker, tell)
+    def follow(self, asker: object, on_stage: Callable[[str, str], None] | None) -> None:
+        """Trace a client's requests: `on_stage` gets each stage and a detail. None stops it."""
+        self._tracer.follow(asker, on_stage)
 
     def expect_large(self) -> None:
         """Check the size of each write for a while, because a large request is arriving."""
         self._batches.expect_large(self._clock.now_ms())
 
-    def _refuse(self, commands: Sequence[Command], refusals: list[ErrorReply], slot: Slot) -> None:
+    def _refuse(
+        self, commands: Sequence[Command], refusals: list[ErrorReply], completion: Slot
+    ) -> None:
         """Reject commands that some members do not support.
 
         A numbered (exactly-once) write is fenced before its client gets the error, because a copy
@@ -90,17 +92,17 @@ class ReplicaRequests(ReplicaViews):
             (int(Opcode.OUTCOME), *command[1:3]) for command in commands if command[0] == _ONCE
         ]
         if not fences or self._levels.refusals(fences, self.store.level):
-            slot.resolve(refusals)
+            completion.resolve(refusals)
             return
-        self.propose(fences, _Refusal(commands, refusals, slot))
+        self.propose(fences, _Refusal(commands, refusals, completion))
 
-    def read(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read(self, commands: Sequence[Command], completion: Slot) -> None:
         """Evaluate reads linearizably on the leader. The caller must not modify `commands`."""
-        self._add_read(Read(commands, slot, False))  # a keyword takes twice as long
+        self._add_read(Read(commands, completion, False))  # a keyword takes twice as long
 
-    def read_sliced(self, command: Command, slot: Slot, *, linearizable: bool) -> None:
+    def read_sliced(self, command: Command, completion: Slot, *, linearizable: bool) -> None:
         """Evaluate a read of the whole store in slices, and complete with its one result."""
-        read = Read([command], slot, sliced=True)
+        read = Read([command], completion, sliced=True)
         if linearizable:
             self._add_read(read)
         else:
@@ -119,76 +121,78 @@ class ReplicaRequests(ReplicaViews):
         """Return the awaited keys that have received elements since the last call."""
         return self.store.take_ready()
 
-    def take_snapshot(self, slot: Slot) -> None:
+    def take_snapshot(self, completion: Slot) -> None:
         """Write a snapshot of this node's store, and complete with its index."""
         if self.stopped is not None:
-            slot.fail(SHUTTING_DOWN)
+            completion.fail(SHUTTING_DOWN)
             return
-        self._snapshots.compactor.request(slot)
+        self._snapshots.snapshotter.request(completion)
         self._wake()
 
-    def transfer_leadership(self, target: NodeId | None, slot: Slot) -> None:
+    def transfer_leadership(self, target: NodeId | None, completion: Slot) -> None:
         """Transfer leadership to another voter, and complete with the new leader's id.
 
         Proposals wait during the transfer, so it never loses one or leaves its outcome unknown.
         """
-        self._handover.begin(target, slot)
+        self._handover.begin(target, completion)
         self._wake()
 
-    def change_membership(self, change: MembershipChange, slot: Slot) -> None:
+    def change_membership(self, change: MembershipChange, completion: Slot) -> None:
         """Change one member, and complete with `["OK"]` once the change is committed.
 
         An invalid change completes with an `ErrorReply`. One that cannot be made yet fails with a
         definite error.
         """
         if self._draining or self.stopped is not None:
-            slot.fail(SHUTTING_DOWN)
+            completion.fail(SHUTTING_DOWN)
             return
-        self._membership.add(change, slot)
+        self._membership.add(change, completion)
         self._wake()
 
     def _add_read(self, read: Read) -> None:
         if not self._core.is_leader:
-            read.slot.fail(NOT_LEADER)
+            read.completion.fail(NOT_LEADER)
         elif self.stopped is not None:
-            read.slot.fail(SHUTTING_DOWN)
+            read.completion.fail(SHUTTING_DOWN)
         else:
             self._reads.add(read)
-            if not self._read_gathering.active:
+            if not self._read_group_commit.active:
                 self._wake()
 
     def _execute(self, reads: Sequence[Read]) -> None:
         """Evaluate the reads of a round. Single GETs share one call into the store."""
         gets: list[Command] = []
-        slots: list[Slot] = []
+        completions: list[Slot] = []
         others: list[Read] = []
         for read in reads:
-            commands, slot, _ = read
+            commands, completion, _ = read
             if len(commands) == 1 and commands[0][0] == _GET:
                 gets.append(commands[0])
-                slots.append(slot)
+                completions.append(completion)
             else:
                 others.append(read)
-        for slot, result in zip(slots, self.store.execute_all(gets), strict=True):
-            deliver(slot, [result])
+        for completion, result in zip(completions, self.store.execute_all(gets), strict=True):
+            deliver(completion, [result])
         for read in others:
             self._execute_one(read)
 
     def _execute_one(self, read: Read) -> None:
         if read.sliced:
-            self._slices.add(self.store.sliced(read.commands[0]), read.slot)
+            self._incremental.add(self.store.sliced(read.commands[0]), read.completion)
             self._wake()
         else:
-            deliver(read.slot, self.store.execute_all(read.commands))
+            deliver(read.completion, self.store.execute_all(read.commands))
 
 
 class _Refusal:
     """Completion that delivers version errors once the rejected numbered writes are fenced."""
 
-    def __init__(self, commands: Sequence[Command], refusals: list[ErrorReply], slot: Slot) -> None:
+    def __init__(
+        self, commands: Sequence[Command], refusals: list[ErrorReply], completion: Slot
+    ) -> None:
         self._commands = commands
         self._refusals = refusals
-        self._slot = slot
+        self._completion = completion
 
     def resolve(self, results: Sequence[object]) -> None:
         """Deliver the errors; a write that was already executed gets its original result."""
@@ -201,7 +205,7 @@ class _Refusal:
                 answers.append(outcome)
             else:
                 answers.append(outcome[1] if is_kept else refusal)  # type: ignore[index]
-        self._slot.resolve(answers)
+        self._completion.resolve(answers)
 
     def fail(self, failure: Failure) -> None:
-        self._slot.fail(failure)
+        self._completion.fail(failure)

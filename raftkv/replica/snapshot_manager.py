@@ -17,8 +17,8 @@ from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.recovery import Recovered
 from raftkv.replica.snapshots import transfer
 from raftkv.replica.snapshots.checkpoints import Checkpoints
-from raftkv.replica.snapshots.corruption_check import Agreement
-from raftkv.replica.snapshots.snapshotter import Compactor
+from raftkv.replica.snapshots.corruption_check import CorruptionCheck
+from raftkv.replica.snapshots.snapshotter import Snapshotter
 from raftkv.seams import Clock, Network, Observer, Worker
 from raftkv.types import NodeId, SnapshotMeta
 
@@ -35,7 +35,7 @@ class SnapshotManager:
         network: Network,
         background: Worker,
         observer: Observer,
-        agreement: Agreement,
+        corruption_check: CorruptionCheck,
         space: DiskSpaceGuard,
         step_now: Callable[[Inbound], bool],
         discard: Callable[[KvStore], None],
@@ -51,7 +51,7 @@ class SnapshotManager:
             network: Carries snapshot chunks.
             background: Runs the file I/O.
             observer: Receives log events.
-            agreement: Confirms that a quorum has the same data as a new snapshot.
+            corruption_check: Confirms that a quorum has the same data as a new snapshot.
             space: Reports a full disk, which makes a snapshot due.
             step_now: Runs a turn with this input first; returns False if the node has stopped.
             discard: Frees a loaded store that the engine rejected.
@@ -60,7 +60,7 @@ class SnapshotManager:
         """
         self._core: RaftCore = recovered.core
         self._clock = clock
-        self._agreement = agreement
+        self._agreement = corruption_check
         self._step_now = step_now
         self._discard = discard
         self._loaded: tuple[SnapshotMeta, KvStore] | None = None
@@ -73,7 +73,7 @@ class SnapshotManager:
             match_index=recovered.core.match_index,
             fail=fail,
         )
-        self.compactor = Compactor(
+        self.snapshotter = Snapshotter(
             core=recovered.core,
             wal=recovered.wal,
             snapshots=recovered.snapshots,
@@ -83,7 +83,7 @@ class SnapshotManager:
             pinned=self.sender.pinned_index,
             deliver=self._on_taken,
             fail=fail,
-            agreement=agreement,
+            corruption_check=corruption_check,
             space=space,
             wake=wake,
             log_bytes=recovered.applied_bytes,
@@ -92,8 +92,8 @@ class SnapshotManager:
             wall_ms=clock.wall_ms,
         )
         self.checkpoints = Checkpoints(
-            agreement,
-            self.compactor,
+            corruption_check,
+            self.snapshotter,
             interval_ms=config.timing.checkpoint_interval_ms,
             now_ms=clock.now_ms(),
         )
@@ -130,11 +130,11 @@ class SnapshotManager:
         """Drop the hashes and counters that belonged to the replaced store."""
         self._agreement.forget()
         self.checkpoints.forget()
-        self.compactor.note_installed(meta)
+        self.snapshotter.note_installed(meta)
 
     def _on_taken(self, taken: SnapshotTaken) -> None:
         if self._step_now(taken):
-            self.compactor.cut_wal()
+            self.snapshotter.cut_wal()
 
     def _on_loaded(self, node: NodeId, meta: SnapshotMeta, store: KvStore) -> None:
         """Offer a received snapshot, now durable and loaded, to the engine."""

@@ -19,14 +19,14 @@ from raftkv.seams import Slot
 from raftkv.types import NodeId, WriteSequence
 
 # Called with the name of a stage and a detail.
-Tell = Callable[[str, str], None]
+OnStage = Callable[[str, str], None]
 
 
 @dataclass(slots=True)
-class _Journey:
+class _Trace:
     """What one traced request is waiting for; None if it is not."""
 
-    tell: Tell
+    on_stage: OnStage
     batch: Batch | None = None
     index: int | None = None
     sequence: WriteSequence | None = None
@@ -34,7 +34,7 @@ class _Journey:
     lacking: list[NodeId] = field(default_factory=list)
 
 
-class Journeys:
+class Tracer:
     """Tracks the traced requests of one node.
 
     Attributes:
@@ -44,72 +44,72 @@ class Journeys:
     def __init__(self, core: RaftCore, *, waits_for_syncs: bool) -> None:
         self._core = core
         self._waits_for_syncs = waits_for_syncs
-        self.followed: dict[object, _Journey] = {}
+        self.followed: dict[object, _Trace] = {}
 
-    def follow(self, asker: object, tell: Tell | None) -> None:
-        """Start tracing a client's requests, or stop if `tell` is None."""
-        if tell is None:
+    def follow(self, asker: object, on_stage: OnStage | None) -> None:
+        """Start tracing a client's requests, or stop if `on_stage` is None."""
+        if on_stage is None:
             self.followed.pop(asker, None)
         else:
-            self.followed[asker] = _Journey(tell)
+            self.followed[asker] = _Trace(on_stage)
 
-    def _of(self, slots: Iterable[Slot]) -> list[_Journey]:
-        return [self.followed[asker] for asker in self.followed.keys() & map(asker_of, slots)]
+    def _of(self, completions: Iterable[Slot]) -> list[_Trace]:
+        return [self.followed[asker] for asker in self.followed.keys() & map(asker_of, completions)]
 
     def batched(self, proposals: list[Proposal]) -> None:
         """Called with the proposals of the next step."""
         for proposal in proposals:
             batch = cast(Batch | None, proposal.token)
             if batch is not None:
-                for journey in self._of(slot for slot, _ in batch.runs):
-                    journey.batch, journey.index = batch, None
-                    journey.tell("batched", str(sum(count for _, count in batch.runs)))
+                for trace in self._of(completion for completion, _ in batch.runs):
+                    trace.batch, trace.index = batch, None
+                    trace.on_stage("batched", str(sum(count for _, count in batch.runs)))
 
     def asked(self, reads: Iterable[Read], ticket: int) -> None:
         """Called when a round has begun for these reads."""
-        for journey in self._of(read.slot for read in reads):
-            journey.ticket = ticket
-            journey.tell("asked", "")
+        for trace in self._of(read.completion for read in reads):
+            trace.ticket = ticket
+            trace.on_stage("asked", "")
 
     def stepped(self, ready: Ready) -> None:
         """Called after a step's records are written, before its committed entries are applied."""
-        for journey in self.followed.values():
-            if journey.batch is not None:
-                self._follow_entry(journey, ready)
-            if journey.ticket and ready.reads is not None and journey.ticket <= ready.reads.ticket:
-                journey.ticket = None
-                journey.tell("confirmed", "")
+        for trace in self.followed.values():
+            if trace.batch is not None:
+                self._follow_entry(trace, ready)
+            if trace.ticket and ready.reads is not None and trace.ticket <= ready.reads.ticket:
+                trace.ticket = None
+                trace.on_stage("confirmed", "")
 
-    def _follow_entry(self, journey: _Journey, ready: Ready) -> None:
+    def _follow_entry(self, trace: _Trace, ready: Ready) -> None:
         core = self._core
-        if journey.index is None:
-            journey.index = core.index_of(journey.batch)
-            if journey.index is not None:
-                journey.sequence = ready.sequence if self._waits_for_syncs else None
-                journey.lacking = [member.id for member in core.committed_configuration.members]
-                journey.tell("written", str(journey.index))
+        if trace.index is None:
+            trace.index = core.index_of(trace.batch)
+            if trace.index is not None:
+                trace.sequence = ready.sequence if self._waits_for_syncs else None
+                trace.lacking = [member.id for member in core.committed_configuration.members]
+                trace.on_stage("written", str(trace.index))
         elif core.is_leader:
-            for node in [one for one in journey.lacking if core.match_index(one) >= journey.index]:
-                journey.lacking.remove(node)
-                journey.tell("acknowledged", node)
-        if _is_committed(journey, ready):
-            journey.tell("committed", "")
+            for node in [one for one in trace.lacking if core.match_index(one) >= trace.index]:
+                trace.lacking.remove(node)
+                trace.on_stage("acknowledged", node)
+        if _is_committed(trace, ready):
+            trace.on_stage("committed", "")
 
     def synced(self, sequence: WriteSequence) -> None:
         """Called when every write up to `sequence` is durable on this node."""
-        for journey in self.followed.values():
-            if journey.sequence is not None and journey.sequence <= sequence:
-                journey.sequence = None
-                journey.tell("synced", "")
+        for trace in self.followed.values():
+            if trace.sequence is not None and trace.sequence <= sequence:
+                trace.sequence = None
+                trace.on_stage("synced", "")
 
     def applied(self, ready: Ready) -> None:
         """Called after a step's committed entries are applied."""
-        for journey in self.followed.values():
-            if _is_committed(journey, ready):
-                journey.batch = None
-                journey.tell("applied", "")
+        for trace in self.followed.values():
+            if _is_committed(trace, ready):
+                trace.batch = None
+                trace.on_stage("applied", "")
 
 
-def _is_committed(journey: _Journey, ready: Ready) -> bool:
-    batch = journey.batch
+def _is_committed(trace: _Trace, ready: Ready) -> bool:
+    batch = trace.batch
     return batch is not None and any(entry.token is batch for entry in ready.committed)

@@ -10,16 +10,16 @@ from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.applier import Applier
 from raftkv.replica.clock.time_keeper import TimeKeeper
-from raftkv.replica.cluster.address_check import Placement
-from raftkv.replica.cluster.admission import Standing
-from raftkv.replica.cluster.leader_transfer import Handover
+from raftkv.replica.cluster.address_check import AddressCheck
+from raftkv.replica.cluster.admission import Admission
+from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership
 from raftkv.replica.cluster.version_upgrade import LevelSwitch
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.log.durability import Durability
 from raftkv.replica.log.tail import LogTail, log_tail
 from raftkv.replica.snapshot_manager import SnapshotManager
-from raftkv.replica.snapshots.corruption_check import Agreement
+from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.status import build_status
 from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import Clock
@@ -31,15 +31,15 @@ class ReplicaViews:
 
     _config: Config
     _core: RaftCore
-    _standing: Standing
-    _agreement: Agreement
+    _admission: Admission
+    _agreement: CorruptionCheck
     _batches: Batches
     _applier: Applier
     _snapshots: SnapshotManager
     _durability: Durability
-    _handover: Handover
+    _handover: LeaderTransfer
     _levels: LevelSwitch
-    _placement: Placement
+    _address_check: AddressCheck
     _membership: Membership
     _space: DiskSpaceGuard
     _time_keeper: TimeKeeper
@@ -111,19 +111,19 @@ class ReplicaViews:
     @property
     def cluster_id(self) -> str:
         """Id of the cluster; empty until the first configuration is committed."""
-        return self._standing.identity.cluster_id
+        return self._admission.identity.cluster_id
 
     @property
     def disk_id(self) -> str:
         """Id of this node's data directory."""
-        return self._standing.identity.disk_id
+        return self._admission.identity.disk_id
 
     def hello(self) -> PeerHello:
         """Return this node's state for the handshake of a new link."""
         return self._core.hello()._replace(
             level=self._levels.newest,
-            misplaced=bool(self._placement.warning),
-            skipped=self._standing.identity.skipped,
+            misplaced=bool(self._address_check.warning),
+            skipped=self._admission.identity.skipped,
         )
 
     @property
@@ -134,11 +134,11 @@ class ReplicaViews:
     @property
     def is_raising_level(self) -> bool:
         """Whether the cluster version is about to rise, as it does just after bootstrap."""
-        level, switch = self.store.level, self._levels
+        level, upgrade = self.store.level, self._levels
         if level == cluster_version.UNKNOWN and not self._core.is_leader:
             # Members may still be starting; a leader does not wait for those that are down.
-            return switch.may_all_know_the_newest
-        return level < switch.newest and not switch.held_back_by(level, self.configuration)
+            return upgrade.linked_support_newest
+        return level < upgrade.newest and not upgrade.held_back_by(level, self.configuration)
 
     def follows(self, node: NodeId) -> bool:
         """Whether `node` is this node's leader."""
@@ -158,13 +158,13 @@ class ReplicaViews:
             node_id=self.node_id,
             core=self._core,
             store=self.store,
-            snapshot_index=self._snapshots.compactor.snapshot_index,
+            snapshot_index=self._snapshots.snapshotter.snapshot_index,
             space=self._space,
-            saving=self._snapshots.compactor.saving(self.store.revision),
+            saving=self._snapshots.snapshotter.saving(self.store.revision),
             leader_commit_index=self._agreement.commit_index_of(self._core.leader_id),
             clock_error_ms=self._time_keeper.error_ms(self._clock.now_ms()),
             waits_to_be_added=self._membership.waits_to_be_added,
-            address_warning=self._placement.warning,
+            address_warning=self._address_check.warning,
             certificate_warning=self.certificate_warning,
             password_warning=self.password_warning,
             upgrade_waits_for=self._levels.held_back_by(self.store.level, self.configuration),

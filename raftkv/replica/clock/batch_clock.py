@@ -23,7 +23,7 @@ LEASE_FRESH_MS = 200
 # How often the leader samples the voters' wall clocks.
 STEERING_INTERVAL_MS = 1000
 # How long a cluster's first leader waits for the wall clocks of all voters.
-WALLS_WAIT_MS = 1000
+WALL_CLOCKS_WAIT_MS = 1000
 
 
 class BatchClock:
@@ -64,7 +64,7 @@ class BatchClock:
         # No voter has an estimate: the cluster is new, or ran a release before 0.2.0.
         if core.term != self._waiting_term:
             self._waiting_term, self._waiting_ms = core.term, now_ms
-        if core.all_walls_known or now_ms - self._waiting_ms >= WALLS_WAIT_MS:
+        if core.all_wall_clocks_known or now_ms - self._waiting_ms >= WALL_CLOCKS_WAIT_MS:
             return core.voters_wall_ms or self._clock.wall_ms()
         return 0
 

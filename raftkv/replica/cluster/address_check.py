@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from raftkv.config.schema import split_address
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerHello
-from raftkv.replica.cluster.leader_transfer import Handover
+from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.seams import Failure, Network, Observer
 from raftkv.types import Configuration, Member, NodeId
 
@@ -25,7 +25,7 @@ RETRY_MS = 2000
 RETRY_MS_MAX = 60_000
 
 
-class _Unasked:
+class _IgnoredOutcome:
     """Completion that ignores the outcome of an automatic leadership transfer."""
 
     def resolve(self, results: Sequence[object]) -> None:
@@ -35,7 +35,7 @@ class _Unasked:
         """Ignore the failure."""
 
 
-class Placement:
+class AddressCheck:
     """Compares this node's addresses, and tracks which linked members have a mismatch.
 
     Attributes:
@@ -54,7 +54,7 @@ class Placement:
         self._misplaced: dict[NodeId, bool] = {}
         self._due_ms = 0
         self._pause_ms = RETRY_MS
-        self._is_untold = False
+        self._is_unannounced = False
         self.warning = ""
 
     def linked(self, node: NodeId, hello: PeerHello) -> None:
@@ -74,19 +74,21 @@ class Placement:
             else:
                 self._observer.event("address_agrees")
         if bool(self.warning) is not bool(before):
-            self._is_untold = not self._is_untold
+            self._is_unannounced = not self._is_unannounced
 
-    def take_untold(self) -> bool:
+    def take_unannounced(self) -> bool:
         """Return, once, whether the peers' view from the last handshake is out of date."""
-        untold, self._is_untold = self._is_untold, False
-        return untold
+        unannounced, self._is_unannounced = self._is_unannounced, False
+        return unannounced
 
-    def turn(self, core: RaftCore, network: Network, handover: Handover, now_ms: int) -> None:
+    def turn(
+        self, core: RaftCore, network: Network, leader_transfer: LeaderTransfer, now_ms: int
+    ) -> None:
         """Transfer leadership away on a mismatch, and keep the peers' view up to date."""
         if not core.is_leader:
             # Reconnect now, since the leader may be looking for a successor. A leader does not,
             # because it would stall.
-            if self.take_untold():
+            if self.take_unannounced():
                 for member in core.contacts:
                     network.drop(member.id, "this node's addresses are told anew")
         elif self.warning and core.has_own_noop:
@@ -97,7 +99,7 @@ class Placement:
                 commit_index=core.commit_index,
             )
             if successor is not None:
-                handover.begin(successor, _Unasked())
+                leader_transfer.begin(successor, _IgnoredOutcome())
 
     def successor(
         self,
@@ -135,7 +137,9 @@ class Placement:
         member = committed.member(own.id) if own is not None else None
         if own is None or member is None or not own.client or not member.client:
             return ""
-        if not _elsewhere(own.client, member.client) and not _elsewhere(own.peer, member.peer):
+        if not _addresses_differ(own.client, member.client) and not _addresses_differ(
+            own.peer, member.peer
+        ):
             return ""
         return (
             f"{own.id} is at {own.client} and {own.peer} by its config file, but the cluster sends "
@@ -144,7 +148,7 @@ class Placement:
         )
 
 
-def _elsewhere(one: str, other: str) -> bool:
+def _addresses_differ(one: str, other: str) -> bool:
     """Whether two addresses certainly differ.
 
     Host names are not compared: `localhost`, `127.0.0.1` and the machine's name may be one host.

@@ -17,7 +17,7 @@ from raftkv.storage.wal import Wal
 from raftkv.types import Configuration, EntryId, Member, WriteSequence
 
 
-class Standing:
+class Admission:
     """Owns this directory's identity while the node runs.
 
     Attributes:

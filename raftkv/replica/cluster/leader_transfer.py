@@ -7,7 +7,7 @@ from raftkv.seams import Failure, Slot
 from raftkv.types import NodeId
 
 
-class Handover:
+class LeaderTransfer:
     """Tracks a leadership transfer from the request to its outcome."""
 
     def __init__(self, core: RaftCore, patience_ms: int) -> None:
@@ -15,44 +15,44 @@ class Handover:
         self._patience_ms = patience_ms
         self._gave_up_ms: int | None = None
         self._target: NodeId | None = None
-        self._slot: Slot | None = None
+        self._completion: Slot | None = None
 
     @property
     def pending(self) -> bool:
         """Whether proposals have to wait for the outcome."""
         return self._core.transfer_target is not None
 
-    def begin(self, target: NodeId | None, slot: Slot) -> None:
+    def begin(self, target: NodeId | None, completion: Slot) -> None:
         """Start a transfer, and complete with the new leader's id."""
         refusal = self._core.transfer_refusal(target)
-        if refusal or self._slot is not None:
-            slot.fail(Failure(refusal or "a transfer is under way", definite=True))
+        if refusal or self._completion is not None:
+            completion.fail(Failure(refusal or "a transfer is under way", definite=True))
             return
         self._target = self._core.begin_transfer(target)
-        self._slot = slot
+        self._completion = completion
         self._gave_up_ms = None
 
     def turn(self, now_ms: int) -> None:
         """Complete the request once another node leads, or the transfer is abandoned."""
-        slot = self._slot
-        if slot is None:
+        completion = self._completion
+        if completion is None:
             return
         leader = self._core.leader_id
         if not self._core.is_leader and leader is not None:
-            self._slot = None
-            slot.resolve([leader.encode()])
+            self._completion = None
+            completion.resolve([leader.encode()])
         elif self._core.is_leader and self._core.transfer_target is None:
-            self._slot = None
-            slot.fail(Failure(f"{self._target} did not take over in time", definite=True))
+            self._completion = None
+            completion.fail(Failure(f"{self._target} did not take over in time", definite=True))
         elif not self._core.is_leader:
             if self._gave_up_ms is None:
                 self._gave_up_ms = now_ms
             if now_ms - self._gave_up_ms > self._patience_ms:
-                self._slot = None
-                slot.fail(Failure("leadership given up, nobody leads yet", definite=False))
+                self._completion = None
+                completion.fail(Failure("leadership given up, nobody leads yet", definite=False))
 
     def close(self, failure: Failure) -> None:
         """Fail the waiting request, because the node is stopping."""
-        slot, self._slot = self._slot, None
-        if slot is not None:
-            slot.fail(failure)
+        completion, self._completion = self._completion, None
+        if completion is not None:
+            completion.fail(failure)

@@ -28,27 +28,27 @@ _ADVICE = "To let it join again, move its data directory away and add it with `r
 class PendingChange:
     """A proposed membership change. It is the proposal's token in the engine."""
 
-    __slots__ = ("deadline_ms", "slot")
+    __slots__ = ("completion", "deadline_ms")
 
-    def __init__(self, slot: Slot, deadline_ms: int) -> None:
-        self.slot: Slot | None = slot
+    def __init__(self, completion: Slot, deadline_ms: int) -> None:
+        self.completion: Slot | None = completion
         self.deadline_ms = deadline_ms
 
     def resolve(self) -> None:
         """Called when the change is committed."""
-        if self.slot is not None:
-            slot, self.slot = self.slot, None
-            slot.resolve(["OK"])
+        if self.completion is not None:
+            completion, self.completion = self.completion, None
+            completion.resolve(["OK"])
 
     def fail(self, failure: Failure, *, lasting: bool = False) -> None:
         """Report a failure; if `lasting`, as an error reply, because the change is invalid."""
-        if self.slot is None:
+        if self.completion is None:
             return
-        slot, self.slot = self.slot, None
+        completion, self.completion = self.completion, None
         if lasting:
-            slot.resolve([ErrorReply(f"ERR {failure.reason}")])
+            completion.resolve([ErrorReply(f"ERR {failure.reason}")])
         else:
-            slot.fail(failure)
+            completion.fail(failure)
 
 
 class Membership:
@@ -70,12 +70,12 @@ class Membership:
 
     # ----------------------------------------------------------------- changes
 
-    def add(self, change: MembershipChange, slot: Slot) -> None:
+    def add(self, change: MembershipChange, completion: Slot) -> None:
         """Queue a change for the next step."""
         if not self._core.is_leader:
-            slot.fail(NOT_LEADER)
+            completion.fail(NOT_LEADER)
         else:
-            self._new.append((change, slot))
+            self._new.append((change, completion))
 
     def take(self, now_ms: int) -> list[ChangeRequest]:
         """Return the changes for the next step to propose."""
@@ -83,8 +83,8 @@ class Membership:
             return []
         new, self._new = self._new, []
         requests = []
-        for change, slot in new:
-            pending = PendingChange(slot, now_ms + self._timeout_ms)
+        for change, completion in new:
+            pending = PendingChange(completion, now_ms + self._timeout_ms)
             self._pending.append(pending)
             requests.append(ChangeRequest(change, pending))
         return requests
@@ -92,7 +92,7 @@ class Membership:
     def expire(self, now_ms: int) -> None:
         """Time out overdue changes. They may still be committed."""
         while self._pending and (
-            self._pending[0].slot is None or self._pending[0].deadline_ms <= now_ms
+            self._pending[0].completion is None or self._pending[0].deadline_ms <= now_ms
         ):
             self._pending.popleft().fail(TIMEOUT)
 
@@ -108,8 +108,8 @@ class Membership:
     def close(self, failure: Failure) -> None:
         """Fail all waiting requests, because the node is stopping."""
         new, self._new = self._new, []
-        for _, slot in new:
-            slot.fail(failure)
+        for _, completion in new:
+            completion.fail(failure)
         for pending in self._pending:
             pending.fail(Failure(failure.reason, definite=False))
         self._pending.clear()

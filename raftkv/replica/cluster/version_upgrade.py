@@ -114,7 +114,7 @@ class LevelSwitch(LeaderProposal):
 
     def required(self, level: int) -> int:
         """Return the cluster version that a peer must support to be linked; 0 for any."""
-        required = max(level, self._proposed) if self.is_under_way else level
+        required = max(level, self._proposed) if self.is_in_flight else level
         return required if required >= cluster_version.SAID else 0
 
     def raised(self, level: int, index: int) -> None:
@@ -144,7 +144,7 @@ class LevelSwitch(LeaderProposal):
         )
 
     @property
-    def may_all_know_the_newest(self) -> bool:
+    def linked_support_newest(self) -> bool:
         """Whether every linked member supports this node's newest version."""
         return all(hello.level >= self.newest for hello in self._linked.values())
 

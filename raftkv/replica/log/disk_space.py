@@ -80,7 +80,7 @@ class DiskSpaceGuard:
         was = self.full
         self.full = not self._has_room(needed_bytes)
         if self.full != was:
-            self._tell("disk_full" if self.full else "disk_space_returned")
+            self._log_event("disk_full" if self.full else "disk_space_returned")
         return self.full != was
 
     def _has_room(self, needed_bytes: int) -> bool:
@@ -125,7 +125,7 @@ class DiskSpaceGuard:
             is_news = not self.missing_bytes
             self._refused()
             if is_news and not self.full:
-                self._tell("disk_nearly_full")
+                self._log_event("disk_nearly_full")
         elif isinstance(outcome, BaseException):
             self._fail(outcome)
         else:
@@ -139,7 +139,7 @@ class DiskSpaceGuard:
         self._retry_ms = None
         self.missing_bytes = 0
 
-    def _tell(self, event: str) -> None:
+    def _log_event(self, event: str) -> None:
         if not self.missing_bytes:
             self._observer.event(event, path=self.path)
             return

@@ -2,8 +2,8 @@
 
 A batch or a read round costs every node about the same regardless of its size, so a few large ones
 use less CPU per command than many small ones. While a batch for many clients is in flight, new
-requests wait until its outcome is known, but at most `GATHER_MS`, even on a slow disk or link. With
-few clients there is little to gain, and nothing waits.
+requests wait until its outcome is known, but at most `GROUP_COMMIT_MS`, even on a slow disk or
+link. With few clients there is little to gain, and nothing waits.
 
 Clients that just got a reply often send again immediately. So the next batch also waits while every
 pass of the event loop brings more requests, for at most `RETURN_MS`.
@@ -17,15 +17,15 @@ from __future__ import annotations
 # one, however many commands it has sent.
 GATHER_CLIENTS_MIN = 8
 # Longest wait of a new request: about one commit on fast disks, and negligible on slow ones.
-GATHER_MS = 2
+GROUP_COMMIT_MS = 2
 # Longest wait for clients that just got a reply.
 RETURN_MS = 1
 # The same before scripts run. A request that misses the script barrier waits for a whole commit,
 # and this time counts from the start of the turn that writes the replies.
-STOP_RETURN_MS = 5
+BARRIER_RETURN_MS = 5
 
 
-class Gathering:
+class GroupCommit:
     """Decides whether new requests wait for the batch or read round in flight.
 
     Attributes:
@@ -47,22 +47,22 @@ class Gathering:
     def begin(self, now_ms: int, clients: int) -> None:
         """Start waiting, if the batch just sent serves enough `clients`."""
         self.active = clients >= self._clients_min
-        self._until_ms = now_ms + GATHER_MS
+        self._until_ms = now_ms + GROUP_COMMIT_MS
 
-    def goes_on(self, now_ms: int, *, under_way: bool) -> bool:
+    def keeps_waiting(self, now_ms: int, *, in_flight: bool) -> bool:
         """Update the state, and return whether new requests still wait.
 
         Args:
             now_ms: Monotonic time.
-            under_way: A batch or round is still in flight.
+            in_flight: A batch or round is still in flight.
         """
-        if self.active and (not under_way or now_ms >= self._until_ms):
+        if self.active and (not in_flight or now_ms >= self._until_ms):
             self.active = False
         return self.active
 
-    def ends(self, now_ms: int, *, under_way: bool) -> bool:
+    def ends(self, now_ms: int, *, in_flight: bool) -> bool:
         """Update the state, and return whether the wait has just ended."""
-        if not self.active or self.goes_on(now_ms, under_way=under_way):
+        if not self.active or self.keeps_waiting(now_ms, in_flight=in_flight):
             return False
         self.expect_return(now_ms)
         return True

@@ -13,7 +13,7 @@ from raftkv.engine.ready import Inbound, PeerMessage
 ARRIVALS_BYTES_MAX = 1 << 15
 
 
-class Arrivals:
+class Inbox:
     """Queue of peer messages, link changes and worker results."""
 
     def __init__(self, bytes_max: int = ARRIVALS_BYTES_MAX) -> None:

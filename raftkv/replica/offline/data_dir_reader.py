@@ -31,7 +31,7 @@ from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import SEGMENT_BYTES_MIN, Wal
 
 
-class Salvaged(NamedTuple):
+class DataDirContents(NamedTuple):
     """The contents of a data directory.
 
     Attributes:
@@ -45,14 +45,14 @@ class Salvaged(NamedTuple):
     damage: str
 
 
-class _Deaf:
+class _NullObserver:
     """An observer that discards recovery's log events."""
 
     def event(self, name: str, /, **fields: object) -> None:
         """Discard the event."""
 
 
-def salvage(directory: str, keys: DataKeys = NO_KEYS) -> Salvaged:
+def salvage(directory: str, keys: DataKeys = NO_KEYS) -> DataDirContents:
     """Read the data directory of a stopped node.
 
     Args:
@@ -112,7 +112,7 @@ def _copied(directory: str, target: str) -> str:
     return target
 
 
-def _read(disk: RealDisk, identity: Identity) -> Salvaged:
+def _read(disk: RealDisk, identity: Identity) -> DataDirContents:
     snapshots = SnapshotStore(disk)
     newest = snapshots.newest()
     store = KvStore() if newest is None else load_store(disk, snapshots, newest)
@@ -126,19 +126,19 @@ def _read(disk: RealDisk, identity: Identity) -> Salvaged:
             damage = damage or error.detail
             place = (error.file, error.position)
             if place in cuts or not _cut(error):
-                return Salvaged(identity.node_id, store, damage)
+                return DataDirContents(identity.node_id, store, damage)
             cuts.add(place)
     wal.close()
     log, _ = join_log(log, newest)
     _apply(store, log, identity)
-    return Salvaged(identity.node_id, store, damage)
+    return DataDirContents(identity.node_id, store, damage)
 
 
 def _recover(disk: RealDisk, identity: Identity) -> tuple[Wal, RecoveredLog]:
     return Wal.recover(
         disk,
         segment_bytes=SEGMENT_BYTES_MIN,
-        observer=_Deaf(),
+        observer=_NullObserver(),
         cluster_id=identity.cluster_id,
         disk_id=identity.disk_id,
         must_exist=identity.wal_created,

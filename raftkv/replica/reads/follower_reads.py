@@ -24,7 +24,7 @@ BEHIND = Failure("behind the token", definite=True)
 class _Awaited(NamedTuple):
     index: Index  # type: ignore[assignment]  # hides tuple.index
     deadline_ms: int
-    slot: Slot
+    completion: Slot
 
 
 class FollowerReads:
@@ -50,9 +50,9 @@ class FollowerReads:
         """Queue reads that need the leader's read index."""
         self._reads.add(read)
 
-    def await_applied(self, index: Index, now_ms: int, slot: Slot) -> None:
+    def await_applied(self, index: Index, now_ms: int, completion: Slot) -> None:
         """Complete with "OK" once `index` is applied."""
-        self._awaited.append(_Awaited(index, now_ms + self._timeout_ms, slot))
+        self._awaited.append(_Awaited(index, now_ms + self._timeout_ms, completion))
 
     def turn(
         self,
@@ -80,9 +80,9 @@ class FollowerReads:
         waiting, self._awaited = self._awaited, deque()
         for awaited in waiting:
             if awaited.index <= applied_index:
-                awaited.slot.resolve(["OK"])
+                awaited.completion.resolve(["OK"])
             elif awaited.deadline_ms <= now_ms:
-                awaited.slot.fail(BEHIND)
+                awaited.completion.fail(BEHIND)
             else:
                 self._awaited.append(awaited)
 
@@ -95,7 +95,7 @@ class FollowerReads:
         self._reads.fail_all(failure)
         waiting, self._awaited = self._awaited, deque()
         for awaited in waiting:
-            awaited.slot.fail(failure)
+            awaited.completion.fail(failure)
 
     def postpone(self, stalled_ms: int) -> None:
         """Extend all deadlines by the length of a stall."""

@@ -24,7 +24,7 @@ class Read(NamedTuple):
     """Consecutive reads from one connection. A `sliced` read visits the whole store."""
 
     commands: Sequence[Command]
-    slot: Slot
+    completion: Slot
     sliced: bool
 
 
@@ -99,7 +99,7 @@ class Reads:
         self._rounds.clear()
         new, self._new = self._new, []
         for read in [read for round_ in rounds for read in round_.reads] + new:
-            read.slot.fail(failure)
+            read.completion.fail(failure)
 
     def expire(self, now_ms: int) -> None:
         """Time out overdue reads."""
@@ -123,4 +123,4 @@ class Reads:
     @staticmethod
     def _fail(round_: _Round) -> None:
         for read in round_.reads:
-            read.slot.fail(READ_TIMEOUT)
+            read.completion.fail(READ_TIMEOUT)

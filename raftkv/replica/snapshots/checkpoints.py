@@ -18,8 +18,8 @@ from collections.abc import Iterator
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.snapshot_writer import Image
 from raftkv.kv.store import KvStore
-from raftkv.replica.snapshots.corruption_check import STATES_MAX, Agreement
-from raftkv.replica.snapshots.snapshotter import Compactor
+from raftkv.replica.snapshots.corruption_check import STATES_MAX, CorruptionCheck
+from raftkv.replica.snapshots.snapshotter import Snapshotter
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, Index
 
@@ -31,30 +31,35 @@ class Checkpoints(LeaderProposal):
     """Proposes checkpoints, and hashes this node's store at the latest one."""
 
     def __init__(
-        self, agreement: Agreement, compactor: Compactor, *, interval_ms: int, now_ms: int
+        self,
+        corruption_check: CorruptionCheck,
+        snapshotter: Snapshotter,
+        *,
+        interval_ms: int,
+        now_ms: int,
     ) -> None:
         """Start the first interval now.
 
         Args:
-            agreement: Receives the hashes, and tracks which peers request a checkpoint.
-            compactor: Requests a checkpoint before each snapshot, and takes the snapshot there.
+            corruption_check: Receives the hashes, and tracks which peers request a checkpoint.
+            snapshotter: Requests a checkpoint before each snapshot, and takes the snapshot there.
             interval_ms: Time between unrequested checkpoints; 0 disables them.
             now_ms: Boot time.
         """
         super().__init__()
-        self._agreement = agreement
-        self._compactor = compactor
+        self._agreement = corruption_check
+        self._snapshotter = snapshotter
         self._interval_ms = interval_ms
         self._reached_ms = now_ms
-        self._image: Image | None = None
-        self._slices: Iterator[bytes] = iter(())
+        self._state_snapshot: Image | None = None
+        self._pieces: Iterator[bytes] = iter(())
         self._slice_ms = 0
         self._has_yielded = False
 
     @property
-    def is_walking(self) -> bool:
+    def is_hashing(self) -> bool:
         """Whether hashing is in progress."""
-        return self._image is not None
+        return self._state_snapshot is not None
 
     def reached(self, store: KvStore, now_ms: int, commit_index: Index) -> None:
         """Start hashing the store, after a checkpoint was applied.
@@ -67,16 +72,20 @@ class Checkpoints(LeaderProposal):
         self._reached_ms = now_ms
         self._agreement.checkpoint_reached()
         is_late = commit_index - store.applied_index >= STATES_MAX
-        if not self._compactor.join(store, now_ms) and self._image is None and not is_late:
-            self._image = store.start_image()
-            self._slices = self._image.slices()
+        if (
+            not self._snapshotter.join(store, now_ms)
+            and self._state_snapshot is None
+            and not is_late
+        ):
+            self._state_snapshot = store.start_image()
+            self._pieces = self._state_snapshot.slices()
             self._slice_ms = now_ms
 
     def forget(self) -> None:
         """Stop hashing, because a snapshot is replacing the store."""
-        if self._image is not None:
-            self._image.close()
-            self._image = None
+        if self._state_snapshot is not None:
+            self._state_snapshot.close()
+            self._state_snapshot = None
 
     def turn(self, now_ms: int, *, leads: bool) -> None:
         """Hash the next slice if it is due, and ask the leader for a checkpoint if one is needed.
@@ -85,33 +94,37 @@ class Checkpoints(LeaderProposal):
             now_ms: Boot time.
             leads: This node can propose a checkpoint itself.
         """
-        if self._image is not None and (now_ms >= self._slice_ms or self._image.is_pressed):
+        if self._state_snapshot is not None and (
+            now_ms >= self._slice_ms or self._state_snapshot.is_pressed
+        ):
             # Avoid a turn that also encoded snapshot pieces, but never skip two turns in a row.
-            self._has_yielded = self._compactor.took_pieces and not self._has_yielded
+            self._has_yielded = self._snapshotter.took_pieces and not self._has_yielded
             if not self._has_yielded:
-                self._take_slice(self._image, now_ms)
-        self._agreement.ask_for_checkpoint(self._compactor.wants_checkpoint and not leads)
+                self._take_slice(self._state_snapshot, now_ms)
+        self._agreement.ask_for_checkpoint(self._snapshotter.wants_checkpoint and not leads)
 
     def next_ms(self) -> int | None:
         """Return the boot time at which the next slice is due."""
-        return None if self._image is None else self._slice_ms
+        return None if self._state_snapshot is None else self._slice_ms
 
     def _wanted(
         self, _store: KvStore, _configuration: Configuration, now_ms: int
     ) -> Command | None:
-        if self._image is not None:
+        if self._state_snapshot is not None:
             return None
-        is_asked = self._compactor.wants_checkpoint or self._agreement.is_asked_for_checkpoint
+        is_asked = self._snapshotter.wants_checkpoint or self._agreement.is_asked_for_checkpoint
         return (int(Opcode.CHECKPOINT),) if is_asked or self._is_late(now_ms) else None
 
     def _is_late(self, now_ms: int) -> bool:
         return 0 < self._interval_ms <= now_ms - self._reached_ms
 
-    def _take_slice(self, image: Image, now_ms: int) -> None:
+    def _take_slice(self, state_snapshot: Image, now_ms: int) -> None:
         self._slice_ms = now_ms + SLICE_PAUSE_MS
-        if next(self._slices, None) is not None:
+        if next(self._pieces, None) is not None:
             return
-        if image.image_hash is None:
+        if state_snapshot.image_hash is None:
             raise AssertionError("the image was not walked to its end")
-        self._image = None
-        self._agreement.note_image(image.meta.applied_index, image.image_hash, image.meta.format)
+        self._state_snapshot = None
+        self._agreement.note_snapshot_hash(
+            state_snapshot.meta.applied_index, state_snapshot.image_hash, state_snapshot.meta.format
+        )

@@ -27,7 +27,7 @@ REPORT_MS = 1000
 # Limits: own state and snapshot hashes kept, indexes for which peers' reports are kept, and
 # differences remembered so that they are logged once.
 STATES_MAX = 4096
-IMAGES_MAX = 8
+SNAPSHOT_HASHES_MAX = 8
 REPORTS_MAX = 64
 ALARMS_MAX = 1000
 REPORT_NAME = "diverged.json"
@@ -153,7 +153,7 @@ class _Hashes:
         }
 
 
-class Agreement:
+class CorruptionCheck:
     """Keeps this node's hashes and its peers' reports, and compares them."""
 
     def __init__(
@@ -164,9 +164,9 @@ class Agreement:
         self._network = network
         self._observer = observer
         self._states = _Hashes(STATES_MAX)
-        self._images = _Hashes(IMAGES_MAX)
-        self._image_format = FORMAT_VERSION
-        self._images_changed = False
+        self._snapshot_hashes = _Hashes(SNAPSHOT_HASHES_MAX)
+        self._snapshot_format = FORMAT_VERSION
+        self._snapshot_hashes_changed = False
         self._reported_ms = now_ms
         self._urgent = False
         self._wants_checkpoint = False
@@ -182,18 +182,20 @@ class Agreement:
         if len(own) > STATES_MAX:
             del own[next(iter(own))]
 
-    def note_image(self, index: int, image_hash: bytes, image_format: int = FORMAT_VERSION) -> None:
+    def note_snapshot_hash(
+        self, index: int, image_hash: bytes, image_format: int = FORMAT_VERSION
+    ) -> None:
         """Record the snapshot hash at a checkpoint, and report it to the peers immediately."""
-        if image_format != self._image_format:
+        if image_format != self._snapshot_format:
             # Hashing began before the cluster switched to another format.
             return
-        self._images.note(index, image_hash)
-        self._images_changed = self._urgent = True
+        self._snapshot_hashes.note(index, image_hash)
+        self._snapshot_hashes_changed = self._urgent = True
 
     def forget(self) -> None:
         """Drop this node's hashes, because a snapshot has replaced the store."""
         self._states.own.clear()
-        self._images.own.clear()
+        self._snapshot_hashes.own.clear()
 
     def commit_index_of(self, node: NodeId | None) -> int:
         """Return the commit index that a peer last reported, or 0."""
@@ -223,13 +225,16 @@ class Agreement:
         was overwritten by an entry after `index`.
         """
         verdict = Verdict.OPEN
-        for at, mine in self._images.own.items():
+        for at, mine in self._snapshot_hashes.own.items():
             if at < index:
                 continue
-            opinions = self._opinions(at, mine, self._images, configuration)
-            if sum(opinion == mine for opinion in opinions.values()) >= configuration.quorum:
+            voter_hashes = self._voter_hashes(at, mine, self._snapshot_hashes, configuration)
+            if (
+                sum(voter_hash == mine for voter_hash in voter_hashes.values())
+                >= configuration.quorum
+            ):
                 return Verdict.AGREED
-            if self._images.differ(at):
+            if self._snapshot_hashes.differ(at):
                 verdict = Verdict.DIFFERS
         return verdict
 
@@ -249,24 +254,24 @@ class Agreement:
         Raises:
             DamagedDataError: This node has diverged, and has written its report.
         """
-        if image_format != self._image_format:
+        if image_format != self._snapshot_format:
             # Hashes in the old format can no longer be compared.
-            self._image_format = image_format
-            self._images = _Hashes(IMAGES_MAX)
+            self._snapshot_format = image_format
+            self._snapshot_hashes = _Hashes(SNAPSHOT_HASHES_MAX)
         if self._urgent or now_ms - self._reported_ms >= REPORT_MS:
             self._reported_ms = now_ms
             self._urgent = False
             self._commit_index = commit_index
-            body = self._report(index, self._images.newest(), is_answer=False)
+            body = self._report(index, self._snapshot_hashes.newest(), is_answer=False)
             for member in configuration.members:
                 if member.id != self._node_id:
                     self._network.send(member.id, PEER_STATE, body)
         if self._states.reports:
-            self._judge("state", self._states, index, configuration)
+            self._compare_all("state", self._states, index, configuration)
             self._states.drop_settled(index)
-        if self._images_changed:
-            self._images_changed = False
-            self._judge("image", self._images, index, configuration)
+        if self._snapshot_hashes_changed:
+            self._snapshot_hashes_changed = False
+            self._compare_all("image", self._snapshot_hashes, index, configuration)
 
     def received(self, node: NodeId, body: bytes) -> None:
         """Record a peer's report.
@@ -278,30 +283,30 @@ class Agreement:
         if not report.is_answer:
             self._commits[node] = report.commit_index
         self._states.received(node, report.index, report.state_hash)
-        if report.image_format == self._image_format:
-            self._images.received(node, report.image_index, report.image_hash)
-            self._images_changed = True
+        if report.image_format == self._snapshot_format:
+            self._snapshot_hashes.received(node, report.image_index, report.image_hash)
+            self._snapshot_hashes_changed = True
         if report.is_answer:
             return
         if report.wants_checkpoint:
             self._asking.add(node)
         else:
             self._asking.discard(node)
-        mine = self._images.own.get(report.image_index)
-        if mine is not None and report.image_index < self._images.newest()[0]:
+        mine = self._snapshot_hashes.own.get(report.image_index)
+        if mine is not None and report.image_index < self._snapshot_hashes.newest()[0]:
             # The peer is behind, and missed this node's report for that checkpoint.
             answer = self._report(0, (report.image_index, mine), is_answer=True)
             self._network.send(node, PEER_STATE, answer)
 
-    def _report(self, index: int, image: tuple[int, bytes], *, is_answer: bool) -> bytes:
+    def _report(self, index: int, hashed: tuple[int, bytes], *, is_answer: bool) -> bytes:
         state_hash = self._states.own.get(index, b"")
         return _ENCODER.encode(
             StateReport(
                 self._commit_index,
                 index if state_hash else 0,
                 state_hash,
-                *image,
-                self._image_format,
+                *hashed,
+                self._snapshot_format,
                 self._wants_checkpoint,
                 is_answer,
             )
@@ -309,7 +314,7 @@ class Agreement:
 
     # --------------------------------------------------------------- comparison
 
-    def _judge(
+    def _compare_all(
         self, what: str, hashes: _Hashes, applied: int, configuration: Configuration
     ) -> None:
         for index in sorted(index for index in hashes.reports if index <= applied):
@@ -320,9 +325,12 @@ class Agreement:
         self, what: str, index: int, hashes: _Hashes, configuration: Configuration
     ) -> None:
         mine = hashes.own[index]
-        opinions = self._opinions(index, mine, hashes, configuration)
-        for theirs in set(opinions.values()) - {mine}:
-            if sum(opinion == theirs for opinion in opinions.values()) >= configuration.quorum:
+        voter_hashes = self._voter_hashes(index, mine, hashes, configuration)
+        for theirs in set(voter_hashes.values()) - {mine}:
+            if (
+                sum(voter_hash == theirs for voter_hash in voter_hashes.values())
+                >= configuration.quorum
+            ):
                 raise self._diverged(what, index, hashes)
         for node, theirs in hashes.reports[index].items():
             if theirs != mine and (node, index, what) not in self._alarmed:
@@ -331,7 +339,7 @@ class Agreement:
                 self._alarmed.add((node, index, what))
                 self._observer.event("state_differs", peer=node, index=index, what=what)
 
-    def _opinions(
+    def _voter_hashes(
         self, index: int, mine: bytes, hashes: _Hashes, configuration: Configuration
     ) -> dict[NodeId, bytes]:
         """Return the voters' hashes, including this node's if it is a voter."""
@@ -356,7 +364,9 @@ class Agreement:
                 node: shown(theirs.hex()) for node, theirs in sorted(hashes.reports[index].items())
             },
             "recent": {str(at): shown(known.hex()) for at, known in recent},
-            "images": {str(at): shown(known.hex()) for at, known in self._images.own.items()},
+            "images": {
+                str(at): shown(known.hex()) for at, known in self._snapshot_hashes.own.items()
+            },
         }
         data = json.dumps(document, indent=1).encode()
         file = self._disk.open(REPORT_NAME, create=True)

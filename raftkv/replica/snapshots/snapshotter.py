@@ -31,7 +31,7 @@ from raftkv.kv.snapshot_writer import Image
 from raftkv.kv.store import KvStore
 from raftkv.replica.log.disk_reserve import ReserveSize
 from raftkv.replica.log.disk_space import DiskSpaceGuard
-from raftkv.replica.snapshots.corruption_check import Agreement, Verdict
+from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
 from raftkv.seams import DISK_FULL, STATES_DIFFER, Failure, Observer, Slot, Worker
 from raftkv.storage.snapshots import SnapshotStore, SnapshotWriter
 from raftkv.types import Configuration, Index, Saving, SnapshotMeta, Term
@@ -82,15 +82,15 @@ class _Attempt:
 
     def __init__(
         self,
-        image: Image,
+        state_snapshot: Image,
         writer: SnapshotWriter,
         meta: SnapshotMeta,
         *,
         now_ms: int,
         at_checkpoint: bool,
     ) -> None:
-        self.image = image
-        self.pieces: Iterator[bytes] = image.slices()
+        self.state_snapshot = state_snapshot
+        self.pieces: Iterator[bytes] = state_snapshot.slices()
         self.writer = writer
         self.index = meta.index
         self.at_checkpoint = at_checkpoint
@@ -103,9 +103,9 @@ class _Attempt:
 
     def meta(self) -> SnapshotMeta:
         """Return the snapshot's metadata, once every piece has been taken."""
-        if self.image.image_hash is None:
+        if self.state_snapshot.image_hash is None:
             raise AssertionError("the image was not walked to its end")
-        return replace(self._meta, image_hash=self.image.image_hash)
+        return replace(self._meta, image_hash=self.state_snapshot.image_hash)
 
 
 def _write_all(writer: SnapshotWriter, pieces: Sequence[bytes]) -> None:
@@ -113,9 +113,9 @@ def _write_all(writer: SnapshotWriter, pieces: Sequence[bytes]) -> None:
         writer.write(piece)
 
 
-def _meta(image: Image, term: Term, configuration: Configuration) -> SnapshotMeta:
+def _meta(state_snapshot: Image, term: Term, configuration: Configuration) -> SnapshotMeta:
     """Return a snapshot's metadata without its hash, which is known only at the end."""
-    meta = image.meta
+    meta = state_snapshot.meta
     return SnapshotMeta(
         index=Index(meta.applied_index),
         term=term,
@@ -129,7 +129,7 @@ def _meta(image: Image, term: Term, configuration: Configuration) -> SnapshotMet
     )
 
 
-class Compactor:
+class Snapshotter:
     """Decides when to take a snapshot, takes it, and cuts the log.
 
     Attributes:
@@ -150,7 +150,7 @@ class Compactor:
         pinned: Callable[[], Index | None],
         deliver: Callable[[SnapshotTaken], None],
         fail: Callable[[BaseException], None],
-        agreement: Agreement,
+        corruption_check: CorruptionCheck,
         space: DiskSpaceGuard,
         wake: Callable[[], None],
         log_bytes: int,
@@ -167,10 +167,10 @@ class Compactor:
         self._pinned = pinned
         self._deliver = deliver
         self._fail = fail
-        self._agreement = agreement
+        self._agreement = corruption_check
         self._space = space
         self._reserve_size = ReserveSize(limits)
-        self._now_ms = self._relief_ms = 0
+        self._now_ms = self._free_space_ms = 0
         self._has_one_snapshot = self._owes_reserve = False
         self._wake = wake
         self._attempt: _Attempt | None = None
@@ -207,9 +207,9 @@ class Compactor:
         self._log_bytes = self._uncovered_bytes = 0
         self._background.submit(self._snapshots.prune, self._pruned)
 
-    def request(self, slot: Slot) -> None:
+    def request(self, completion: Slot) -> None:
         """Take a snapshot soon, and complete with its index."""
-        self._requests.append(slot)
+        self._requests.append(completion)
 
     @property
     def is_busy(self) -> bool:
@@ -223,11 +223,11 @@ class Compactor:
         if self._owes_reserve:
             self._settle()
         if self._attempt is not None:
-            self._go_on(self._attempt, now_ms)
+            self._continue(self._attempt, now_ms)
             return
         if self._is_clearing:
             return
-        is_short = self._space.missing_bytes > 0 and self._seeks_relief(store, now_ms)
+        is_short = self._space.missing_bytes > 0 and self._frees_log_space(store, now_ms)
         # In the middle of a chunked command, a snapshot would add load and save half a value.
         due_bytes = self._limits.snapshot_log_bytes * (OVERDUE_SHARE if store.has_parts else 1)
         is_due = self._requests or is_short or self._log_bytes >= due_bytes
@@ -246,10 +246,10 @@ class Compactor:
         else:
             self._start(store, now_ms, at_checkpoint=False)
 
-    def _seeks_relief(self, store: KvStore, now_ms: int) -> bool:
+    def _frees_log_space(self, store: KvStore, now_ms: int) -> bool:
         """Whether a snapshot is due because it would free WAL segments."""
         if self._wal.has_old_segments and store.applied_index > self.snapshot_index:
-            return now_ms >= self._relief_ms and not self._owes_reserve
+            return now_ms >= self._free_space_ms and not self._owes_reserve
         if not self._has_one_snapshot:
             self._prune()
         return False
@@ -291,29 +291,31 @@ class Compactor:
         if term is None:
             raise AssertionError(f"applied entry {index} is not in the log")
         self._log_bytes = 0
-        image = store.start_image()
-        meta = _meta(image, Term(term), self._core.configuration_at(index))
+        state_snapshot = store.start_image()
+        meta = _meta(state_snapshot, Term(term), self._core.configuration_at(index))
         try:
             writer = self._snapshots.writer(meta)
         except DiskFullError:
-            image.close()
+            state_snapshot.close()
             self._give_up(DISK_FULL)
             return
-        self._attempt = _Attempt(image, writer, meta, now_ms=now_ms, at_checkpoint=at_checkpoint)
-        self._go_on(self._attempt, now_ms)
+        self._attempt = _Attempt(
+            state_snapshot, writer, meta, now_ms=now_ms, at_checkpoint=at_checkpoint
+        )
+        self._continue(self._attempt, now_ms)
 
     def next_ms(self) -> int | None:
         """Return the boot time at which `turn` next has work to do."""
         return None if self._attempt is None else self._attempt.next_ms
 
-    def _go_on(self, attempt: _Attempt, now_ms: int) -> None:
+    def _continue(self, attempt: _Attempt, now_ms: int) -> None:
         """Submit the next piece if it is due, or check whether the snapshot is confirmed."""
         if attempt.next_ms is None and not attempt.is_written:
             return
         if attempt.index <= self.snapshot_index:
             # A snapshot received from the leader in the meantime covers more.
             self._attempt = None
-            attempt.image.close()
+            attempt.state_snapshot.close()
             self._clear(attempt)
             self._answer(self.snapshot_index)
         elif attempt.next_ms is None:
@@ -326,7 +328,7 @@ class Compactor:
 
     def _is_pressed(self, attempt: _Attempt) -> bool:
         is_overdue = self._log_bytes >= OVERDUE_SHARE * self._limits.snapshot_log_bytes
-        return is_overdue or attempt.image.is_pressed
+        return is_overdue or attempt.state_snapshot.is_pressed
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
         """Submit pieces to the worker, or record that all have been written."""
@@ -340,8 +342,10 @@ class Compactor:
         attempt.next_ms = None
         attempt.is_written = True
         if attempt.at_checkpoint:
-            image_format = attempt.image.meta.format
-            self._agreement.note_image(attempt.index, attempt.meta().image_hash, image_format)
+            image_format = attempt.state_snapshot.meta.format
+            self._agreement.note_snapshot_hash(
+                attempt.index, attempt.meta().image_hash, image_format
+            )
         self._wake()
 
     def _submit(
@@ -390,19 +394,19 @@ class Compactor:
         attempt.is_written = False
         attempt.steps = attempt.writer.finish(attempt.meta())
         attempt.next_ms = now_ms
-        self._go_on(attempt, now_ms)
+        self._continue(attempt, now_ms)
 
     def _abort(self, attempt: _Attempt, error: BaseException) -> None:
         if isinstance(error, DiskFullError):
             self._abandon(attempt, DISK_FULL)
             return
         self._attempt = None
-        attempt.image.close()
+        attempt.state_snapshot.close()
         self._fail(error)
 
     def _abandon(self, attempt: _Attempt, failure: Failure) -> None:
         self._attempt = None
-        attempt.image.close()
+        attempt.state_snapshot.close()
         self._clear(attempt)
         self._give_up(failure)
 
@@ -417,11 +421,11 @@ class Compactor:
     def _give_up(self, failure: Failure) -> None:
         self._observer.event("snapshot_postponed", reason=failure.reason)
         self._saved = replace(self._saved, failed=True)
-        self._relief_ms = self._now_ms + SHORT_RETRY_MS
+        self._free_space_ms = self._now_ms + SHORT_RETRY_MS
         self._log_bytes = max(0, self._limits.snapshot_log_bytes - RETRY_BYTES)
         waiting, self._waiting = self._waiting, []
-        for slot in waiting:
-            slot.fail(failure)
+        for completion in waiting:
+            completion.fail(failure)
 
     def _finished(self, taken: SnapshotMeta) -> None:
         self._attempt = None
@@ -434,8 +438,8 @@ class Compactor:
         self._observer.event("snapshot_taken", index=taken.index, keys=taken.keys)
         self._prune()
         self._owes_reserve = self._limits.disk_reserve_bytes_max > 0
-        for slot in waiting:
-            slot.resolve([int(taken.index)])
+        for completion in waiting:
+            completion.resolve([int(taken.index)])
 
     def _settle(self) -> None:
         """Restore the disk reserve once the segments that the last snapshot covers are deleted."""
@@ -466,7 +470,9 @@ class Compactor:
         # Old encryption keys can be removed only once the segments that need them are gone.
         is_wanted = not self._wal.has_outdated_segments
         first = log.first_within(index, self._limits.snapshot_keep_log_bytes if is_wanted else 0)
-        needed = [at for at in (self._pinned(), self._core.fed_from()) if at is not None]
+        needed = [
+            at for at in (self._pinned(), self._core.lowest_follower_match()) if at is not None
+        ]
         if needed:
             bound = PINNED_SHARE * self._limits.snapshot_log_bytes
             pinned = max(min(needed) + 1, log.first_within(index, bound))
@@ -481,14 +487,14 @@ class Compactor:
 
     def _answer(self, index: Index) -> None:
         waiting, self._waiting = self._waiting, []
-        for slot in waiting:
-            slot.resolve([int(index)])
+        for completion in waiting:
+            completion.resolve([int(index)])
 
     def close(self, failure: Failure) -> None:
         """Fail all waiting requests, because the node is stopping."""
         waiting, self._waiting, self._requests = self._waiting + self._requests, [], []
-        for slot in waiting:
-            slot.fail(failure)
+        for completion in waiting:
+            completion.fail(failure)
 
     def _pruned(self, outcome: object) -> None:
         if isinstance(outcome, BaseException):

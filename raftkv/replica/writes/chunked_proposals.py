@@ -18,34 +18,34 @@ from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, READ_TIMEOUT, Failure, Slot
 
-_UNDER_WAY_MAX: Final = 2
+_IN_FLIGHT_MAX: Final = 2
 # Other clients wait for the chunks ahead of them, so chunks use a quarter of the size limit ...
-_SMALL_PART_DIVISOR: Final = 4
+_SMALL_CHUNK_DIVISOR: Final = 4
 # ... as long as that sends everything within a third of the request timeout.
 _SCHEDULE_DIVISOR: Final = 3
 # Chunks in flight when progress is below half of that rate, as on slow disks.
-_UNDER_WAY_LATE_MAX: Final = 16
+_IN_FLIGHT_LATE_MAX: Final = 16
 Run = tuple[Slot, list[Command]]
 
 
 def bytes_of(command: Command) -> int:
     """Return the approximate size of a command in an entry."""
     size = 0
-    for word in command:
-        size += len(word) if type(word) is bytes else 1
+    for arg in command:
+        size += len(arg) if type(arg) is bytes else 1
     return size
 
 
-def asker_of(slot: Slot) -> object:
+def asker_of(completion: Slot) -> object:
     """Return the client that a completion belongs to. One client's requests execute in order."""
-    return getattr(slot, "asker", slot)
+    return getattr(completion, "asker", completion)
 
 
-class LargeRun:
+class ChunkedRun:
     """A run whose chunks are being sent. It is also the completion of each chunk.
 
     Attributes:
-        slot: Receives the run's results.
+        completion: Receives the run's results.
         commands: The commands to propose after the last chunk.
         since_ms: Arrival time.
         behind: Later runs from the same client.
@@ -53,10 +53,10 @@ class LargeRun:
         sent: Approximate bytes sent so far.
     """
 
-    def __init__(self, owner: LargeRuns, slot: Slot, since_ms: int) -> None:
+    def __init__(self, owner: ChunkedRuns, completion: Slot, since_ms: int) -> None:
         self._owner = owner
         self._parts: deque[Iterator[Command]] = deque()
-        self.slot = slot
+        self.completion = completion
         self.since_ms = since_ms
         self.commands: list[Command] = []
         self.behind: list[Run] = []
@@ -67,7 +67,7 @@ class LargeRun:
         self.commands.append((int(Opcode.WHOLE), number))
         self._parts.append(cut(command, number, bytes_max))
 
-    def take_part(self) -> Command | None:
+    def take_chunk(self) -> Command | None:
         """Return the next chunk, or None once all have been sent."""
         while self._parts:
             part = next(self._parts[0], None)
@@ -79,15 +79,17 @@ class LargeRun:
     def resolve(self, results: Sequence[object]) -> None:
         """Called when a chunk is committed and applied."""
         refused = type(results[0]) is ErrorReply
-        self._owner.part_ended(self, Failure("refused", definite=True) if refused else None)
+        self._owner.chunk_ended(self, Failure("refused", definite=True) if refused else None)
 
     def fail(self, failure: Failure) -> None:
         """Called when a chunk is lost or its outcome unknown. The command was not executed."""
         lost = failure.reason in (LEADERSHIP_LOST.reason, NOT_LEADER.reason)
-        self._owner.part_ended(self, NOT_LEADER if lost else Failure(failure.reason, definite=True))
+        self._owner.chunk_ended(
+            self, NOT_LEADER if lost else Failure(failure.reason, definite=True)
+        )
 
 
-class LargeRuns:
+class ChunkedRuns:
     """The queue of chunked runs.
 
     Attributes:
@@ -109,18 +111,18 @@ class LargeRuns:
             make_number: Returns a unique id for a chunked command.
             wake: Requests another turn when a chunk may be sent.
         """
-        self._bytes_max = self._part_bytes = bytes_max
+        self._bytes_max = self._chunk_bytes = bytes_max
         self._timeout_ms = timeout_ms
         self._make_number = make_number
         self._wake = wake
-        self.waiting: deque[LargeRun] = deque()
+        self.waiting: deque[ChunkedRun] = deque()
         self._size = 0
-        self._under_way = 0
+        self._in_flight = 0
 
     @property
     def is_due(self) -> bool:
         """Whether another chunk may be sent."""
-        return bool(self.waiting) and self._under_way < _UNDER_WAY_MAX
+        return bool(self.waiting) and self._in_flight < _IN_FLIGHT_MAX
 
     @property
     def queue_bytes(self) -> int:
@@ -129,49 +131,49 @@ class LargeRuns:
 
     def add(self, run: Run, now_ms: int, is_large: Callable[[Command], bool]) -> None:
         """Queue a run, and split the commands for which `is_large` is true."""
-        slot, commands = run
-        large = LargeRun(self, slot, now_ms)
+        completion, commands = run
+        large = ChunkedRun(self, completion, now_ms)
         for command in commands:
             if is_large(command):
-                large.cut(command, self._make_number(), lambda: self._part_bytes)
+                large.cut(command, self._make_number(), lambda: self._chunk_bytes)
             else:
                 large.commands.append(command)
         self.waiting.append(large)
         self._count(large, commands)
 
-    def _count(self, large: LargeRun, commands: Sequence[Command]) -> None:
+    def _count(self, large: ChunkedRun, commands: Sequence[Command]) -> None:
         size = sum(map(bytes_of, commands))
         large.size += size
         self._size += size
 
-    def _take_first(self) -> LargeRun:
+    def _take_first(self) -> ChunkedRun:
         """Remove the first run, whose memory is accounted for elsewhere from now on."""
         large = self.waiting.popleft()
         self._size -= large.size
         return large
 
-    def keep_behind(self, run: Run) -> bool:
+    def queue_after_chunked(self, run: Run) -> bool:
         """Queue a run after a chunked run of the same client, if any; return whether it was."""
         asker = asker_of(run[0])
         for large in self.waiting:
-            if asker_of(large.slot) is asker:
+            if asker_of(large.completion) is asker:
                 large.behind.append(run)
                 self._count(large, run[1])
                 return True
         return False
 
-    def take(self, now_ms: int) -> tuple[list[tuple[LargeRun, Command]], LargeRun | None]:
+    def take(self, now_ms: int) -> tuple[list[tuple[ChunkedRun, Command]], ChunkedRun | None]:
         """Return the chunks that may be sent now, and the run that they complete, if any."""
-        parts: list[tuple[LargeRun, Command]] = []
+        parts: list[tuple[ChunkedRun, Command]] = []
         while self.is_due or self._is_late(now_ms):
             first = self.waiting[0]
             has_time = first.sent >= self._bytes_due(now_ms)
-            self._part_bytes = self._bytes_max // (_SMALL_PART_DIVISOR if has_time else 1)
-            part = first.take_part()
+            self._chunk_bytes = self._bytes_max // (_SMALL_CHUNK_DIVISOR if has_time else 1)
+            part = first.take_chunk()
             if part is None:
                 return parts, self._take_first()
-            self._under_way += 1
-            first.sent += self._part_bytes
+            self._in_flight += 1
+            first.sent += self._chunk_bytes
             parts.append((first, part))
         return parts, None
 
@@ -182,13 +184,13 @@ class LargeRuns:
 
     def _is_late(self, now_ms: int) -> bool:
         """Whether to send a chunk even though the usual number are in flight."""
-        if not self.waiting or self._under_way >= _UNDER_WAY_LATE_MAX:
+        if not self.waiting or self._in_flight >= _IN_FLIGHT_LATE_MAX:
             return False
         return 2 * self.waiting[0].sent < self._bytes_due(now_ms)
 
-    def part_ended(self, run: LargeRun, failure: Failure | None) -> None:
+    def chunk_ended(self, run: ChunkedRun, failure: Failure | None) -> None:
         """Record the outcome of a chunk."""
-        self._under_way -= 1
+        self._in_flight -= 1
         if failure is not None and run in self.waiting:
             self.waiting.remove(run)
             self._size -= run.size
@@ -211,7 +213,7 @@ class LargeRuns:
         return self.waiting[0].since_ms + self._timeout_ms if self.waiting else None
 
 
-def _fail(run: LargeRun, failure: Failure) -> None:
-    run.slot.fail(failure)
-    for slot, _ in run.behind:
-        slot.fail(failure)
+def _fail(run: ChunkedRun, failure: Failure) -> None:
+    run.completion.fail(failure)
+    for completion, _ in run.behind:
+        completion.fail(failure)

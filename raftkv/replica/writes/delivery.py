@@ -8,7 +8,7 @@ from raftkv.replica.writes.chunked_proposals import asker_of
 from raftkv.seams import Slot
 
 
-def deliver(slot: Slot, results: Sequence[object]) -> None:
+def deliver(completion: Slot, results: Sequence[object]) -> None:
     """Resolve a completion. If that raises, close the connection that it belongs to.
 
     Raises:
@@ -16,9 +16,9 @@ def deliver(slot: Slot, results: Sequence[object]) -> None:
             failed.
     """
     try:
-        slot.resolve(results)
+        completion.resolve(results)
     except Exception as error:
-        break_off = getattr(asker_of(slot), "break_off", None)
+        break_off = getattr(asker_of(completion), "break_off", None)
         if break_off is None:
             raise
         break_off(error)

@@ -26,22 +26,22 @@ class LeaderProposal(ABC):
 
     Attributes:
         gap_ms: Minimum time between two proposals.
-        is_under_way: The outcome of the last proposal is not known yet.
+        is_in_flight: The outcome of the last proposal is not known yet.
     """
 
     gap_ms: ClassVar[int] = 200
 
     def __init__(self) -> None:
-        self.is_under_way = False
+        self.is_in_flight = False
         self._next_ms = 0
 
     def resolve(self, results: Sequence[object]) -> None:
         """Called when the proposal was applied."""
-        self.is_under_way = False
+        self.is_in_flight = False
 
     def fail(self, failure: Failure) -> None:
         """Called when the proposal was rejected or its outcome is unknown."""
-        self.is_under_way = False
+        self.is_in_flight = False
 
     def take(self, store: KvStore, configuration: Configuration, now_ms: int) -> Command | None:
         """Return the command to propose now, with this object as its completion, or None.
@@ -51,11 +51,11 @@ class LeaderProposal(ABC):
             configuration: The current members.
             now_ms: Boot time.
         """
-        if self.is_under_way or now_ms < self._next_ms:
+        if self.is_in_flight or now_ms < self._next_ms:
             return None
         command = self._wanted(store, configuration, now_ms)
         if command is not None:
-            self.is_under_way = True
+            self.is_in_flight = True
             self._next_ms = now_ms + self.gap_ms
         return command
 

@@ -13,7 +13,7 @@ from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration
 
 
-class DatasetLimit(LeaderProposal):
+class MaxmemoryProposal(LeaderProposal):
     """Proposes the leader's `maxmemory`; 0 means no limit."""
 
     def __init__(self, bytes_max: int) -> None:

@@ -24,7 +24,7 @@ from raftkv.kv.apply.batch_codec import decodes_alike
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, Rehearsal, has_script
 from raftkv.replica.ports import Stopwatch
-from raftkv.replica.writes.chunked_proposals import LargeRuns, asker_of, bytes_of
+from raftkv.replica.writes.chunked_proposals import ChunkedRuns, asker_of, bytes_of
 from raftkv.replica.writes.delivery import deliver
 from raftkv.seams import TIMEOUT, Failure, Slot
 
@@ -40,18 +40,18 @@ _commands_of = itemgetter(1)
 Run = tuple[Slot, list[Command]]
 
 
-class _PartedRun:
+class _SplitRun:
     """Collects the results of a run that was split across several entries.
 
     Attributes:
         reply_bytes: Size counted so far for the replies of its scripts.
     """
 
-    __slots__ = ("_failure", "_results", "_slot", "_waiting", "asker", "reply_bytes")
+    __slots__ = ("_completion", "_failure", "_results", "_waiting", "asker", "reply_bytes")
 
-    def __init__(self, slot: Slot, parts: int) -> None:
-        self.asker = asker_of(slot)
-        self._slot: Slot | None = slot
+    def __init__(self, completion: Slot, parts: int) -> None:
+        self.asker = asker_of(completion)
+        self._completion: Slot | None = completion
         self._waiting = parts
         self._results: list[object] = []
         self._failure: Failure | None = None
@@ -72,20 +72,20 @@ class _PartedRun:
         if failure.definite:
             # Another part may be committed but not yet applied.
             self._part_ended()
-        elif self._slot is not None:
-            slot, self._slot = self._slot, None
-            slot.fail(failure)
+        elif self._completion is not None:
+            completion, self._completion = self._completion, None
+            completion.fail(failure)
 
     def _part_ended(self) -> None:
         self._waiting -= 1
-        if self._waiting > 0 or self._slot is None:
+        if self._waiting > 0 or self._completion is None:
             return
-        slot, self._slot = self._slot, None
+        completion, self._completion = self._completion, None
         failure = self._failure
         if failure is None:
-            slot.resolve(self._results)
+            completion.resolve(self._results)
         else:
-            slot.fail(Failure(failure.reason, definite=False) if self._results else failure)
+            completion.fail(Failure(failure.reason, definite=False) if self._results else failure)
 
 
 class Batch:
@@ -138,7 +138,7 @@ class Batches:
     """Runs queued for the next turn, and proposed batches that await their outcome.
 
     Attributes:
-        cuts_up: Commands too large for one entry are split into chunks.
+        chunking_enabled: Commands too large for one entry are split into chunks.
         has_scripts: A queued run contains a script.
         uncommitted_bytes: Bytes proposed and not yet known to be committed or lost.
     """
@@ -163,14 +163,14 @@ class Batches:
         """
         self._limits = limits
         make_number = make_number or itertools.count(1).__next__
-        self._large = LargeRuns(limits.append_bytes_max, request_timeout_ms, make_number, wake)
+        self._large = ChunkedRuns(limits.append_bytes_max, request_timeout_ms, make_number, wake)
         self._wake = wake
-        self._looks_until_ms = 0
-        self.cuts_up = False
+        self._check_size_until_ms = 0
+        self.chunking_enabled = False
         self._stopwatch = stopwatch
         self._timeout_ms = request_timeout_ms
         self._runs: list[Run] = []
-        self._held_up_ms: int | None = None
+        self._held_back_ms: int | None = None
         self._pending: deque[Batch] = deque()
         self._errors: list[str] = []
         self.has_scripts = False
@@ -201,30 +201,30 @@ class Batches:
         """Whether a proposed batch awaits its outcome."""
         return bool(self._pending)
 
-    def add(self, commands: list[Command], slot: Slot) -> None:
+    def add(self, commands: list[Command], completion: Slot) -> None:
         """Queue one run for the next turn's batch."""
-        if self._large.waiting and self._large.keep_behind((slot, commands)):
+        if self._large.waiting and self._large.queue_after_chunked((completion, commands)):
             return
-        self._runs.append((slot, commands))
+        self._runs.append((completion, commands))
         for command in commands:
             if command[0] in SCRIPTING_OPCODES and not self.has_scripts:
                 self.has_scripts = has_script(command)
 
     def expect_large(self, now_ms: int) -> None:
         """For a while, check for commands that need chunking before encoding a batch."""
-        self._looks_until_ms = now_ms + self._timeout_ms
+        self._check_size_until_ms = now_ms + self._timeout_ms
 
-    def hold_up(self, now_ms: int) -> None:
+    def hold_back(self, now_ms: int) -> None:
         """Start the timeout of the queued runs, which cannot be proposed in this turn."""
-        if self._runs and self._held_up_ms is None:
-            self._held_up_ms = now_ms
+        if self._runs and self._held_back_ms is None:
+            self._held_back_ms = now_ms
 
     def take(self, now_ms: int, encode: Encode) -> list[Proposal]:
         """Turn all queued runs into proposals."""
         proposals: list[Proposal] = []
         runs, self._runs = self._runs, []
         large = self._large
-        if self.cuts_up and now_ms < self._looks_until_ms:
+        if self.chunking_enabled and now_ms < self._check_size_until_ms:
             runs = self._set_aside(runs, now_ms)
         if large.waiting:
             self._take_large(now_ms, encode, proposals)
@@ -247,13 +247,13 @@ class Batches:
         large = self._large
         group: list[Run] = []
         count = 0
-        for slot, commands in runs:
+        for completion, commands in runs:
             if group and count + len(commands) > self._limits.batch_commands_max:
                 self._encode_group(group, now_ms, encode, proposals)
                 group, count = [], 0
-            if large.waiting and large.keep_behind((slot, commands)):
+            if large.waiting and large.queue_after_chunked((completion, commands)):
                 continue
-            group.append((slot, commands))
+            group.append((completion, commands))
             count += len(commands)
         if group:
             self._encode_group(group, now_ms, encode, proposals)
@@ -271,7 +271,7 @@ class Batches:
             commands = list(chain.from_iterable(map(_commands_of, group)))
         payload = encode(commands)
         limits = self._limits
-        if len(payload) > limits.batch_bytes_max and self.cuts_up:
+        if len(payload) > limits.batch_bytes_max and self.chunking_enabled:
             rest = self._set_aside(group, now_ms)
             if len(rest) < len(group):
                 del payload
@@ -293,7 +293,7 @@ class Batches:
         """Move the oversized runs to the chunk queue, and return the others."""
         rest: list[Run] = []
         for run in group:
-            if self._large.waiting and self._large.keep_behind(run):
+            if self._large.waiting and self._large.queue_after_chunked(run):
                 continue
             if any(map(self._is_large, run[1])):
                 self._large.add(run, now_ms, self._is_large)
@@ -315,13 +315,13 @@ class Batches:
         if whole is not None:
             if any(map(has_script, whole.commands)):
                 # Scripts never enter the log; they wait for a dry run.
-                self.add(whole.commands, whole.slot)
+                self.add(whole.commands, whole.completion)
             else:
-                group = [(whole.slot, whole.commands)]
+                group = [(whole.completion, whole.commands)]
                 self._encode_group(group, whole.since_ms, encode, proposals)
-            for slot, commands in whole.behind:
+            for completion, commands in whole.behind:
                 # Queue them for the next turn, because they may contain a script.
-                self.add(commands, slot)
+                self.add(commands, completion)
             self._wake()
 
     def _begin(
@@ -332,7 +332,7 @@ class Batches:
         now_ms: int,
     ) -> Batch:
         """Register a batch that is about to be proposed."""
-        runs = [(slot, len(run)) for slot, run in group]
+        runs = [(completion, len(run)) for completion, run in group]
         kept = commands if decodes_alike(commands) else None
         batch = Batch(runs, kept, size, now_ms + self._timeout_ms)
         if self._stopwatch is not None:
@@ -343,18 +343,18 @@ class Batches:
 
     def _waiting_since(self, now_ms: int) -> int:
         """Return when the timeout of the queued runs started."""
-        if self._held_up_ms is not None:
-            now_ms, self._held_up_ms = self._held_up_ms, None
+        if self._held_back_ms is not None:
+            now_ms, self._held_back_ms = self._held_back_ms, None
         return now_ms
 
-    def take_rehearsed(
-        self, now_ms: int, rehearsal: Rehearsal, encode: Encode, clock_ms: Callable[[], int]
+    def take_with_scripts(
+        self, now_ms: int, dry_run: Rehearsal, encode: Encode, clock_ms: Callable[[], int]
     ) -> tuple[bytes, Batch]:
         """Dry-run the queued scripts, and build one entry from as many runs as fit.
 
         Args:
             now_ms: Monotonic time.
-            rehearsal: Executes the scripts and all commands before them.
+            dry_run: Executes the scripts and all commands before them.
             encode: Encodes the payload with the dry run's times and seed.
             clock_ms: Clock that limits how long the dry run takes.
 
@@ -364,7 +364,7 @@ class Batches:
         now_ms = self._waiting_since(now_ms)
         ends_ms = clock_ms() + SCRIPTS_MS
         limits = self._limits
-        if self.cuts_up:
+        if self.chunking_enabled:
             self._runs = self._set_aside(self._runs, now_ms)
         left = _count_to_last_script(self._runs)
         waiting, self._runs = deque(self._runs), []
@@ -373,13 +373,15 @@ class Batches:
         answers: dict[int, object] = {}
         size = 0
         while left:
-            slot, commands = waiting.popleft()
+            completion, commands = waiting.popleft()
             left -= 1
             first = len(entry)
             # If this leader fails, the node that forwarded the run looks for the results in the
             # log.
             is_marked = commands[0][0] == _MARK
-            rehearsal.answer_to(asker_of(slot), slot.reply_bytes if type(slot) is _PartedRun else 0)
+            dry_run.answer_to(
+                asker_of(completion), completion.reply_bytes if type(completion) is _SplitRun else 0
+            )
             for position, command in enumerate(commands):
                 if entry and (
                     size > limits.batch_bytes_max
@@ -387,17 +389,17 @@ class Batches:
                     or clock_ms() > ends_ms
                 ):
                     if position:
-                        slot = _split(slot, rehearsal.reply_bytes)
-                    waiting.appendleft((slot, commands[position:]))
+                        completion = _split(completion, dry_run.reply_bytes)
+                    waiting.appendleft((completion, commands[position:]))
                     left = 0
                     break
-                rehearsed = rehearsal.perform(command, keeps_answer=is_marked)
-                if rehearsed.answers:
-                    answers[len(entry)] = rehearsed.result
-                entry.append(rehearsed.command)
-                size += rehearsed.size or _encoded_bytes_max(command)
+                performed = dry_run.perform(command, keeps_answer=is_marked)
+                if performed.answers:
+                    answers[len(entry)] = performed.result
+                entry.append(performed.command)
+                size += performed.size or _encoded_bytes_max(command)
             if len(entry) > first:
-                group.append((slot, entry[first:]))
+                group.append((completion, entry[first:]))
         self.has_scripts = _count_to_last_script(waiting) > 0
         # No script sees the commands after the last script, so they need no dry run.
         while waiting and not self.has_scripts:
@@ -424,11 +426,11 @@ class Batches:
             for place, answer in batch.answers.items():
                 results[place] = answer
         position = 0
-        for slot, count in batch.runs:
+        for completion, count in batch.runs:
             # A failed delivery must not affect the entry, which is applied identically on every
             # node.
             try:
-                deliver(slot, results[position : position + count])
+                deliver(completion, results[position : position + count])
             except Exception as error:
                 self._errors.append(f"{type(error).__name__}: {error}")
             position += count
@@ -449,11 +451,11 @@ class Batches:
 
     def fail_new(self, failure: Failure) -> None:
         """Fail the runs that have not been proposed."""
-        self._held_up_ms = None
+        self._held_back_ms = None
         self.has_scripts = False
         runs, self._runs = self._runs, []
-        for slot, _ in runs:
-            slot.fail(failure)
+        for completion, _ in runs:
+            completion.fail(failure)
         self._large.fail_all(failure)
 
     def expire(self, now_ms: int) -> None:
@@ -468,8 +470,8 @@ class Batches:
             batch.deadline_ms += stalled_ms
         for large in self._large.waiting:
             large.since_ms += stalled_ms
-        if self._held_up_ms is not None:
-            self._held_up_ms += stalled_ms
+        if self._held_back_ms is not None:
+            self._held_back_ms += stalled_ms
 
     def next_deadline_ms(self) -> int | None:
         """Return the next deadline for `expire`."""
@@ -481,8 +483,8 @@ class Batches:
 
     def _answer(self, batch: Batch, failure: Failure) -> None:
         if self._close(batch):
-            for slot, _ in batch.runs:
-                slot.fail(failure)
+            for completion, _ in batch.runs:
+                completion.fail(failure)
 
     def _end(self, batch: Batch) -> None:
         # Not released at a timeout: the batch is still in the log, and the limit is on the log.
@@ -499,14 +501,14 @@ class Batches:
         return True
 
 
-def _split(slot: Slot, reply_bytes: int) -> _PartedRun:
+def _split(completion: Slot, reply_bytes: int) -> _SplitRun:
     """Return one completion for both parts of a run with scripts, which may be split often."""
-    if type(slot) is _PartedRun:
-        slot.split_last()
+    if type(completion) is _SplitRun:
+        completion.split_last()
     else:
-        slot = _PartedRun(slot, 2)
-    slot.reply_bytes = reply_bytes
-    return slot
+        completion = _SplitRun(completion, 2)
+    completion.reply_bytes = reply_bytes
+    return completion
 
 
 def _encoded_bytes_max(command: Command) -> int:
@@ -527,7 +529,7 @@ def _parts(group: list[Run], count: int) -> list[list[Run]]:
     if len(group) > 1:
         size = -(-len(group) // max(2, count))
         return [group[first : first + size] for first in range(0, len(group), size)]
-    slot, commands = group[0]
-    parted = _PartedRun(slot, 2)
+    completion, commands = group[0]
+    split_run = _SplitRun(completion, 2)
     middle = len(commands) // 2
-    return [[(parted, commands[:middle])], [(parted, commands[middle:])]]
+    return [[(split_run, commands[:middle])], [(split_run, commands[middle:])]]

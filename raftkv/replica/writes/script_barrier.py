@@ -70,15 +70,15 @@ class ScriptStops:
         stamp = (*times, self._random.getrandbits(63))
         version = cluster_version.batch_version(level)
         log = self._core.log
-        rehearsal = store.rehearse(self._scripting, stamp, level)
+        dry_run = store.rehearse(self._scripting, stamp, level)
         try:
-            payload, batch = self._batches.take_rehearsed(
+            payload, batch = self._batches.take_with_scripts(
                 now_ms,
-                rehearsal,
+                dry_run,
                 lambda commands: encode_batch(*stamp, commands, version),
                 self._clock.now_ms,
             )
         finally:
-            rehearsal.close()
+            dry_run.close()
         batch.messages = self._scripting.messages
         return Proposal(payload, batch, (self._core.term, log.last_index))

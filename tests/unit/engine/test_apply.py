@@ -52,7 +52,7 @@ def test_a_full_disk_refuses_definitely_and_only_while_it_is_full() -> None:
     ]
 
 
-def lose_office(cluster: Cluster) -> None:
+def on_leadership_lost(cluster: Cluster) -> None:
     """Isolate the leader A until it steps down."""
     cluster.isolate("A")
     cluster.advance(SETTINGS.election_timeout_max_ms + 1)
@@ -63,7 +63,7 @@ def lose_office(cluster: Cluster) -> None:
 def test_who_lost_office_and_hears_of_no_leader_answers_as_unknown() -> None:
     cluster = Cluster.led_by_first()
     cluster.propose("A", b"x", "token")
-    lose_office(cluster)
+    on_leadership_lost(cluster)
     assert answers(cluster, "A") == []
     cluster.advance(SETTINGS.election_timeout_max_ms)
     cluster.step("A")
@@ -78,7 +78,7 @@ def test_what_the_next_leader_commits_is_answered_once(late: bool) -> None:
     cluster = Cluster.led_by_first()
     cluster.propose("A", b"x", "token")
     cluster.deliver("A", "B")
-    lose_office(cluster)
+    on_leadership_lost(cluster)
     if late:
         cluster.advance(SETTINGS.election_timeout_max_ms + 1)
         cluster.step("A")
@@ -110,7 +110,7 @@ def test_what_the_next_leader_does_not_have_is_discarded_as_soon_as_it_commits_a
 def test_a_leader_that_is_elected_again_answers_what_it_proposed_before() -> None:
     cluster = Cluster.led_by_first()
     cluster.propose("A", b"x", "old")
-    lose_office(cluster)
+    on_leadership_lost(cluster)
     cluster.connect("A", "B")
     cluster.connect("A", "C")
     cluster.elect("A")
@@ -130,7 +130,7 @@ def test_what_another_terms_entry_replaced_is_discarded_definitely() -> None:
     assert answers(cluster, "A") == [("token", "definite: entry discarded")]
 
 
-def test_committed_and_not_yet_handed_out_survives_losing_office() -> None:
+def test_committed_and_not_yet_handed_out_survives_losing_leadership() -> None:
     settings = type(SETTINGS)(apply_bytes_max=0)
     cluster = Cluster.led_by_first(settings=settings)
     for number in range(4):
@@ -165,7 +165,7 @@ def test_a_snapshot_over_pending_proposals_answers_them_as_unknown() -> None:
     cluster.settle()
     said = answers(cluster, "A")
     assert sorted(token for token, _ in said) == [0, 1, 2, 3]  # type: ignore[type-var]
-    assert [word for _, word in said[done:]] == ["unknown: leadership lost"] * (4 - done)
+    assert [arg for _, arg in said[done:]] == ["unknown: leadership lost"] * (4 - done)
 
 
 @pytest.mark.parametrize(

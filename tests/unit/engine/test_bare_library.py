@@ -111,7 +111,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
         ],
     ),
     "S": (
-        ["test_s_a_stranger_runs_code_reads_writes_and_adds_a_member"],
+        ["test_s_an_unauthenticated_peer_runs_code_reads_writes_and_adds_a_member"],
         [
             "tests/integration/security/test_peer_port.py::test_pickles_run_nothing_on_any_path",
             f"{_TRANSPORT}/test_link.py::test_pickles_are_junk",
@@ -146,7 +146,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
             "tests/unit/replica/snapshots/test_transfer.py"
             "::test_a_transfer_goes_on_where_the_receiver_stopped",
             f"{_ENGINE}/test_replication.py"
-            "::test_one_message_a_peer_and_step_also_while_a_snapshot_is_pending",
+            "::test_one_message_per_peer_and_step_also_while_a_snapshot_is_pending",
         ],
     ),
     "I": (
@@ -275,7 +275,7 @@ def test_sn_a_late_snapshot_takes_back_what_was_applied() -> None:
 
 
 @pytest.mark.long
-def test_s_a_stranger_runs_code_reads_writes_and_adds_a_member() -> None:
+def test_s_an_unauthenticated_peer_runs_code_reads_writes_and_adds_a_member() -> None:
     assert play("stranger") == {"ran": ["code"], "told": True, "total": 41, "members": 2}
 
 

@@ -80,7 +80,7 @@ def test_only_the_leader_of_this_term_holds_a_follower(cluster, source, changes)
     assert cluster["B"].core.term == term
 
 
-def test_a_frame_of_a_stranger_is_ignored(cluster: Cluster) -> None:
+def test_a_frame_of_a_non_member_is_ignored(cluster: Cluster) -> None:
     busy(cluster, "B", "A", 1000, node=NodeId("Z"))
     assert cluster.leaders() == ["A"]
 

@@ -67,7 +67,7 @@ def test_a_hint_below_the_snapshot_is_raised_to_it() -> None:
     assert ready.committed == []
 
 
-def test_entries_behind_the_snapshot_are_handed_out_from_the_hint() -> None:
+def test_entries_after_the_snapshot_are_handed_out_from_the_hint() -> None:
     meta = snapshot_meta(6, 1, named("ABC"))
     node = core("A", log=recovered(TEN, term=1, hint=8), snapshot=meta)
     assert [entry.index for entry in node.step(0, [], []).committed] == [7, 8]

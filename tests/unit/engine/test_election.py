@@ -100,7 +100,7 @@ def test_a_leader_does_not_give_way_to_a_request() -> None:
 # ------------------------------------------------------------------- votes
 
 
-def test_one_vote_a_term() -> None:
+def test_one_vote_per_term() -> None:
     cluster = Cluster.led_by_first("ABC")
     cluster.advance(MIN_MS + 1)
     cluster.inject("C", "B", vote_request())
@@ -187,7 +187,7 @@ def test_a_leader_knows_the_median_wall_clock_once_enough_voters_have_said_their
     cluster.inject("C", "B", VoteReply(core.term, True, False, cluster.now_ms + 10**6))
     cluster.inject("D", "B", VoteReply(core.term, True, False, cluster.now_ms + 5000))
     assert core.voters_wall_ms == cluster.now_ms + 5000
-    assert not core.all_walls_known
+    assert not core.all_wall_clocks_known
 
 
 def test_two_leaders_of_one_term_stop_the_node() -> None:
@@ -209,7 +209,7 @@ def test_a_leader_that_hears_no_quorum_steps_down_by_itself() -> None:
     assert cluster["A"].core.leader_id is None
 
 
-def test_one_of_two_followers_keeps_a_leader_in_office() -> None:
+def test_one_of_two_followers_keeps_a_leader() -> None:
     cluster = Cluster.led_by_first("ABC")
     cluster.isolate("C")
     cluster.beat(only="AB", n=MAX_MS // 50 + 2)
@@ -285,8 +285,8 @@ def test_the_term_after_a_restart_is_never_below_that_of_the_log() -> None:
     assert node.log.hard_state == (4, None)
 
 
-def test_a_voter_that_nobody_has_met_has_said_nothing() -> None:
+def test_a_voter_that_was_never_linked_has_reported_no_clock() -> None:
     cluster = candidate()
     engine = cluster["B"].core._engine
     engine.peers.pop(NodeId("C"))
-    assert not cluster["B"].core.all_walls_known
+    assert not cluster["B"].core.all_wall_clocks_known

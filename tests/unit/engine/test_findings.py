@@ -93,7 +93,7 @@ def test_a_an_acknowledgement_of_another_term_counts_for_nothing() -> None:
     assert stale_acknowledgement(RaftCore) == []
 
 
-def test_a_unmended_a_write_is_acknowledged_that_two_of_five_hold() -> None:
+def test_a_unfixed_a_write_is_acknowledged_that_two_of_five_hold() -> None:
     assert stale_acknowledgement(core_of(RepliesWithoutTerm)) == ["precious"]
 
 
@@ -125,7 +125,7 @@ def test_b_a_late_batch_does_not_truncate_what_is_held() -> None:
     assert repeated_batch(RaftCore) == 8
 
 
-def test_b_unmended_acknowledged_entries_are_dropped() -> None:
+def test_b_unfixed_acknowledged_entries_are_dropped() -> None:
     assert repeated_batch(core_of(TruncatesWithoutConflict)) == 4
 
 
@@ -227,7 +227,7 @@ def test_n4_a_burst_of_rejections_rewinds_once() -> None:
     assert rewinds_of_a_burst(RaftCore) == 1
 
 
-def test_n4_unmended_every_rejection_of_the_burst_rewinds() -> None:
+def test_n4_unfixed_every_rejection_of_the_burst_rewinds() -> None:
     assert rewinds_of_a_burst(core_of(RewindsEveryTime)) == 4
 
 
@@ -272,7 +272,7 @@ def test_k_a_restarted_node_uses_the_configuration_at_the_end_of_its_log() -> No
     assert restarted_with_an_uncommitted_configuration(RaftCore) == 3
 
 
-def test_k_unmended_it_uses_an_old_quorum() -> None:
+def test_k_unfixed_it_uses_an_old_quorum() -> None:
     assert restarted_with_an_uncommitted_configuration(ForgetsConfigurations) == 2
 
 
@@ -310,7 +310,7 @@ def test_ap_every_entry_is_handed_out_once() -> None:
     assert len(payloads) == len(set(payloads)) == 4
 
 
-def test_ap_unmended_a_failure_in_the_store_applies_twice() -> None:
+def test_ap_unfixed_a_failure_in_the_store_applies_twice() -> None:
     payloads = handed_out(core_of(AppliesBeforeAdvancing))
     assert len(payloads) > len(set(payloads))
 
@@ -386,7 +386,7 @@ def test_v_one_vote_counts_once() -> None:
     assert not candidate_with_one_vote_twice(RaftCore)
 
 
-def test_v_unmended_the_same_vote_twice_makes_a_leader() -> None:
+def test_v_unfixed_the_same_vote_twice_makes_a_leader() -> None:
     assert candidate_with_one_vote_twice(core_of(CountsMessages))
 
 
@@ -415,7 +415,7 @@ def test_sn_a_late_snapshot_changes_nothing() -> None:
     assert applied_after_a_late_snapshot(RaftCore) == 8
 
 
-def test_sn_unmended_it_installs_backwards() -> None:
+def test_sn_unfixed_it_installs_backwards() -> None:
     assert applied_after_a_late_snapshot(core_of(InstallsBackwards)) == 4
 
 
@@ -436,10 +436,10 @@ def test_sn_a_snapshot_is_acknowledged_with_its_own_index() -> None:
 # ----------------------------- the library's clock and randomness
 
 
-def test_the_library_sees_our_clock_and_our_dice_only() -> None:
+def test_the_library_sees_our_clock_and_our_random_source_only() -> None:
     library = sys.modules["pysyncobj.syncobj"]
-    from raftkv.engine.syncobj_library import WORLD
+    from raftkv.engine.syncobj_library import STEP_ENV
 
     core(now_ms=123_000)
-    assert library.monotonicTime() == WORLD.now_s == 123.0
-    assert library.random is WORLD
+    assert library.monotonicTime() == STEP_ENV.now_s == 123.0
+    assert library.random is STEP_ENV

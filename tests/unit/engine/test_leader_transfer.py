@@ -53,7 +53,7 @@ def test_a_target_is_brought_up_to_date_before_it_campaigns() -> None:
     assert b"one" in cluster["C"].applied()
 
 
-def test_one_that_cannot_take_over_in_time_leaves_the_leader_in_office() -> None:
+def test_one_that_cannot_take_over_in_time_leaves_the_leader() -> None:
     cluster = Cluster.led_by_first()
     cluster.propose("A", b"one")
     held = {("A", "C")}
@@ -101,6 +101,6 @@ def test_why_it_is_refused() -> None:
     assert leader.transfer_refusal(None) == "a transfer to C is under way"
 
 
-def test_a_leader_alone_has_nobody_to_hand_over_to() -> None:
+def test_a_leader_alone_has_no_transfer_target() -> None:
     cluster = Cluster.led_by_first("A")
     assert cluster["A"].core.transfer_refusal(None) == "no other voter is connected"

@@ -314,7 +314,7 @@ def test_a_resent_prefix_is_acknowledged_though_it_has_left_the_memory() -> None
     assert cluster["B"].core.log.last_index == 7
 
 
-def test_the_new_leader_of_an_evicted_log_goes_on_behind_it() -> None:
+def test_the_new_leader_of_an_evicted_log_continues_after_it() -> None:
     cluster = led()
     write(cluster, 5)
     cluster.isolate("A")
@@ -344,14 +344,14 @@ def test_a_follower_that_forgot_what_it_acknowledged_is_sent_it_again(lost: int)
     assert follower.core.log.last_index == 8 - lost
     cluster.connect("A", "C")
     ready = cluster.step("A")
-    assert ready.regresses == ((C, 8, 8 - lost),)
+    assert ready.regressions == ((C, 8, 8 - lost),)
     assert leader.core.match_index(C) == 0
     assert leader.core.commit_index == commit
     cluster.settle()
     cluster.beat(n=2)
     assert follower.core.log.last_index == leader.core.log.last_index
     assert leader.core.match_index(C) == 8
-    assert not any(ready.regresses for ready in leader.readies[-2:])
+    assert not any(ready.regressions for ready in leader.readies[-2:])
 
 
 def test_a_link_that_comes_back_to_the_same_log_changes_nothing() -> None:
@@ -361,18 +361,18 @@ def test_a_link_that_comes_back_to_the_same_log_changes_nothing() -> None:
     cluster.isolate("C")
     cluster.step("A")
     ready = cluster.step("A", [PeerUp(C, hello)])
-    assert ready.regresses == ()
+    assert ready.regressions == ()
     assert cluster["A"].core.match_index(C) == 5
 
 
 def test_the_log_is_needed_from_where_the_slowest_linked_follower_is() -> None:
     cluster = led()
     write(cluster, 3)
-    assert cluster["A"].core.fed_from() == 5
-    assert cluster["B"].core.fed_from() is None
+    assert cluster["A"].core.lowest_follower_match() == 5
+    assert cluster["B"].core.lowest_follower_match() is None
     cluster["C"].auto_sync = False
     write(cluster, 4, first=3)
-    assert cluster["A"].core.fed_from() == 5
+    assert cluster["A"].core.lowest_follower_match() == 5
     cluster.isolate("C")
     cluster.step("A")
-    assert cluster["A"].core.fed_from() == 9
+    assert cluster["A"].core.lowest_follower_match() == 9

@@ -75,7 +75,7 @@ def test_a_blank_node_beside_one_that_holds_something_takes_no_part() -> None:
     assert not cluster["A"].core.admitted
 
 
-def test_a_founding_node_uses_up_the_terms_it_may_have_voted_in() -> None:
+def test_a_bootstrapping_node_uses_up_the_terms_it_may_have_voted_in() -> None:
     node = core("A", admitted=False)
     hellos = [
         PeerUp(NodeId("B"), BLANK._replace(term=4)),
@@ -89,7 +89,7 @@ def test_a_founding_node_uses_up_the_terms_it_may_have_voted_in() -> None:
 # -------------------------------------------------------------------- a lost disk
 
 
-def test_a_wiped_node_follows_but_its_word_does_not_count() -> None:
+def test_a_wiped_node_follows_but_its_votes_do_not_count() -> None:
     cluster = Cluster.led_by_first("ABC")
     cluster.isolate("B")
     cluster.propose("A", b"kept", "kept")
@@ -107,7 +107,7 @@ def test_a_wiped_node_follows_but_its_word_does_not_count() -> None:
     assert not cluster["B"].core.admitted
 
 
-def test_a_wiped_node_is_let_in_by_the_others() -> None:
+def test_a_wiped_node_is_admitted_by_the_others() -> None:
     cluster = Cluster.led_by_first("ABC")
     cluster.restart("B", wipe=True)
     cluster.connect("B", "A")
@@ -122,7 +122,7 @@ def test_a_wiped_node_is_let_in_by_the_others() -> None:
     assert [entry.token for entry in cluster["A"].committed if entry.token] == ["token"]
 
 
-def test_a_wiped_node_is_not_let_in_where_the_others_are_no_quorum() -> None:
+def test_a_wiped_node_is_not_admitted_where_the_others_are_no_quorum() -> None:
     cluster = Cluster.led_by_first("ABC")
     cluster.isolate("C")
     cluster.restart("B", wipe=True)
@@ -344,7 +344,7 @@ def test_one_change_at_a_time_and_none_before_the_own_first_entry() -> None:
     assert leader.propose_configuration(named("AB"))
 
 
-def test_what_a_stranger_says_is_not_heard() -> None:
+def test_messages_of_a_non_member_are_ignored() -> None:
     cluster = Cluster.led_by_first("ABC")
     before = cluster["A"].core.term
     stranger = PeerMessage(NodeId("X"), encode(Append(99, 1, 0, 0, 0, False, [])))

@@ -17,7 +17,7 @@ from raftkv.engine.ready import (
     SnapshotReceived,
     SnapshotTaken,
 )
-from raftkv.engine.syncobj_conf_change import FAREWELL_MS, changed
+from raftkv.engine.syncobj_conf_change import REMOVAL_NOTICE_MS, changed
 from raftkv.types import (
     ChangeKind,
     Configuration,
@@ -287,7 +287,7 @@ class TestNonsense:
         cluster = Cluster.led_by_first("ABC")
         move = MembershipChange(kind=ChangeKind.MOVE, node=NodeId("A"), client="A:1", peer="B:2")
         engine = cluster["A"].engine
-        assert engine.lasting_refusal(move) == "B has one of these addresses"
+        assert engine.permanent_refusal(move) == "B has one of these addresses"
 
     def test_a_demoted_learner(self) -> None:
         cluster = added()
@@ -348,7 +348,7 @@ class TestRemoving:
         cluster.beat(hold, n=2)
         assert [member.id for member in cluster["A"].core.contacts] == list("ABC")
         assert [member.id for member in cluster["B"].core.contacts] == list("AB")
-        cluster.beat(hold, n=FAREWELL_MS // 50 + 1)
+        cluster.beat(hold, n=REMOVAL_NOTICE_MS // 50 + 1)
         assert [member.id for member in cluster["A"].core.contacts] == list("AB")
         assert not [one for one in cluster["A"].readies[-1].messages if one.node == "C"]
 

@@ -96,7 +96,7 @@ def test_an_entry_of_a_kind_that_is_not_ours_is_refused(kind: int) -> None:
         b"",
     ],
 )
-def test_what_cannot_be_said_is_refused(body: bytes) -> None:
+def test_invalid_messages_are_refused(body: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode(body)
 

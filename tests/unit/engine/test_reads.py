@@ -79,7 +79,7 @@ def test_a_lease_ends_when_a_transfer_begins() -> None:
     assert not core.lease_holds(cluster.now_ms)
 
 
-def test_a_lease_stays_lost_once_somebody_was_told_to_campaign() -> None:
+def test_a_lease_stays_lost_once_timeout_now_was_sent() -> None:
     cluster = led()
     core = cluster["A"].core
     core.begin_transfer(NodeId("B"))
@@ -93,7 +93,7 @@ def test_a_lease_stays_lost_once_somebody_was_told_to_campaign() -> None:
     assert not core.lease_holds(cluster.now_ms)
 
 
-def test_a_transfer_that_told_nobody_gives_the_lease_back() -> None:
+def test_a_transfer_that_sent_no_timeout_now_gives_the_lease_back() -> None:
     cluster = led()
     core = cluster["A"].core
     cluster.propose("A", b"x")
@@ -112,7 +112,7 @@ def test_only_who_committed_an_entry_of_its_own_has_a_lease() -> None:
     assert not core.lease_holds(cluster.now_ms)
 
 
-def test_a_node_that_starts_votes_for_nobody_whatever_its_timeouts_are() -> None:
+def test_a_node_that_starts_refuses_votes_whatever_its_timeouts_are() -> None:
     """It has forgotten its earlier promise, so it keeps the longest that any node can make."""
     brisk = EngineSettings(heartbeat_ms=10, election_timeout_min_ms=60, election_timeout_max_ms=120)
     cluster = Cluster("ABC", settings=brisk)
@@ -179,7 +179,7 @@ def test_an_answer_to_an_earlier_process_confirms_nothing() -> None:
     assert cluster.inject("A", "B", stale).index_answers == []
 
 
-def test_there_is_nobody_to_ask_without_a_link_to_a_leader_that_understands() -> None:
+def test_there_is_no_read_index_without_a_link_to_a_leader_that_understands() -> None:
     cluster = led()
     old = cluster["A"].core.hello()._replace(refusal_ms=0)
     cluster.step("B", [PeerUp(NodeId("A"), old)])
@@ -189,7 +189,7 @@ def test_there_is_nobody_to_ask_without_a_link_to_a_leader_that_understands() ->
     assert cluster["C"].core.step(cluster.now_ms, [], [], asks=True).asked == 0
 
 
-def test_requests_end_with_the_office() -> None:
+def test_requests_end_with_the_leadership() -> None:
     cluster = led()
     cluster.inject("B", "A", ReadIndexRequest(term=1, ticket=1))
     cluster.inject("C", "A", ReadIndexRequest(term=2, ticket=1))
@@ -252,7 +252,7 @@ def test_a_round_heard_again_later_is_no_newer() -> None:
     engine = cluster["B"].engine
     heard = list(engine._heard)
     engine.now_ms = cluster.now_ms + 500
-    engine.note_heard(heard[0].round)
+    engine.note_round_received(heard[0].round)
     assert list(engine._heard) == heard
 
 

@@ -61,7 +61,7 @@ def test_two_followers_are_a_quorum_without_the_leaders_disk() -> None:
     assert cluster["A"].applied() == [b"x"]
 
 
-def test_after_losing_office_an_unsynced_entry_is_not_acknowledged() -> None:
+def test_after_losing_leadership_an_unsynced_entry_is_not_acknowledged() -> None:
     cluster = Cluster.led_by_first("ABC")
     cluster["A"].auto_sync = False
     cluster.propose("A", b"x", "token")
@@ -169,7 +169,7 @@ def test_an_answer_to_a_round_leaves_while_entries_are_being_synced() -> None:
 # ------------------------------------------------------------- how much is sent
 
 
-def test_one_message_a_peer_and_step_also_while_a_snapshot_is_pending() -> None:
+def test_one_message_per_peer_and_step_also_while_a_snapshot_is_pending() -> None:
     cluster = Cluster.led_by_first("ABC")
     cluster.isolate("C")
     for number in range(4):

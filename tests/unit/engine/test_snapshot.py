@@ -61,7 +61,7 @@ def test_an_acknowledgement_of_a_snapshot_waits_for_the_restart_of_the_log() -> 
     assert cluster.pending("B", "A")[-1] == AppendReply(1, 0, True, 50, False)
 
 
-def test_the_configuration_of_the_snapshot_is_in_force_behind_it() -> None:
+def test_the_configuration_of_the_snapshot_is_in_force_after_it() -> None:
     cluster = busy()
     cluster.step("B", [SnapshotReceived(NodeId("A"), snapshot_meta(50, 1, named("AB")))])
     assert [member.id for member in cluster["B"].core.configuration.members] == ["A", "B"]

@@ -7,22 +7,22 @@ from collections.abc import Generator
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.store import KvStore
-from raftkv.replica.incremental_work import Slices
+from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.seams import SHUTTING_DOWN
 from tests.support.replica.fakes import TestSlot
 
 
-def counting(slices: int, result: object) -> Generator[None, None, object]:
+def quorum_view(slices: int, result: object) -> Generator[None, None, object]:
     for _ in range(slices):
         yield
     return result
 
 
 def test_reads_take_turns() -> None:
-    slices = Slices()
+    slices = IncrementalWork()
     long, short = TestSlot(), TestSlot()
-    slices.add(counting(3, "long"), long)
-    slices.add(counting(1, "short"), short)
+    slices.add(quorum_view(3, "long"), long)
+    slices.add(quorum_view(1, "short"), short)
     turns = 0
     while not short.answers:
         slices.run_one()
@@ -35,32 +35,32 @@ def test_reads_take_turns() -> None:
 
 
 def test_a_store_is_freed_beside_reads() -> None:
-    slices = Slices()
+    slices = IncrementalWork()
     store = KvStore()
     commands = [(Opcode.SET, b"key%d" % number, b"value") for number in range(5000)]
     store.apply(1, encode_batch(1, 1, 1, commands))
-    slot = TestSlot()
+    completion = TestSlot()
     slices.retire(store)
-    slices.add(counting(1, "read"), slot)
+    slices.add(quorum_view(1, "read"), completion)
     turns = 0
     while slices.pending:
         slices.run_one()
         turns += 1
-    assert slot.answer == ["read"]
+    assert completion.answer == ["read"]
     assert turns > 1
 
 
 def test_a_store_is_kept_until_nothing_of_it_is_read() -> None:
-    slices = Slices()
+    slices = IncrementalWork()
     store = KvStore()
-    fields = [word for number in range(5000) for word in (b"%d" % number, b"v")]
+    fields = [arg for number in range(5000) for arg in (b"%d" % number, b"v")]
     store.apply(1, encode_batch(1, 1, 1, [(int(Opcode.HSET), b"h", 0, *fields)]))
-    image = store.start_image()
+    state_snapshot = store.start_image()
     slices.retire(store)
     for _ in range(20):
         slices.run_one()
     assert slices.pending
-    image.close()
+    state_snapshot.close()
     turns = 0
     while slices.pending:
         slices.run_one()
@@ -68,9 +68,9 @@ def test_a_store_is_kept_until_nothing_of_it_is_read() -> None:
     assert turns > 1
 
 
-def test_whoever_waits_at_the_end_is_told() -> None:
-    slices = Slices()
-    slot = TestSlot()
+def test_unfinished_reads_fail_on_close() -> None:
+    slices = IncrementalWork()
+    completion = TestSlot()
     closed: list[str] = []
 
     def read() -> Generator[None, None, object]:
@@ -80,9 +80,9 @@ def test_whoever_waits_at_the_end_is_told() -> None:
             closed.append("closed")
         return None
 
-    slices.add(read(), slot)
+    slices.add(read(), completion)
     slices.run_one()
     slices.close(SHUTTING_DOWN)
-    assert slot.answer == SHUTTING_DOWN
+    assert completion.answer == SHUTTING_DOWN
     assert closed == ["closed"]
     assert not slices.pending

@@ -47,9 +47,9 @@ def written(count: int = 60, *, seed: int = 21, size: int = 400) -> tuple[Cluste
     assert leader is not None
     for number in range(count):
         done: list[Any] = []
-        slot = SimSlot(lambda results, failure, done=done: done.append(results or failure))
+        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (Opcode.APPEND, b"key%d" % (number % 5), b"x" * size, LIMIT)
-        leader.replica.propose([command], slot)
+        leader.replica.propose([command], completion)
         cluster.run_until(lambda done=done: bool(done))
     cluster.run_until(cluster.converged)
     cluster.run(500)
@@ -121,7 +121,7 @@ def test_a_power_cut_loses_nothing_that_was_synced() -> None:
     assert start(node).core.log.last_index == before.last_index
 
 
-def test_a_missing_snapshot_under_a_log_that_starts_behind_it_is_damage() -> None:
+def test_a_missing_snapshot_under_a_log_that_starts_after_it_is_damage() -> None:
     cluster, node = written(60, size=10_000)
     cluster.run(1000)
     assert start_index(node) > 1

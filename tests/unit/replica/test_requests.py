@@ -26,10 +26,10 @@ def test_a_leader_that_is_cut_off_answers_no_read_of_the_whole_store(opcode):
     leader = cluster.leader()
 
     def read():
-        slot = TestSlot()
-        leader.replica.read_sliced((int(opcode), *SLICED[opcode]), slot, linearizable=True)
-        cluster.run_until(lambda: bool(slot.answers))
-        return slot.answer
+        completion = TestSlot()
+        leader.replica.read_sliced((int(opcode), *SLICED[opcode]), completion, linearizable=True)
+        cluster.run_until(lambda: bool(completion.answers))
+        return completion.answer
 
     assert isinstance(read(), list)
     cluster.network.stall((leader.name, name) for name in cluster.nodes if name != leader.name)

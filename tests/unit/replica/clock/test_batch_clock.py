@@ -10,7 +10,7 @@ from raftkv.replica.clock.batch_clock import (
     FRESH_MS,
     LEASE_FRESH_MS,
     TICK_INTERVAL_MS,
-    WALLS_WAIT_MS,
+    WALL_CLOCKS_WAIT_MS,
     BatchClock,
 )
 from raftkv.replica.clock.log_time import SLEW_RATE
@@ -32,7 +32,7 @@ class FakeCore:
     term = Term(1)
     quorum_log_time_ms = 0
     voters_wall_ms: int | None = None
-    all_walls_known = False
+    all_wall_clocks_known = False
 
 
 def leading(core: Any = None) -> tuple[BatchClock, FakeClock, Any]:
@@ -51,13 +51,13 @@ def test_a_term_begins_at_what_the_quorum_takes_for_the_present() -> None:
 
 
 def test_the_first_leader_of_all_waits_for_the_wall_clocks_but_not_for_ever() -> None:
-    for patience_ms, all_known in ((0, True), (WALLS_WAIT_MS, False)):
+    for patience_ms, all_known in ((0, True), (WALL_CLOCKS_WAIT_MS, False)):
         clock, core = FakeClock(), FakeCore()
         store: Any = FakeStore()
         batch_clock = BatchClock(clock, core)  # type: ignore[arg-type]
         assert not batch_clock.begin(clock.now, store)
         clock.advance(patience_ms)
-        core.all_walls_known, core.voters_wall_ms = all_known, 5_000_000
+        core.all_wall_clocks_known, core.voters_wall_ms = all_known, 5_000_000
         assert batch_clock.begin(clock.now, store)
         assert batch_clock.stamp(store) == (5_000_000, 0)
 

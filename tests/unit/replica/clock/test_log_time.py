@@ -39,7 +39,7 @@ def test_without_a_wall_clock_it_follows_the_boot_clock() -> None:
     assert time.log_time_ms == WALL + 5000
 
 
-def test_lease_time_counts_only_what_passed_in_office() -> None:
+def test_lease_time_counts_only_what_passed_under_a_leader() -> None:
     time = led(lease_time_ms=70_000)
     assert time.lease_time_ms == 70_000
     time.advance(500, WALL)

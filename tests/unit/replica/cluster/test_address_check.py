@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.engine.ready import PeerHello
-from raftkv.replica.cluster.address_check import RETRY_MS, Placement
+from raftkv.replica.cluster.address_check import RETRY_MS, AddressCheck
 from raftkv.types import Configuration, Member, NodeId
 from tests.support.replica.fakes import FakeObserver
 
@@ -23,38 +23,38 @@ def hello(*, misplaced=False):
 
 
 @pytest.fixture
-def placement():
-    placement = Placement(member(A, 9001), FakeObserver())
-    placement.compare(cluster(member(A), member(B), member(C)))
-    return placement
+def address_check():
+    address_check = AddressCheck(member(A, 9001), FakeObserver())
+    address_check.compare(cluster(member(A), member(B), member(C)))
+    return address_check
 
 
-def test_addresses_that_agree_need_no_word():
-    placement = Placement(member(A), FakeObserver())
-    placement.compare(cluster(member(A), member(B)))
-    assert placement.warning == ""
-    assert placement.successor(cluster(member(A), member(B)), lambda _: 1, 0) is None
+def test_addresses_that_agree_cause_no_warning():
+    address_check = AddressCheck(member(A), FakeObserver())
+    address_check.compare(cluster(member(A), member(B)))
+    assert address_check.warning == ""
+    assert address_check.successor(cluster(member(A), member(B)), lambda _: 1, 0) is None
 
 
-def test_the_warning_names_both_addresses_and_the_command(placement):
-    assert "a:9001" in placement.warning
-    assert "a:7001" in placement.warning
-    assert "`raftkv member move a a:9001 a:9101`" in placement.warning
-    assert placement.take_untold()
-    assert not placement.take_untold()
+def test_the_warning_names_both_addresses_and_the_command(address_check):
+    assert "a:9001" in address_check.warning
+    assert "a:7001" in address_check.warning
+    assert "`raftkv member move a a:9001 a:9101`" in address_check.warning
+    assert address_check.take_unannounced()
+    assert not address_check.take_unannounced()
 
 
-def test_it_is_over_when_the_cluster_has_learned_the_address(placement):
-    placement.compare(cluster(member(A, 9001), member(B)))
-    assert placement.warning == ""
-    assert not placement.take_untold()
+def test_it_is_over_when_the_cluster_has_learned_the_address(address_check):
+    address_check.compare(cluster(member(A, 9001), member(B)))
+    assert address_check.warning == ""
+    assert not address_check.take_unannounced()
 
 
 def test_a_node_that_no_list_names_has_no_such_trouble():
     for own in (None, member(A)):
-        placement = Placement(own, FakeObserver())
-        placement.compare(cluster(member(B)))
-        assert placement.warning == ""
+        address_check = AddressCheck(own, FakeObserver())
+        address_check.compare(cluster(member(B)))
+        assert address_check.warning == ""
 
 
 @pytest.mark.parametrize(
@@ -66,40 +66,40 @@ def test_a_node_that_no_list_names_has_no_such_trouble():
 )  # fmt: skip
 def test_another_name_may_be_the_same_machine(client, differs):
     own = Member(id=A, client=client, peer="a:7101")
-    placement = Placement(own, FakeObserver())
-    placement.compare(cluster(member(A), member(B)))
-    assert bool(placement.warning) is differs
+    address_check = AddressCheck(own, FakeObserver())
+    address_check.compare(cluster(member(A), member(B)))
+    assert bool(address_check.warning) is differs
 
 
 def test_two_numbers_of_machines_differ():
-    placement = Placement(Member(id=A, client="10.0.0.1:1", peer="[::1]:2"), FakeObserver())
-    placement.compare(cluster(Member(id=A, client="10.0.0.1:1", peer="[0::1]:2")))
-    assert placement.warning == ""
-    placement.compare(cluster(Member(id=A, client="10.0.0.2:1", peer="[::1]:2")))
-    assert placement.warning
+    address_check = AddressCheck(Member(id=A, client="10.0.0.1:1", peer="[::1]:2"), FakeObserver())
+    address_check.compare(cluster(Member(id=A, client="10.0.0.1:1", peer="[0::1]:2")))
+    assert address_check.warning == ""
+    address_check.compare(cluster(Member(id=A, client="10.0.0.2:1", peer="[::1]:2")))
+    assert address_check.warning
 
 
-def test_who_lacks_committed_entries_is_no_successor(placement):
-    placement.linked(B, hello())
+def test_who_lacks_committed_entries_is_no_successor(address_check):
+    address_check.linked(B, hello())
     members = cluster(member(A), member(B))
-    assert placement.successor(members, lambda _: 4, 0, commit_index=5) is None
-    assert placement.successor(members, lambda _: 5, 0, commit_index=5) == B
+    assert address_check.successor(members, lambda _: 4, 0, commit_index=5) is None
+    assert address_check.successor(members, lambda _: 5, 0, commit_index=5) == B
 
 
-def test_the_successor_is_a_linked_voter_whose_addresses_agree(placement):
+def test_the_successor_is_a_linked_voter_whose_addresses_agree(address_check):
     members = cluster(member(A), member(B), member(C))
-    assert placement.successor(members, lambda _: 1, 0) is None
-    placement.linked(B, hello(misplaced=True))
-    assert placement.successor(members, lambda _: 1, 0) is None
-    placement.linked(C, hello())
-    assert placement.successor(members, lambda _: 1, 0) == C
-    assert placement.successor(members, lambda _: 1, RETRY_MS - 1) is None
-    placement.linked(B, hello())
-    assert placement.successor(members, {B: 7, C: 5}.get, RETRY_MS) == B
-    assert placement.successor(members, lambda _: 1, 3 * RETRY_MS - 1) is None
-    placement.lost(B)
-    placement.lost(C)
-    assert placement.successor(members, lambda _: 1, 9 * RETRY_MS) is None
-    placement.linked(C, hello())
+    assert address_check.successor(members, lambda _: 1, 0) is None
+    address_check.linked(B, hello(misplaced=True))
+    assert address_check.successor(members, lambda _: 1, 0) is None
+    address_check.linked(C, hello())
+    assert address_check.successor(members, lambda _: 1, 0) == C
+    assert address_check.successor(members, lambda _: 1, RETRY_MS - 1) is None
+    address_check.linked(B, hello())
+    assert address_check.successor(members, {B: 7, C: 5}.get, RETRY_MS) == B
+    assert address_check.successor(members, lambda _: 1, 3 * RETRY_MS - 1) is None
+    address_check.lost(B)
+    address_check.lost(C)
+    assert address_check.successor(members, lambda _: 1, 9 * RETRY_MS) is None
+    address_check.linked(C, hello())
     learning = cluster(member(A), member(C, voter=False))
-    assert placement.successor(learning, lambda _: 1, 9 * RETRY_MS) is None
+    assert address_check.successor(learning, lambda _: 1, 9 * RETRY_MS) is None

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.errors import IdentityRefusedError
-from raftkv.replica.cluster.admission import Standing
+from raftkv.replica.cluster.admission import Admission
 from raftkv.storage.identity import Identity, load_identity
 from raftkv.types import Configuration, Member, NodeId, WriteSequence
 from tests.support.sim.cluster import Cluster
@@ -33,8 +33,8 @@ def member(disk_id: str) -> Member:
     return Member(id=NodeId("n1"), client="", peer="", disk_id=disk_id)
 
 
-def standing(disk: SimDisk, identity: Identity = MINE) -> Standing:
-    return Standing(disk, identity, FakeWal(), Observer())  # type: ignore[arg-type]
+def admission(disk: SimDisk, identity: Identity = MINE) -> Admission:
+    return Admission(disk, identity, FakeWal(), Observer())  # type: ignore[arg-type]
 
 
 def saved(disk: SimDisk) -> Identity | None:
@@ -43,7 +43,7 @@ def saved(disk: SimDisk) -> Identity | None:
 
 def test_an_admission_waits_for_the_write_of_its_step() -> None:
     disk = SimDisk(World(0), "n1")
-    one = standing(disk)
+    one = admission(disk)
     one.note_admission(True, member("d1"), WriteSequence(5))
     one.note_durable(WriteSequence(4))
     assert saved(disk) is None
@@ -52,7 +52,7 @@ def test_an_admission_waits_for_the_write_of_its_step() -> None:
 
 
 def test_a_disk_that_the_cluster_replaced_is_refused_once_that_is_committed() -> None:
-    one = standing(SimDisk(World(0), "n1"), replace(MINE, admitted=True))
+    one = admission(SimDisk(World(0), "n1"), replace(MINE, admitted=True))
     one.note_admission(False, member("d1"), WriteSequence(5))
     with pytest.raises(IdentityRefusedError, match="disk d2"):
         one.note_admission(False, member("d2"), WriteSequence(6))
@@ -60,14 +60,14 @@ def test_a_disk_that_the_cluster_replaced_is_refused_once_that_is_committed() ->
 
 def test_another_cluster_is_refused() -> None:
     disk = SimDisk(World(0), "n1")
-    one = standing(disk)
+    one = admission(disk)
     one.note_committed(Configuration("a" * 32, ()))
     assert one.identity.cluster_id == "a" * 32
     with pytest.raises(IdentityRefusedError, match="belongs to cluster a"):
         one.note_committed(Configuration("b" * 32, ()))
 
 
-def test_a_node_that_is_let_in_remembers_it_after_the_log_that_says_so() -> None:
+def test_a_node_that_is_admitted_remembers_it_after_the_log_that_says_so() -> None:
     """Otherwise a power failure leaves an admitted disk that has forgotten its term."""
     cluster = Cluster(3)
     cluster.start()
@@ -96,7 +96,7 @@ def test_a_node_that_is_let_in_remembers_it_after_the_log_that_says_so() -> None
 
 def test_a_full_disk_postpones_what_the_identity_says() -> None:
     disk = SimDisk(World(0), "n1")
-    one = standing(disk)
+    one = admission(disk)
     one.note_admission(True, member("d1"), WriteSequence(1))
     disk.space = 0
     one.note_durable(WriteSequence(1))

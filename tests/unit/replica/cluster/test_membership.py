@@ -49,8 +49,8 @@ def membership(core: FakeCore | None = None) -> Membership:
     return Membership(core or FakeCore(), FakeObserver(), 1000)  # type: ignore[arg-type]
 
 
-def pending(one: Membership, slot: TestSlot, now_ms: int = 0) -> PendingChange:
-    one.add(REMOVE, slot)
+def pending(one: Membership, completion: TestSlot, now_ms: int = 0) -> PendingChange:
+    one.add(REMOVE, completion)
     (request,) = one.take(now_ms)
     assert request.change is REMOVE
     assert isinstance(request.token, PendingChange)
@@ -59,36 +59,36 @@ def pending(one: Membership, slot: TestSlot, now_ms: int = 0) -> PendingChange:
 
 class TestChanges:
     def test_a_committed_one_is_answered_once(self) -> None:
-        one, slot = membership(), TestSlot()
-        token = pending(one, slot)
+        one, completion = membership(), TestSlot()
+        token = pending(one, completion)
         token.resolve()
         token.fail(LEADERSHIP_LOST)
         one.expire(10_000)
         one.close(SHUTTING_DOWN)
-        assert slot.answer == ["OK"]
+        assert completion.answer == ["OK"]
 
     def test_elsewhere_it_is_not_proposed(self) -> None:
-        one, slot = membership(FakeCore(is_leader=False)), TestSlot()
-        one.add(REMOVE, slot)
+        one, completion = membership(FakeCore(is_leader=False)), TestSlot()
+        one.add(REMOVE, completion)
         assert one.take(0) == []
-        assert slot.answer is NOT_LEADER
+        assert completion.answer is NOT_LEADER
 
     def test_nonsense_is_an_error_and_what_may_work_later_a_definite_failure(self) -> None:
-        one, slot, later = membership(), TestSlot(), TestSlot()
+        one, completion, later = membership(), TestSlot(), TestSlot()
         refusal = Failure("n3 is not a member", definite=True)
-        pending(one, slot).fail(refusal, lasting=True)
-        assert slot.answer == [ErrorReply("ERR n3 is not a member")]
+        pending(one, completion).fail(refusal, lasting=True)
+        assert completion.answer == [ErrorReply("ERR n3 is not a member")]
         pending(one, later).fail(refusal)
         assert later.answer is refusal
 
     def test_its_time_is_bounded_and_its_fate_unknown_then(self) -> None:
-        one, slot = membership(), TestSlot()
-        token = pending(one, slot, now_ms=5)
+        one, completion = membership(), TestSlot()
+        token = pending(one, completion, now_ms=5)
         assert one.next_deadline_ms() == 1005
         one.expire(1004)
-        assert slot.answers == []
+        assert completion.answers == []
         one.expire(1005)
-        assert slot.answer is TIMEOUT
+        assert completion.answer is TIMEOUT
         token.resolve()
 
     def test_at_the_end_a_new_one_is_definite_and_a_proposed_one_is_not(self) -> None:
@@ -119,7 +119,7 @@ class TestRefusals:
         assert one.refused(NodeId("n2"), UNKNOWN) is None
 
     @pytest.mark.parametrize("node", ["n4", "n9"])
-    def test_learners_and_strangers_have_no_say(self, node: str) -> None:
+    def test_learners_and_non_members_have_no_say(self, node: str) -> None:
         one = membership(FakeCore(configuration=members("n1", "n3", "n4", learners="n4")))
         assert one.refused(NodeId(node), UNKNOWN) is None
 

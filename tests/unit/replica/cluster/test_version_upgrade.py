@@ -29,64 +29,64 @@ def members(*ids, learners=()):
     )
 
 
-def proposed(switch, level, configuration, now_ms=0):
-    return switch.take(SimpleNamespace(level=level), configuration, now_ms)
+def proposed(upgrade, level, configuration, now_ms=0):
+    return upgrade.take(SimpleNamespace(level=level), configuration, now_ms)
 
 
 @pytest.fixture
-def switch():
+def upgrade():
     return LevelSwitch(A, FakeObserver())
 
 
-def test_it_waits_for_every_member_learners_included(switch):
+def test_it_waits_for_every_member_learners_included(upgrade):
     configuration = members(A, B, C, learners=(C,))
-    switch.linked(B, hello())
-    assert proposed(switch, OLD, configuration) is None
-    assert switch.held_back_by(OLD, configuration) == (C,)
-    switch.linked(C, hello(level=0))
-    assert proposed(switch, OLD, configuration) is None
-    switch.linked(C, hello())
-    assert proposed(switch, OLD, configuration) == RAISE
-    assert proposed(switch, OLD, configuration, 9999) is None
-    switch.resolve(["OK"])
-    assert proposed(switch, NEW, configuration, 9999) is None
-    assert switch.held_back_by(NEW, configuration) == ()
+    upgrade.linked(B, hello())
+    assert proposed(upgrade, OLD, configuration) is None
+    assert upgrade.held_back_by(OLD, configuration) == (C,)
+    upgrade.linked(C, hello(level=0))
+    assert proposed(upgrade, OLD, configuration) is None
+    upgrade.linked(C, hello())
+    assert proposed(upgrade, OLD, configuration) == RAISE
+    assert proposed(upgrade, OLD, configuration, 9999) is None
+    upgrade.resolve(["OK"])
+    assert proposed(upgrade, NEW, configuration, 9999) is None
+    assert upgrade.held_back_by(NEW, configuration) == ()
 
 
-def test_a_member_that_is_gone_may_come_back_as_an_older_one(switch):
-    switch.linked(B, hello())
-    switch.lost(B)
-    assert proposed(switch, OLD, members(A, B)) is None
+def test_a_member_that_is_gone_may_come_back_as_an_older_one(upgrade):
+    upgrade.linked(B, hello())
+    upgrade.lost(B)
+    assert proposed(upgrade, OLD, members(A, B)) is None
 
 
-def test_a_proposal_that_failed_is_repeated(switch):
-    assert proposed(switch, OLD, members(A)) == RAISE
-    switch.fail(NOT_LEADER)
-    assert proposed(switch, OLD, members(A), switch.gap_ms - 1) is None
-    assert proposed(switch, OLD, members(A), switch.gap_ms) == RAISE
+def test_a_proposal_that_failed_is_repeated(upgrade):
+    assert proposed(upgrade, OLD, members(A)) == RAISE
+    upgrade.fail(NOT_LEADER)
+    assert proposed(upgrade, OLD, members(A), upgrade.gap_ms - 1) is None
+    assert proposed(upgrade, OLD, members(A), upgrade.gap_ms) == RAISE
 
 
-def test_older_peers_are_refused_as_soon_as_the_switch_is_proposed(switch):
-    assert switch.required(OLD) == 0
-    proposed(switch, OLD, members(A))
-    assert switch.required(OLD) == NEW
+def test_older_peers_are_refused_as_soon_as_the_switch_is_proposed(upgrade):
+    assert upgrade.required(OLD) == 0
+    proposed(upgrade, OLD, members(A))
+    assert upgrade.required(OLD) == NEW
 
 
-def test_an_empty_log_is_begun_as_the_members_can_read_it(switch):
-    assert switch.written(cluster_version.UNKNOWN) == cluster_version.WITH_HISTORY
-    switch.linked(B, hello())
-    assert switch.written(cluster_version.UNKNOWN) == cluster_version.WITH_HISTORY
-    switch.linked(C, hello(level=0))
-    assert switch.written(cluster_version.UNKNOWN) == cluster_version.WITHOUT_HISTORY
-    assert switch.written(OLD) == OLD
+def test_an_empty_log_is_begun_as_the_members_can_read_it(upgrade):
+    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.WITH_HISTORY
+    upgrade.linked(B, hello())
+    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.WITH_HISTORY
+    upgrade.linked(C, hello(level=0))
+    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.WITHOUT_HISTORY
+    assert upgrade.written(OLD) == OLD
 
 
-def test_one_that_is_no_member_yet_loses_its_link_when_it_knows_too_little(switch):
-    switch.linked(B, hello(OLD))
-    assert switch.take_outdated(OLD) == ()
-    assert proposed(switch, OLD, members(A)) == RAISE
-    assert switch.take_outdated(OLD) == (B,)
-    assert switch.take_outdated(NEW) == ()
+def test_one_that_is_no_member_yet_loses_its_link_when_it_knows_too_little(upgrade):
+    upgrade.linked(B, hello(OLD))
+    assert upgrade.take_outdated(OLD) == ()
+    assert proposed(upgrade, OLD, members(A)) == RAISE
+    assert upgrade.take_outdated(OLD) == (B,)
+    assert upgrade.take_outdated(NEW) == ()
 
 
 LEASE = (int(Opcode.LEASE_GRANT), 1000, None, 10)
@@ -94,47 +94,47 @@ SET = (int(Opcode.SET), b"k", b"v")
 INCR = (int(Opcode.INCRBY), b"k", int(Opcode.LEASE_GRANT))
 
 
-def test_a_command_that_not_all_members_know_is_refused_with_what_was_sent_with_it(switch):
+def test_a_command_that_not_all_members_know_is_refused_with_what_was_sent_with_it(upgrade):
     level = cluster_version.WITHOUT_HISTORY
-    assert switch.refusals([SET, INCR], level) is None
-    first, second = switch.refusals([SET, LEASE], level)
+    assert upgrade.refusals([SET, INCR], level) is None
+    first, second = upgrade.refusals([SET, LEASE], level)
     assert "not executed" in first.message
     assert "LEASE GRANT is not available before all members" in second.message
-    assert switch.refusals([SET, LEASE], OLD) is None
+    assert upgrade.refusals([SET, LEASE], OLD) is None
 
 
-def test_commands_inside_a_transaction_are_looked_at_too(switch):
+def test_commands_inside_a_transaction_are_looked_at_too(upgrade):
     def inside(*commands):
-        return [word for one in commands for word in (len(one), *one)]
+        return [arg for one in commands for arg in (len(one), *one)]
 
     level = cluster_version.WITHOUT_HISTORY
     harmless = (int(Opcode.EXEC), 1, b"w", 0, 2, *inside(SET, INCR))
-    assert switch.refusals([harmless], level) is None
-    assert switch.refusals([(int(Opcode.EXEC), 0, 2, *inside(SET, LEASE))], level)
+    assert upgrade.refusals([harmless], level) is None
+    assert upgrade.refusals([(int(Opcode.EXEC), 0, 2, *inside(SET, LEASE))], level)
     branches = (int(Opcode.TXN), 1, b"w", 1, 0, 1, 1, *inside(SET), 1, *inside(LEASE))
-    assert switch.refusals([branches], level)
+    assert upgrade.refusals([branches], level)
 
 
-def test_commands_with_a_number_are_looked_at_too_and_scripts_are_no_commands_of_the_log(switch):
+def test_commands_with_a_number_are_looked_at_too_and_scripts_are_no_commands_of_the_log(upgrade):
     once = (int(Opcode.ONCE), 1, 1, 1)
     added = (int(Opcode.XADD), b"s", None, 0)
-    assert "XADD is not available" in switch.refusals([once + added], OLD)[0].message
-    assert switch.refusals([once + SET], OLD) is None
+    assert "XADD is not available" in upgrade.refusals([once + added], OLD)[0].message
+    assert upgrade.refusals([once + SET], OLD) is None
     script = (int(Opcode.EVAL), 0, b"return 1", 0)
-    assert switch.refusals([script], OLD) is None
-    assert switch.refusals([once + script], OLD)
+    assert upgrade.refusals([script], OLD) is None
+    assert upgrade.refusals([once + script], OLD)
 
 
 @pytest.mark.parametrize(
     ("limits", "bytes_max"), [(Limits(), 8 * MIB), (Limits(request_bytes_max=MIB), MIB)]
 )
 def test_older_members_get_no_larger_requests_than_they_take(limits, bytes_max):
-    switch = LevelSwitch(A, FakeObserver(), limits=limits)
-    switch.linked(B, hello(OLD))
+    upgrade = LevelSwitch(A, FakeObserver(), limits=limits)
+    upgrade.linked(B, hello(OLD))
     fits = (int(Opcode.SET), b"k", b"x" * (bytes_max - 2))
-    assert switch.refusals([fits], OLD) is None
+    assert upgrade.refusals([fits], OLD) is None
     larger = (*fits, 0)
-    refusals = switch.refusals([fits, larger], OLD)
+    refusals = upgrade.refusals([fits, larger], OLD)
     assert len(refusals) == 2
     assert str(bytes_max) in refusals[0].message
-    assert switch.refusals([larger], NEW) is None
+    assert upgrade.refusals([larger], NEW) is None

@@ -14,7 +14,7 @@ LIMITS = Limits(wal_segment_bytes=1 << 20)
 EMPTY_BYTES = ReserveSize(LIMITS).wanted_bytes(KvStore(), 0)
 
 
-def test_it_holds_an_image_of_data_that_cannot_be_compressed() -> None:
+def test_it_holds_a_snapshot_of_data_that_cannot_be_compressed() -> None:
     chance = random.Random(5)
     store = KvStore()
     for size in (0, 1, 30, 300, 5000):
@@ -30,8 +30,10 @@ def test_it_holds_an_image_of_data_that_cannot_be_compressed() -> None:
                 (int(Opcode.SET), key, b""),
             ]
         apply(store, commands)
-        image = sum(map(len, store.start_image().slices()))
-        assert image <= ReserveSize(LIMITS).wanted_bytes(store, 0) - EMPTY_BYTES + 64 * 1024
+        state_snapshot = sum(map(len, store.start_image().slices()))
+        assert (
+            state_snapshot <= ReserveSize(LIMITS).wanted_bytes(store, 0) - EMPTY_BYTES + 64 * 1024
+        )
 
 
 def test_it_is_bounded_and_looked_at_now_and_then() -> None:

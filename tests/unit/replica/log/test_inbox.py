@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftkv.engine.ready import Inbound, PeerDown, PeerMessage, Synced
-from raftkv.replica.log.inbox import Arrivals
+from raftkv.replica.log.inbox import Inbox
 from raftkv.types import NodeId, WriteSequence
 
 N2 = NodeId("n2")
@@ -14,31 +14,31 @@ def message(size: int) -> PeerMessage:
     return PeerMessage(N2, bytes(size))
 
 
-def filled(bytes_max: int, items: list[Inbound]) -> Arrivals:
-    arrivals = Arrivals(bytes_max)
+def filled(bytes_max: int, items: list[Inbound]) -> Inbox:
+    inbox = Inbox(bytes_max)
     for item in items:
-        arrivals.add(item)
-    return arrivals
+        inbox.add(item)
+    return inbox
 
 
-def taken(arrivals: Arrivals) -> list[list[Inbound]]:
+def taken(inbox: Inbox) -> list[list[Inbound]]:
     turns = []
-    while arrivals:
-        turns.append(arrivals.take())
+    while inbox:
+        turns.append(inbox.take())
     return turns
 
 
 def test_little_is_taken_at_once() -> None:
     items: list[Inbound] = [message(10), DOWN, message(20), Synced(WriteSequence(1))]
-    arrivals = filled(30, items)
-    assert taken(arrivals) == [items]
-    assert arrivals.take() == []
+    inbox = filled(30, items)
+    assert taken(inbox) == [items]
+    assert inbox.take() == []
 
 
 def test_a_turn_ends_with_the_message_that_is_too_much() -> None:
     first, second, third, fourth = message(20), message(20), message(20), message(1)
-    arrivals = filled(30, [first, DOWN, second, third, fourth])
-    assert taken(arrivals) == [[first, DOWN, second], [third, fourth]]
+    inbox = filled(30, [first, DOWN, second, third, fourth])
+    assert taken(inbox) == [[first, DOWN, second], [third, fourth]]
 
 
 def test_a_message_over_the_limit_is_taken_alone() -> None:
@@ -46,17 +46,17 @@ def test_a_message_over_the_limit_is_taken_alone() -> None:
     assert taken(filled(30, [*items])) == [[item] for item in items]
 
 
-def test_what_comes_meanwhile_is_behind_what_waits() -> None:
+def test_new_items_queue_after_waiting_ones() -> None:
     first, second, late = message(40), message(1), message(2)
-    arrivals = filled(30, [first, second])
-    assert arrivals.take() == [first]
-    arrivals.add(late)
-    assert len(arrivals) == 2
-    assert arrivals.take() == [second, late]
+    inbox = filled(30, [first, second])
+    assert inbox.take() == [first]
+    inbox.add(late)
+    assert len(inbox) == 2
+    assert inbox.take() == [second, late]
 
 
 def test_what_is_for_the_next_turn_goes_first() -> None:
     first, second, urgent = message(40), message(40), Synced(WriteSequence(7))
-    arrivals = filled(30, [first, second])
-    arrivals.add_first(urgent)
-    assert taken(arrivals) == [[urgent, first], [second]]
+    inbox = filled(30, [first, second])
+    inbox.add_first(urgent)
+    assert taken(inbox) == [[urgent, first], [second]]

@@ -141,7 +141,7 @@ def test_nothing_leaves_early_and_nothing_stays(actions: list[int | tuple[int]])
 
 
 @given(st.lists(st.one_of(st.tuples(st.integers(0, 9), st.integers(0, 2)), st.integers(0, 9))))
-def test_the_newest_word_on_each_index_leaves_when_its_write_is_durable(
+def test_the_newest_message_on_each_index_leaves_when_its_write_is_durable(
     actions: list[tuple[int, int] | int],
 ) -> None:
     one, network = outbox(0)

@@ -64,7 +64,7 @@ def test_a_read_is_done_by_the_worker_and_bounded_in_bytes() -> None:
     assert sum(len(command) for command, _, _ in entries) <= 1000
 
 
-def test_segments_are_removed_behind_a_read_that_was_planned_before() -> None:
+def test_segments_are_removed_after_a_read_that_was_planned_before() -> None:
     reading = Reading(200)
     mark(reading.wal)
     reading.want(1, 200)
@@ -86,7 +86,7 @@ def test_what_was_removed_under_a_read_is_found_missing_and_not_damaged() -> Non
     assert reading.failures == []
 
 
-def test_a_segment_that_somebody_took_away_is_damage() -> None:
+def test_a_segment_deleted_from_outside_is_damage() -> None:
     reading = Reading(200)
     reading.want(1, 200)
     reading.disk.remove(segment_name(1))
@@ -125,9 +125,9 @@ def led(limits: Limits = NOTHING_IN_MEMORY, seed: int = 5) -> tuple[Cluster, Sim
 def write(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
     for number in range(count):
         done: list[Any] = []
-        slot = SimSlot(lambda results, failure, done=done: done.append(results or failure))
+        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, LIMIT)
-        node.replica.propose([command], slot)
+        node.replica.propose([command], completion)
         cluster.run_until(lambda done=done: bool(done))
 
 
@@ -191,21 +191,21 @@ def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> Non
         log_memory_bytes_max=0,
     )
     cluster, leader, follower = led(limits)
-    compactor = leader.replica._snapshots.compactor
+    snapshotter = leader.replica._snapshots.snapshotter
     engine = leader.replica._core._engine
     state = engine.peers[follower.name]
     write(cluster, leader, 20)
     applied = Index(leader.replica.store.applied_index)
     engine.match_indexes[state.node] = applied - 10
-    assert compactor._keep_from(applied) == applied - 9
+    assert snapshotter._keep_from(applied) == applied - 9
     engine.match_indexes[state.node] = 0
     bound = leader.replica._core.log.first_within(applied, 2 * limits.snapshot_log_bytes)
-    assert compactor._keep_from(applied) == bound
+    assert snapshotter._keep_from(applied) == bound
     state.connected = False
-    assert compactor._keep_from(applied) > applied - 9
+    assert snapshotter._keep_from(applied) > applied - 9
 
 
-def test_a_read_for_entries_that_a_snapshot_covers_meanwhile_harms_nobody() -> None:
+def test_a_read_for_entries_that_a_snapshot_covers_meanwhile_is_harmless() -> None:
     cluster, leader, follower = led()
     follower.crash(power_cut=False)
     write(cluster, leader, 300, size=300)

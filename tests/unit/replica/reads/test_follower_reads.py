@@ -22,30 +22,30 @@ class Store:
         self.applied = 0
 
     def add(self) -> TestSlot:
-        slot = TestSlot()
-        self.reads.add(Read([(1, b"key")], slot, sliced=False))
-        return slot
+        completion = TestSlot()
+        self.reads.add(Read([(1, b"key")], completion, sliced=False))
+        return completion
 
     def turn(self, now_ms: int = 0, **fields: object) -> None:
         self.reads.turn(
             ready(**fields),
             Index(self.applied),
             now_ms,
-            lambda reads: [read.slot.resolve(["x"]) for read in reads],
+            lambda reads: [read.completion.resolve(["x"]) for read in reads],
         )
 
 
 def test_all_reads_of_a_turn_share_a_ticket_and_wait_for_the_index() -> None:
     store = Store()
-    slots = [store.add(), store.add()]
+    completions = [store.add(), store.add()]
     assert store.reads.has_new
     store.turn(asked=3)
     assert not store.reads.has_new
     store.turn(index_answers=[ReadsReady(3, Index(5))])
-    assert [slot.answers for slot in slots] == [[], []]
+    assert [completion.answers for completion in completions] == [[], []]
     store.applied = 5
     store.turn()
-    assert [slot.answer for slot in slots] == [["x"], ["x"]]
+    assert [completion.answer for completion in completions] == [["x"], ["x"]]
     assert not store.reads.active
 
 
@@ -61,23 +61,23 @@ def test_an_answer_to_an_earlier_question_serves_nothing_later() -> None:
 def test_without_anybody_to_ask_or_with_another_leader_reads_fail_definitely() -> None:
     for fields in ({"asked": 0}, {"asked": 1, "leader_changed": True}):
         store = Store()
-        slot = store.add()
+        completion = store.add()
         store.turn(**fields)
-        assert slot.answer == NOT_LEADER
+        assert completion.answer == NOT_LEADER
     store = Store()
-    slot = store.add()
+    completion = store.add()
     store.turn(asked=1)
     store.turn(asks_failed=True)
-    assert slot.answer == NOT_LEADER
+    assert completion.answer == NOT_LEADER
 
 
 def test_a_question_that_is_not_answered_ends_with_its_deadline() -> None:
     store = Store()
-    slot = store.add()
+    completion = store.add()
     store.turn(asked=1)
     assert store.reads.next_deadline_ms() == 1000
     store.turn(now_ms=1000)
-    assert slot.answer == READ_TIMEOUT
+    assert completion.answer == READ_TIMEOUT
     assert store.reads.next_deadline_ms() is None
 
 

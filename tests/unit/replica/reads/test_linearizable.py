@@ -17,13 +17,13 @@ def reads_with(count: int) -> tuple[Reads, list[TestSlot], list[Read]]:
     return reads, [TestSlot() for _ in range(count)], []
 
 
-def add(reads: Reads, slot: TestSlot) -> None:
-    reads.add(Read([(1, b"key")], slot, sliced=False))
+def add(reads: Reads, completion: TestSlot) -> None:
+    reads.add(Read([(1, b"key")], completion, sliced=False))
 
 
 def test_a_read_is_served_after_its_round_and_its_index() -> None:
-    reads, (slot,), served = reads_with(1)
-    add(reads, slot)
+    reads, (completion,), served = reads_with(1)
+    add(reads, completion)
     assert reads.has_new
     reads.begin(7, 0)
     reads.serve(Index(99), served.extend)
@@ -32,34 +32,34 @@ def test_a_read_is_served_after_its_round_and_its_index() -> None:
     reads.serve(Index(9), served.extend)
     assert served == []
     reads.serve(Index(10), served.extend)
-    assert [read.slot for read in served] == [slot]
+    assert [read.completion for read in served] == [completion]
 
 
 def test_a_confirmed_round_says_nothing_of_later_ones() -> None:
-    reads, slots, served = reads_with(3)
-    for ticket, slot in enumerate(slots, start=7):
-        add(reads, slot)
+    reads, completions, served = reads_with(3)
+    for ticket, completion in enumerate(completions, start=7):
+        add(reads, completion)
         reads.begin(ticket, 0)
     reads.confirm(ReadsReady(8, Index(10)))
     reads.serve(Index(10), served.extend)
-    assert [read.slot for read in served] == slots[:2]
+    assert [read.completion for read in served] == completions[:2]
 
 
-def test_losing_office_fails_reads_in_every_stage_definitely_and_once() -> None:
-    reads, slots, served = reads_with(3)
-    add(reads, slots[0])
+def test_losing_leadership_fails_reads_in_every_stage_definitely_and_once() -> None:
+    reads, completions, served = reads_with(3)
+    add(reads, completions[0])
     reads.begin(1, 0)
     reads.confirm(ReadsReady(1, Index(50)))
-    add(reads, slots[1])
+    add(reads, completions[1])
     reads.begin(2, 0)
-    add(reads, slots[2])
+    add(reads, completions[2])
     reads.fail_all()
     reads.serve(Index(99), served.extend)
     reads.expire(10_000)
     assert served == []
-    assert [(slot.answer.reason, slot.answer.definite) for slot in slots] == [
-        ("not leader", True)
-    ] * 3
+    assert [
+        (completion.answer.reason, completion.answer.definite) for completion in completions
+    ] == [("not leader", True)] * 3
 
 
 def test_time_over_is_definite_for_a_read_in_both_stages() -> None:
@@ -89,7 +89,7 @@ def test_reads_of_all_kinds_share_a_round_and_each_gets_its_own_answer() -> None
     replica = leader.replica
     answers: dict[str, Any] = {}
 
-    def slot(name: str) -> SimSlot:
+    def completion(name: str) -> SimSlot:
         return SimSlot(lambda results, failure: answers.update({name: failure or list(results)}))
 
     writes = [
@@ -97,16 +97,16 @@ def test_reads_of_all_kinds_share_a_round_and_each_gets_its_own_answer() -> None
         (int(Opcode.SET), b"b", b"2"),
         (int(Opcode.HSET), b"h", 0, b"field", b"value"),
     ]
-    replica.propose(writes, slot("written"))
+    replica.propose(writes, completion("written"))
     cluster.run_until(lambda: "written" in answers)
     get = int(Opcode.GET)
-    replica.read([(get, b"a")], slot("a"))
-    replica.read([(int(Opcode.HLEN), b"h")], slot("length"))
-    replica.read([(get, b"missing")], slot("missing"))
-    replica.read([(get, b"h")], slot("hash"))
-    replica.read([(get, b"b"), (get, b"a")], slot("two"))
-    replica.read([], slot("none"))
-    replica.read([(get, b"b")], slot("b"))
+    replica.read([(get, b"a")], completion("a"))
+    replica.read([(int(Opcode.HLEN), b"h")], completion("length"))
+    replica.read([(get, b"missing")], completion("missing"))
+    replica.read([(get, b"h")], completion("hash"))
+    replica.read([(get, b"b"), (get, b"a")], completion("two"))
+    replica.read([], completion("none"))
+    replica.read([(get, b"b")], completion("b"))
     cluster.run_until(lambda: len(answers) == 8)
     (wrong_type,) = answers.pop("hash")
     assert isinstance(wrong_type, ErrorReply)
@@ -124,7 +124,7 @@ def test_a_single_read_of_a_round_is_answered() -> None:
     leader = cluster.leader()
     assert leader is not None
     answers: list[Any] = []
-    slot = SimSlot(lambda results, failure: answers.append(failure or list(results)))
-    leader.replica.read([(int(Opcode.GET), b"missing")], slot)
+    completion = SimSlot(lambda results, failure: answers.append(failure or list(results)))
+    leader.replica.read([(int(Opcode.GET), b"missing")], completion)
     cluster.run_until(lambda: bool(answers))
     assert answers == [[None]]

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.engine.ready import Ready
 from raftkv.kv.catalog.opcodes import ErrorReply
-from raftkv.replica.log.group_commit import Gathering
+from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.read_levels import ReadLevels
 from raftkv.replica.reads.follower_reads import FollowerReads
 from raftkv.replica.reads.linearizable import Reads
@@ -65,106 +65,108 @@ class Levels(ReadLevels):
         self.core = self._core = FakeCore()  # type: ignore[assignment]
         self.store = FakeStore(self._clock)  # type: ignore[assignment]
         self._reads = Reads(1000)
-        self._read_gathering = Gathering()
+        self._read_group_commit = GroupCommit()
         self._follower_reads = FollowerReads(1000)
         self._wake = lambda: None
         self.stopped = None
 
 
 def test_a_read_under_a_lease_is_answered_at_once() -> None:
-    levels, slot = Levels(), TestSlot()
-    levels.core.lease_end_ms = 1001
-    levels.read_leased([GET, GET], slot)
-    assert slot.answer == [b"value", b"value"]
+    version_upgrade, completion = Levels(), TestSlot()
+    version_upgrade.core.lease_end_ms = 1001
+    version_upgrade.read_leased([GET, GET], completion)
+    assert completion.answer == [b"value", b"value"]
 
 
 def test_a_read_that_outlives_the_lease_is_executed_once_and_the_next_waits_for_a_round() -> None:
-    levels, first, second = Levels(), TestSlot(), TestSlot()
-    levels.core.lease_end_ms = 1100
-    levels.store.takes_ms = 100  # type: ignore[attr-defined]
-    levels.read_leased([GET], first)
+    version_upgrade, first, second = Levels(), TestSlot(), TestSlot()
+    version_upgrade.core.lease_end_ms = 1100
+    version_upgrade.store.takes_ms = 100  # type: ignore[attr-defined]
+    version_upgrade.read_leased([GET], first)
     assert first.answer == [b"value"]
-    assert not levels._reads.has_new
-    levels.read_leased([GET], second)
+    assert not version_upgrade._reads.has_new
+    version_upgrade.read_leased([GET], second)
     assert second.answers == []
-    assert levels._reads.has_new
-    assert levels._clock.now_ms() == 1100
+    assert version_upgrade._reads.has_new
+    assert version_upgrade._clock.now_ms() == 1100
 
 
 @pytest.mark.parametrize("lacks", ["has_own_noop", "applied"])
 def test_a_lease_is_of_no_use_to_a_store_that_may_lack_something(lacks: str) -> None:
-    levels, slot = Levels(), TestSlot()
-    levels.core.lease_end_ms = 5000
+    version_upgrade, completion = Levels(), TestSlot()
+    version_upgrade.core.lease_end_ms = 5000
     if lacks == "applied":
-        levels.core.commit_index = 8
+        version_upgrade.core.commit_index = 8
     else:
-        levels.core.has_own_noop = False
-    levels.read_leased([GET], slot)
-    assert slot.answers == []
-    assert levels._reads.has_new
+        version_upgrade.core.has_own_noop = False
+    version_upgrade.read_leased([GET], completion)
+    assert completion.answers == []
+    assert version_upgrade._reads.has_new
 
 
 def test_a_bounded_read_is_refused_with_the_age_that_it_may_have() -> None:
-    levels = Levels()
-    levels.core.stale_ms = 30
-    assert levels.read_local(GET, 30, Index(0)) == b"value"
-    assert levels.read_local(GET, 29, Index(0)) == ErrorReply("NOTAPPLIED stale 30")
-    levels.core.stale_ms = None
-    assert levels.read_local(GET, 29, Index(0)) == ErrorReply("NOTAPPLIED stale unknown")
-    assert levels.read_local(GET, None, Index(0)) == b"value"
+    version_upgrade = Levels()
+    version_upgrade.core.stale_ms = 30
+    assert version_upgrade.read_local(GET, 30, Index(0)) == b"value"
+    assert version_upgrade.read_local(GET, 29, Index(0)) == ErrorReply("NOTAPPLIED stale 30")
+    version_upgrade.core.stale_ms = None
+    assert version_upgrade.read_local(GET, 29, Index(0)) == ErrorReply("NOTAPPLIED stale unknown")
+    assert version_upgrade.read_local(GET, None, Index(0)) == b"value"
 
 
 def test_a_read_below_its_floor_is_refused() -> None:
-    levels = Levels()
-    assert levels.read_local(GET, None, Index(7)) == b"value"
-    assert levels.read_local(GET, None, Index(8)) == ErrorReply("NOTAPPLIED behind the token")
+    version_upgrade = Levels()
+    assert version_upgrade.read_local(GET, None, Index(7)) == b"value"
+    assert version_upgrade.read_local(GET, None, Index(8)) == ErrorReply(
+        "NOTAPPLIED behind the token"
+    )
 
 
 def test_a_follower_that_is_behind_leaves_reads_to_the_leader() -> None:
-    levels = Levels()
-    assert levels.can_read_by_index
-    levels.core.stale_ms = 1001
-    assert not levels.can_read_by_index
-    levels.core.stale_ms = None
-    assert not levels.can_read_by_index
-    levels.core.stale_ms, levels.core.can_ask = 0, False
-    assert not levels.can_read_by_index
+    version_upgrade = Levels()
+    assert version_upgrade.can_read_by_index
+    version_upgrade.core.stale_ms = 1001
+    assert not version_upgrade.can_read_by_index
+    version_upgrade.core.stale_ms = None
+    assert not version_upgrade.can_read_by_index
+    version_upgrade.core.stale_ms, version_upgrade.core.can_ask = 0, False
+    assert not version_upgrade.can_read_by_index
 
 
 def test_a_token_names_term_and_index() -> None:
-    levels, slot = Levels(), TestSlot()
-    levels.take_token(slot, ask=False)
-    assert slot.answer == [b"3/7"]
+    version_upgrade, completion = Levels(), TestSlot()
+    version_upgrade.take_token(completion, ask=False)
+    assert completion.answer == [b"3/7"]
 
 
 def test_a_leader_asks_a_quorum_for_a_token_of_what_others_answered() -> None:
     """A new leader may not yet have applied everything that its predecessor acknowledged."""
-    levels, slot = Levels(), TestSlot()
-    levels.take_token(slot, ask=True)
-    assert slot.answers == []
-    assert levels._reads.has_new
+    version_upgrade, completion = Levels(), TestSlot()
+    version_upgrade.take_token(completion, ask=True)
+    assert completion.answers == []
+    assert version_upgrade._reads.has_new
 
 
 def test_a_follower_asks_the_leader_for_a_token_of_what_others_answered() -> None:
-    levels, slot = Levels(), TestSlot()
-    levels.core.is_leader = False
-    levels.take_token(slot, ask=True)
-    assert slot.answers == []
+    version_upgrade, completion = Levels(), TestSlot()
+    version_upgrade.core.is_leader = False
+    version_upgrade.take_token(completion, ask=True)
+    assert completion.answers == []
     ready = Ready(sequence=WriteSequence(0))
-    levels._follower_reads.turn(ready, Index(7), 0, levels._execute)
-    assert slot.answer == NOT_LEADER
+    version_upgrade._follower_reads.turn(ready, Index(7), 0, version_upgrade._execute)
+    assert completion.answer == NOT_LEADER
 
 
 def test_a_token_of_another_history_is_refused() -> None:
-    levels, slot = Levels(), TestSlot()
-    levels.await_token(Term(2), Index(7), slot)
-    assert slot.answer == [ErrorReply("ERR the token is of another history")]
+    version_upgrade, completion = Levels(), TestSlot()
+    version_upgrade.await_token(Term(2), Index(7), completion)
+    assert completion.answer == [ErrorReply("ERR the token is of another history")]
 
 
 def test_a_node_that_has_stopped_waits_for_nothing() -> None:
-    levels = Levels()
-    levels.stopped = object()  # type: ignore[assignment]
+    version_upgrade = Levels()
+    version_upgrade.stopped = object()  # type: ignore[assignment]
     token, read = TestSlot(), TestSlot()
-    levels.await_token(Term(3), Index(7), token)
-    levels.read_by_index([GET], read)
+    version_upgrade.await_token(Term(3), Index(7), token)
+    version_upgrade.read_by_index([GET], read)
     assert token.answer == read.answer == SHUTTING_DOWN

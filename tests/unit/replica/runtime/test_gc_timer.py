@@ -155,10 +155,10 @@ def test_a_replica_tells_of_large_batches() -> None:
 
     def write(count: int) -> None:
         done: list[Any] = []
-        slot = SimSlot(lambda results, failure: done.append(results or failure))
+        completion = SimSlot(lambda results, failure: done.append(results or failure))
         value = bytes(100)
         leader.replica.propose(
-            [(int(Opcode.SET), b"key%d" % number, value) for number in range(count)], slot
+            [(int(Opcode.SET), b"key%d" % number, value) for number in range(count)], completion
         )
         cluster.run_until(lambda: bool(done) and cluster.converged())
         assert isinstance(done[0], list)

@@ -12,8 +12,8 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot_writer import PIECE_BYTES_MAX
 from raftkv.kv.store import KvStore
 from raftkv.replica.snapshots.checkpoints import SLICE_PAUSE_MS, Checkpoints
-from raftkv.replica.snapshots.corruption_check import Agreement, Verdict
-from raftkv.replica.snapshots.snapshotter import CHECKPOINT_WAIT_MS, Compactor
+from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
+from raftkv.replica.snapshots.snapshotter import CHECKPOINT_WAIT_MS, Snapshotter
 from tests.support.kv.driver import apply
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 
@@ -39,9 +39,9 @@ def followers(cluster: Cluster, leader: SimNode) -> list[SimNode]:
 def write(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
     for number in range(count):
         done: list[Any] = []
-        slot = SimSlot(lambda results, failure, done=done: done.append(results or failure))
+        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, LIMIT)
-        node.replica.propose([command], slot)
+        node.replica.propose([command], completion)
         cluster.run_until(lambda done=done: bool(done))
 
 
@@ -52,7 +52,7 @@ def request(node: SimNode) -> list[Any]:
 
 
 def images(node: SimNode) -> dict[int, bytes]:
-    return node.replica._agreement._images.own
+    return node.replica._agreement._snapshot_hashes.own
 
 
 def agrees(node: SimNode, index: int = 0) -> bool:
@@ -60,7 +60,7 @@ def agrees(node: SimNode, index: int = 0) -> bool:
     return replica._agreement.verdict(index, replica.configuration) is Verdict.AGREED
 
 
-def test_all_nodes_hash_the_same_index_also_when_nobody_writes() -> None:
+def test_all_nodes_hash_the_same_index_also_without_writes() -> None:
     cluster, leader = led(interval_ms=2000)
     write(cluster, leader, 20)
     cluster.run(7000)
@@ -106,7 +106,7 @@ def test_a_follower_asks_the_leader() -> None:
 
 
 @pytest.mark.long
-def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_image() -> None:
+def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_data() -> None:
     cluster, leader = led()
     write(cluster, leader, 5)
     for node in followers(cluster, leader):
@@ -126,7 +126,7 @@ def test_one_that_missed_the_checkpoint_is_asked_for_another() -> None:
     write(cluster, leader, 5)
     away = followers(cluster, leader)
     answers = request(leader)
-    cluster.run_until(lambda: leader.replica._snapshots.compactor._attempt is not None)
+    cluster.run_until(lambda: leader.replica._snapshots.snapshotter._attempt is not None)
     for node in away:
         node.crash(power_cut=False)
         node.start()
@@ -135,7 +135,7 @@ def test_one_that_missed_the_checkpoint_is_asked_for_another() -> None:
     assert agrees(cluster.leader() or leader)
 
 
-def test_a_node_alone_needs_nobody() -> None:
+def test_a_single_node_needs_no_peer() -> None:
     cluster, leader = led(size=1)
     write(cluster, leader, 5)
     answers = request(leader)
@@ -170,7 +170,7 @@ def test_a_node_that_waits_for_a_snapshot_knows_how_far_it_is_behind() -> None:
     assert status.lag_entries >= 400
 
 
-class FakeCompactor:
+class FakeSnapshotter:
     """Encodes snapshot pieces in the turns that the test chooses."""
 
     def __init__(self) -> None:
@@ -192,7 +192,7 @@ class FakeAgreement:
     def ask_for_checkpoint(self, _wanted: object) -> None:
         pass
 
-    def note_image(self, index: int, _image_hash: bytes, _image_format: int) -> None:
+    def note_snapshot_hash(self, index: int, _image_hash: bytes, _snapshot_format: int) -> None:
         self.images.append(index)
 
 
@@ -205,14 +205,17 @@ def turns_of_a_walk(*, took_pieces: list[bool]) -> int:
     store = KvStore()
     value = bytes(PIECE_BYTES_MAX - 100)
     apply(store, [(int(Opcode.SET), b"large%d" % number, value) for number in range(10)])
-    compactor, agreement = FakeCompactor(), FakeAgreement()
+    snapshotter, corruption_check = FakeSnapshotter(), FakeAgreement()
     checkpoints = Checkpoints(
-        cast(Agreement, agreement), cast(Compactor, compactor), interval_ms=0, now_ms=0
+        cast(CorruptionCheck, corruption_check),
+        cast(Snapshotter, snapshotter),
+        interval_ms=0,
+        now_ms=0,
     )
     checkpoints.reached(store, 0, store.applied_index)
     turns = 0
-    while not agreement.images:
-        compactor.took_pieces = took_pieces[turns % len(took_pieces)]
+    while not corruption_check.images:
+        snapshotter.took_pieces = took_pieces[turns % len(took_pieces)]
         checkpoints.turn(turns * SLICE_PAUSE_MS, leads=False)
         turns += 1
     return turns

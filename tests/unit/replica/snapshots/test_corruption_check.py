@@ -11,11 +11,11 @@ from raftkv.errors import DamagedDataError, ProtocolError
 from raftkv.kv.snapshot_writer import FORMAT_VERSION
 from raftkv.replica.snapshots.corruption_check import (
     ALARMS_MAX,
-    IMAGES_MAX,
     REPORT_MS,
     REPORT_NAME,
     REPORTS_MAX,
-    Agreement,
+    SNAPSHOT_HASHES_MAX,
+    CorruptionCheck,
     StateReport,
     Verdict,
     check_not_diverged,
@@ -51,7 +51,7 @@ class Node:
         self.disk = CrashingDisk()
         self.network = FakeNetwork()
         self.observer = FakeObserver()
-        self.agreement = Agreement(
+        self.corruption_check = CorruptionCheck(
             node_id=A, disk=self.disk, network=self.network, observer=self.observer, now_ms=0
         )
 
@@ -72,7 +72,7 @@ class Node:
             "is_answer": False,
             **fields,
         }
-        self.agreement.received(node, msgspec.msgpack.encode(list(values.values())))
+        self.corruption_check.received(node, msgspec.msgpack.encode(list(values.values())))
 
 
 @pytest.fixture
@@ -80,37 +80,37 @@ def node() -> Node:
     return Node()
 
 
-def test_everybody_else_is_told_once_a_second(node: Node) -> None:
-    node.agreement.note_applied(5, MINE)
-    node.agreement.turn(REPORT_MS - 1, 5, THREE)
+def test_all_peers_get_a_report_once_per_second(node: Node) -> None:
+    node.corruption_check.note_applied(5, MINE)
+    node.corruption_check.turn(REPORT_MS - 1, 5, THREE)
     assert node.sent() == []
-    node.agreement.turn(REPORT_MS, 5, THREE)
+    node.corruption_check.turn(REPORT_MS, 5, THREE)
     report = StateReport(0, 5, MINE, 0, b"", FORMAT_VERSION, False, False)
     assert node.sent() == [(B, report), (C, report)]
-    node.agreement.turn(REPORT_MS + 1, 5, THREE)
+    node.corruption_check.turn(REPORT_MS + 1, 5, THREE)
     assert node.sent() == []
 
 
-def test_a_new_image_and_a_wish_are_told_at_once(node: Node) -> None:
-    node.agreement.note_image(5, MINE)
-    node.agreement.turn(1, 5, THREE)
+def test_a_new_hash_and_a_checkpoint_request_are_sent_at_once(node: Node) -> None:
+    node.corruption_check.note_snapshot_hash(5, MINE)
+    node.corruption_check.turn(1, 5, THREE)
     assert node.sent()[0][1].image_hash == MINE
-    node.agreement.ask_for_checkpoint(True)
-    node.agreement.turn(2, 5, THREE)
+    node.corruption_check.ask_for_checkpoint(True)
+    node.corruption_check.turn(2, 5, THREE)
     assert node.sent()[0][1].wants_checkpoint
-    node.agreement.ask_for_checkpoint(True)
-    node.agreement.turn(3, 5, THREE)
+    node.corruption_check.ask_for_checkpoint(True)
+    node.corruption_check.turn(3, 5, THREE)
     assert node.sent() == []
 
 
 def test_one_that_differs_from_a_quorum_leaves_a_report_and_stops(node: Node) -> None:
-    node.agreement.note_applied(5, MINE)
+    node.corruption_check.note_applied(5, MINE)
     node.hears(B, index=5, state_hash=OTHER)
-    node.agreement.turn(1, 5, THREE)
+    node.corruption_check.turn(1, 5, THREE)
     assert node.observer.names() == ["state_differs"]
     node.hears(C, index=5, state_hash=OTHER)
     with pytest.raises(DamagedDataError, match="after index 5 this node's state differs"):
-        node.agreement.turn(2, 5, THREE)
+        node.corruption_check.turn(2, 5, THREE)
     file = node.disk.open(REPORT_NAME)
     report = json.loads(file.read(0, file.size()))
     assert (report["what"], report["index"], report["hash"]) == ("state", 5, MINE.hex())
@@ -121,12 +121,12 @@ def test_one_that_differs_from_a_quorum_leaves_a_report_and_stops(node: Node) ->
 
 def test_beside_encrypted_data_the_report_has_no_digest_of_it(node: Node) -> None:
     node.disk.keys = DataKeys([make_key(b"k" * 32)])
-    node.agreement.note_applied(5, MINE)
-    node.agreement.note_image(5, MINE)
+    node.corruption_check.note_applied(5, MINE)
+    node.corruption_check.note_snapshot_hash(5, MINE)
     for peer in (B, C):
         node.hears(peer, index=5, state_hash=OTHER)
     with pytest.raises(DamagedDataError):
-        node.agreement.turn(2, 5, THREE)
+        node.corruption_check.turn(2, 5, THREE)
     file = node.disk.open(REPORT_NAME)
     text = file.read(0, file.size()).decode()
     assert MINE.hex() not in text
@@ -137,70 +137,70 @@ def test_beside_encrypted_data_the_report_has_no_digest_of_it(node: Node) -> Non
     assert report["recent"] == {"5": report["hash"]}
 
 
-def test_images_are_judged_as_states_are(node: Node) -> None:
+def test_snapshot_hashes_are_compared_like_state_hashes(node: Node) -> None:
     node.hears(B, image_index=5, image_hash=OTHER)
     node.hears(C, image_index=5, image_hash=OTHER)
-    node.agreement.turn(1, 9, THREE)
-    node.agreement.note_image(5, MINE)
+    node.corruption_check.turn(1, 9, THREE)
+    node.corruption_check.note_snapshot_hash(5, MINE)
     with pytest.raises(DamagedDataError, match="this node's image differs"):
-        node.agreement.turn(2, 9, THREE)
+        node.corruption_check.turn(2, 9, THREE)
 
 
-def test_without_a_quorum_nobody_stops_and_the_alarm_comes_once(node: Node) -> None:
-    node.agreement.note_image(5, MINE)
+def test_without_a_quorum_no_node_stops_and_the_alarm_comes_once(node: Node) -> None:
+    node.corruption_check.note_snapshot_hash(5, MINE)
     node.hears(B, image_index=5, image_hash=OTHER)
     node.hears(C, image_index=5, image_hash=THIRD)
     for now_ms in (1, 2, 3):
-        node.agreement.turn(now_ms, 5, THREE)
+        node.corruption_check.turn(now_ms, 5, THREE)
         node.hears(B, image_index=5, image_hash=OTHER)
     assert node.observer.names() == ["state_differs"] * 2
-    assert node.agreement.verdict(5, THREE) is Verdict.DIFFERS
+    assert node.corruption_check.verdict(5, THREE) is Verdict.DIFFERS
 
 
 def test_learners_have_no_say(node: Node) -> None:
     configuration = members("a", "b", "c", "d", learners="cd")
-    node.agreement.note_image(5, MINE)
+    node.corruption_check.note_snapshot_hash(5, MINE)
     node.hears(C, image_index=5, image_hash=OTHER)
     node.hears(NodeId("d"), image_index=5, image_hash=OTHER)
-    node.agreement.turn(1, 5, configuration)
-    assert node.agreement.verdict(5, configuration) is Verdict.DIFFERS
+    node.corruption_check.turn(1, 5, configuration)
+    assert node.corruption_check.verdict(5, configuration) is Verdict.DIFFERS
     node.hears(B, image_index=5, image_hash=MINE)
-    assert node.agreement.verdict(5, configuration) is Verdict.AGREED
+    assert node.corruption_check.verdict(5, configuration) is Verdict.AGREED
 
 
 def test_a_verdict_holds_for_what_came_before(node: Node) -> None:
-    assert node.agreement.verdict(1, THREE) is Verdict.OPEN
-    node.agreement.note_image(5, MINE)
-    assert node.agreement.verdict(5, THREE) is Verdict.OPEN
+    assert node.corruption_check.verdict(1, THREE) is Verdict.OPEN
+    node.corruption_check.note_snapshot_hash(5, MINE)
+    assert node.corruption_check.verdict(5, THREE) is Verdict.OPEN
     node.hears(B, image_index=5, image_hash=MINE)
-    assert node.agreement.verdict(3, THREE) is Verdict.AGREED
-    assert node.agreement.verdict(6, THREE) is Verdict.OPEN
+    assert node.corruption_check.verdict(3, THREE) is Verdict.AGREED
+    assert node.corruption_check.verdict(6, THREE) is Verdict.OPEN
     # A later agreement resolves a difference that had no quorum, and vice versa.
     node.hears(C, image_index=7, image_hash=OTHER)
-    node.agreement.note_image(7, MINE)
-    assert node.agreement.verdict(3, THREE) is Verdict.AGREED
-    assert node.agreement.verdict(6, THREE) is Verdict.DIFFERS
-    node.agreement.forget()
-    assert node.agreement.verdict(3, THREE) is Verdict.OPEN
+    node.corruption_check.note_snapshot_hash(7, MINE)
+    assert node.corruption_check.verdict(3, THREE) is Verdict.AGREED
+    assert node.corruption_check.verdict(6, THREE) is Verdict.DIFFERS
+    node.corruption_check.forget()
+    assert node.corruption_check.verdict(3, THREE) is Verdict.OPEN
 
 
 def test_a_node_alone_agrees_with_itself(node: Node) -> None:
-    node.agreement.note_image(5, MINE)
-    assert node.agreement.verdict(5, members("a")) is Verdict.AGREED
+    node.corruption_check.note_snapshot_hash(5, MINE)
+    assert node.corruption_check.verdict(5, members("a")) is Verdict.AGREED
 
 
-def test_images_of_another_format_are_not_compared(node: Node) -> None:
-    node.agreement.note_image(5, MINE)
+def test_snapshot_hashes_of_another_format_are_not_compared(node: Node) -> None:
+    node.corruption_check.note_snapshot_hash(5, MINE)
     for other in (B, C):
         node.hears(other, image_index=5, image_hash=OTHER, image_format=FORMAT_VERSION - 1)
-    node.agreement.turn(1, 5, THREE)
+    node.corruption_check.turn(1, 5, THREE)
     assert node.observer.names() == []
-    assert node.agreement.verdict(5, THREE) is Verdict.OPEN
+    assert node.corruption_check.verdict(5, THREE) is Verdict.OPEN
 
 
 def test_one_that_is_late_is_told_what_it_missed_and_answers_end_there(node: Node) -> None:
-    node.agreement.note_image(5, MINE)
-    node.agreement.note_image(7, OTHER)
+    node.corruption_check.note_snapshot_hash(5, MINE)
+    node.corruption_check.note_snapshot_hash(7, OTHER)
     node.hears(B, image_index=5, image_hash=MINE)
     assert node.sent() == [(B, StateReport(0, 0, b"", 5, MINE, FORMAT_VERSION, False, True))]
     node.hears(B, image_index=5, image_hash=MINE, is_answer=True)
@@ -212,39 +212,39 @@ def test_one_that_is_late_is_told_what_it_missed_and_answers_end_there(node: Nod
 def test_who_asks_for_a_checkpoint_is_remembered_until_it_comes(node: Node) -> None:
     node.hears(B, wants_checkpoint=True)
     node.hears(C)
-    assert node.agreement.is_asked_for_checkpoint
+    assert node.corruption_check.is_asked_for_checkpoint
     node.hears(B)
-    assert not node.agreement.is_asked_for_checkpoint
+    assert not node.corruption_check.is_asked_for_checkpoint
     node.hears(B, wants_checkpoint=True)
-    node.agreement.checkpoint_reached()
-    assert not node.agreement.is_asked_for_checkpoint
+    node.corruption_check.checkpoint_reached()
+    assert not node.corruption_check.is_asked_for_checkpoint
 
 
 def test_memory_is_bounded(node: Node) -> None:
     for index in range(1, 2 * ALARMS_MAX):
-        node.agreement.note_image(index, MINE)
+        node.corruption_check.note_snapshot_hash(index, MINE)
         node.hears(B, index=index + 9000, state_hash=OTHER, image_index=index, image_hash=OTHER)
-        node.agreement.turn(index, index, THREE)
-    agreement = node.agreement
-    assert len(agreement._images.own) == IMAGES_MAX
-    assert len(agreement._images.reports) <= REPORTS_MAX
-    assert len(agreement._states.reports) <= REPORTS_MAX
-    assert len(agreement._alarmed) <= ALARMS_MAX
+        node.corruption_check.turn(index, index, THREE)
+    corruption_check = node.corruption_check
+    assert len(corruption_check._snapshot_hashes.own) == SNAPSHOT_HASHES_MAX
+    assert len(corruption_check._snapshot_hashes.reports) <= REPORTS_MAX
+    assert len(corruption_check._states.reports) <= REPORTS_MAX
+    assert len(corruption_check._alarmed) <= ALARMS_MAX
 
 
 def test_the_commit_index_is_told_and_remembered(node: Node) -> None:
-    node.agreement.note_applied(5, MINE)
-    node.agreement.turn(REPORT_MS, 5, THREE, commit_index=8)
+    node.corruption_check.note_applied(5, MINE)
+    node.corruption_check.turn(REPORT_MS, 5, THREE, commit_index=8)
     assert {report.commit_index for _, report in node.sent()} == {8}
-    assert node.agreement.commit_index_of(B) == 0
+    assert node.corruption_check.commit_index_of(B) == 0
     node.hears(B, commit_index=7)
     node.hears(B, is_answer=True)
-    assert node.agreement.commit_index_of(B) == 7
-    assert node.agreement.commit_index_of(None) == 0
+    assert node.corruption_check.commit_index_of(B) == 7
+    assert node.corruption_check.commit_index_of(None) == 0
 
 
 def test_a_whole_report_is_taken(node: Node) -> None:
-    node.agreement.received(B, b"\x98\x00\x00\xc4\x00\x00\xc4\x00\x01\xc2\xc2")
+    node.corruption_check.received(B, b"\x98\x00\x00\xc4\x00\x00\xc4\x00\x01\xc2\xc2")
 
 
 @pytest.mark.parametrize(
@@ -260,6 +260,6 @@ def test_a_whole_report_is_taken(node: Node) -> None:
         b"\x98\x00\x00\xc4\x00\x05\xc4\x00\x01\xc2\xc2",
     ],
 )
-def test_what_is_no_report_is_refused(node: Node, body: bytes) -> None:
+def test_an_invalid_report_is_refused(node: Node, body: bytes) -> None:
     with pytest.raises(ProtocolError):
-        node.agreement.received(B, body)
+        node.corruption_check.received(B, body)

@@ -42,23 +42,23 @@ def filled(count: int = 200) -> KvStore:
 
 
 def write_snapshot(disk: SimDisk, store: KvStore) -> SnapshotMeta:
-    image = store.start_image()
+    state_snapshot = store.start_image()
     meta = SnapshotMeta(
-        index=Index(image.meta.applied_index),
+        index=Index(state_snapshot.meta.applied_index),
         term=Term(1),
         configuration=Configuration("c" * 32, ()),
-        state_hash=image.meta.state_hash,
+        state_hash=state_snapshot.meta.state_hash,
         image_hash=b"",
-        log_time_ms=image.meta.log_time_ms,
-        lease_time_ms=image.meta.lease_time_ms,
-        revision=image.meta.revision,
-        keys=image.meta.key_count,
+        log_time_ms=state_snapshot.meta.log_time_ms,
+        lease_time_ms=state_snapshot.meta.lease_time_ms,
+        revision=state_snapshot.meta.revision,
+        keys=state_snapshot.meta.key_count,
     )
     writer = SnapshotStore(disk, chunk_bytes=512).writer(meta)
-    for piece in image.slices():
+    for piece in state_snapshot.slices():
         writer.write(piece)
-    assert image.image_hash is not None
-    *_, finished = writer.finish(dataclasses.replace(meta, image_hash=image.image_hash))
+    assert state_snapshot.image_hash is not None
+    *_, finished = writer.finish(dataclasses.replace(meta, image_hash=state_snapshot.image_hash))
     assert finished is not None
     return finished
 

@@ -10,7 +10,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.apply.chunked_commands import KEPT_MS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
-from raftkv.replica.writes.chunked_proposals import LargeRuns
+from raftkv.replica.writes.chunked_proposals import ChunkedRuns
 from raftkv.seams import NOT_LEADER, Failure
 from tests.support.sim.cluster import Cluster, SimSlot
 from tests.support.sim.healthy_cluster import healthy, leader_of
@@ -47,9 +47,9 @@ class Asker:
             assert self.answers[place] is None, "answered twice"
             self.answers[place] = results if failure is None else failure
 
-        slot = SimSlot(answer)
-        slot.asker = self
-        (node or leader_of(self.cluster)).replica.propose(list(commands), slot)
+        completion = SimSlot(answer)
+        completion.asker = self
+        (node or leader_of(self.cluster)).replica.propose(list(commands), completion)
 
     def wait(self) -> list[Any]:
         self.cluster.run_until(lambda: None not in self.answers)
@@ -113,7 +113,7 @@ def test_scripts_find_large_values_in_order() -> None:
     assert other.wait()[0][0] in (0, len(LARGE))
 
 
-def test_a_leader_that_dies_amid_the_parts_has_done_nothing() -> None:
+def test_a_leader_that_dies_amid_the_chunks_has_done_nothing() -> None:
     cluster = upgraded()
     old = leader_of(cluster)
     asker = Asker(cluster)
@@ -134,21 +134,21 @@ def test_a_leader_that_dies_amid_the_parts_has_done_nothing() -> None:
     assert again.wait() == [[None, "OK", LARGE]]
 
 
-def test_no_part_leaves_before_all_members_know_them() -> None:
+def test_no_chunk_leaves_before_all_members_know_them() -> None:
     cluster = upgraded()
     leader = leader_of(cluster).replica
-    leader._batches.cuts_up = False
+    leader._batches.chunking_enabled = False
     leader._batches.add([set_to(LARGE)], SimSlot(lambda _results, _failure: None))
     (proposal,) = leader._batches.take(0, partial(leader._proposer._encode, leader.store))
     assert len(proposal.payload) > len(LARGE)
 
 
-def test_a_leader_that_loses_its_office_keeps_no_large_run_for_the_next_term() -> None:
+def test_a_leader_that_loses_leadership_keeps_no_large_run_for_the_next_term() -> None:
     cluster = upgraded()
     batches = leader_of(cluster).replica._batches
     asker = Asker(cluster)
     asker.ask(set_to(LARGE))
-    batches.cuts_up = True
+    batches.chunking_enabled = True
     batches.take(0, lambda _: b"x" * (LIMITS.batch_bytes_max + 1))
     batches.take(0, lambda _: b"x")
     assert not batches._large.is_due, "two parts are on their way"
@@ -160,9 +160,9 @@ def test_a_leader_that_loses_its_office_keeps_no_large_run_for_the_next_term() -
 def sent_in_parts(round_trip_ms: int) -> tuple[int, int]:
     """Return how long the largest value takes to send, and the size of its largest chunk."""
     limits = Limits()
-    runs = LargeRuns(limits.append_bytes_max, 3000, lambda: 7, lambda: None)
-    slot = SimSlot(lambda _results, _failure: None)
-    runs.add((slot, [set_to(bytes(limits.value_bytes_max))]), 0, lambda _: True)
+    runs = ChunkedRuns(limits.append_bytes_max, 3000, lambda: 7, lambda: None)
+    completion = SimSlot(lambda _results, _failure: None)
+    runs.add((completion, [set_to(bytes(limits.value_bytes_max))]), 0, lambda _: True)
     now_ms = largest = 0
     while runs.waiting:
         for run, part in runs.take(now_ms)[0]:
@@ -172,7 +172,7 @@ def sent_in_parts(round_trip_ms: int) -> tuple[int, int]:
     return now_ms, largest
 
 
-def test_parts_are_small_unless_the_request_would_run_out_of_time() -> None:
+def test_chunks_are_small_unless_the_request_would_run_out_of_time() -> None:
     bytes_max = Limits().append_bytes_max
     assert sent_in_parts(round_trip_ms=2)[1] == bytes_max // 4
     took_ms, largest = sent_in_parts(round_trip_ms=250)
@@ -180,7 +180,7 @@ def test_parts_are_small_unless_the_request_would_run_out_of_time() -> None:
     assert took_ms < 3000
 
 
-def test_an_idle_cluster_forgets_the_parts_of_a_command_that_failed() -> None:
+def test_an_idle_cluster_forgets_the_chunks_of_a_command_that_failed() -> None:
     cluster = upgraded()
     leader = leader_of(cluster).replica
     Asker(cluster).ask(set_to(LARGE))

@@ -62,8 +62,8 @@ def test_other_bounds_are_told_once() -> None:
 def write(cluster: Cluster, node: SimNode, count: int) -> None:
     for _ in range(0, count, 50):
         done: list[Any] = []
-        slot = SimSlot(lambda results, failure, done=done: done.append(results or failure))
-        node.replica.propose([(int(Opcode.SET), b"key", b"value")] * 50, slot)
+        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
+        node.replica.propose([(int(Opcode.SET), b"key", b"value")] * 50, completion)
         cluster.run_until(lambda done=done: bool(done))
 
 

@@ -25,7 +25,7 @@ class Greeting(LeaderProposal):
 def test_there_is_no_second_one_before_the_fate_of_the_first_is_known() -> None:
     greeting = Greeting()
     assert greeting.take(STORE, NOBODY, 0) == greeting.command
-    assert greeting.is_under_way
+    assert greeting.is_in_flight
     assert greeting.take(STORE, NOBODY, 100 * greeting.gap_ms) is None
     greeting.resolve(["OK"])
     assert greeting.take(STORE, NOBODY, 100 * greeting.gap_ms) == greeting.command
@@ -39,7 +39,7 @@ def test_what_was_refused_is_proposed_again_but_not_at_once() -> None:
     assert greeting.take(STORE, NOBODY, 5 + greeting.gap_ms)
 
 
-def test_nothing_wanted_keeps_nobody_from_proposing_soon() -> None:
+def test_a_check_without_a_proposal_does_not_delay_the_next() -> None:
     greeting = Greeting(None)
     assert greeting.take(STORE, NOBODY, 5) is None
     greeting.command = (1, b"hello")

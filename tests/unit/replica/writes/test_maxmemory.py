@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.store import KvStore
-from raftkv.replica.writes.maxmemory import DatasetLimit
+from raftkv.replica.writes.maxmemory import MaxmemoryProposal
 from raftkv.types import Configuration
 from tests.support.kv.driver import apply
 
 
 def proposed(bytes_max: int, store: KvStore) -> Command | None:
-    return DatasetLimit(bytes_max).take(store, Configuration("", ()), 0)
+    return MaxmemoryProposal(bytes_max).take(store, Configuration("", ()), 0)
 
 
 def test_it_is_proposed_where_another_one_is_in_force() -> None:

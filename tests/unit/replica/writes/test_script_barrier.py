@@ -37,18 +37,18 @@ class Stop:
         self.clock_ms = 0
 
     def add(self, *commands: tuple[Any, ...]) -> TestSlot:
-        slot = TestSlot()
-        self.batches.add(list(commands), slot)
-        return slot
+        completion = TestSlot()
+        self.batches.add(list(commands), completion)
+        return completion
 
     def take(self) -> int:
         """Build one entry from the queued runs, apply it, and return its number of commands."""
         stamp = (1, 1, self.store.applied_index + 1)
-        rehearsal = self.store.rehearse(self.scripts, stamp, 3)
-        payload, batch = self.batches.take_rehearsed(
-            0, rehearsal, lambda commands: encode_batch(*stamp, commands), lambda: self.clock_ms
+        dry_run = self.store.rehearse(self.scripts, stamp, 3)
+        payload, batch = self.batches.take_with_scripts(
+            0, dry_run, lambda commands: encode_batch(*stamp, commands), lambda: self.clock_ms
         )
-        rehearsal.close()
+        dry_run.close()
         self.payload = payload
         results = self.store.apply(stamp[2], payload, batch.commands)
         self.batches.resolve(batch, results)
@@ -57,10 +57,15 @@ class Stop:
 
 def test_one_entry_takes_what_is_around_a_script_as_far_as_it_has_room() -> None:
     stop = Stop(batch_commands_max=4)
-    slots = [stop.add(SET, GET), stop.add(script(INCR, b"k")), stop.add(SET), stop.add(GET)]
+    completions = [stop.add(SET, GET), stop.add(script(INCR, b"k")), stop.add(SET), stop.add(GET)]
     assert stop.batches.has_scripts
     assert stop.take() == 4
-    assert [slot.answers for slot in slots] == [[["OK", b"1"]], [[2]], [["OK"]], []]
+    assert [completion.answers for completion in completions] == [
+        [["OK", b"1"]],
+        [[2]],
+        [["OK"]],
+        [],
+    ]
     assert not stop.batches.has_scripts
     assert stop.batches.new_count == 1
 
@@ -68,12 +73,12 @@ def test_one_entry_takes_what_is_around_a_script_as_far_as_it_has_room() -> None
 def test_a_write_for_which_the_entry_has_no_room_is_not_overtaken() -> None:
     stop = Stop(batch_bytes_max=4096)
     large = (int(Opcode.SET), b"k", bytes(3000))
-    slots = [stop.add(one) for one in (script(INCR, b"k"), large, large, SET)]
+    completions = [stop.add(one) for one in (script(INCR, b"k"), large, large, SET)]
     stop.take()
-    assert [bool(slot.answers) for slot in slots] == [True, True, False, False]
+    assert [bool(completion.answers) for completion in completions] == [True, True, False, False]
 
 
-def test_short_words_after_a_script_do_not_overfill_its_entry() -> None:
+def test_short_arguments_after_a_script_do_not_overfill_its_entry() -> None:
     stop = Stop(batch_bytes_max=4096)
     stop.add(script(INCR, b"k"))
     for _ in range(100):
@@ -82,7 +87,7 @@ def test_short_words_after_a_script_do_not_overfill_its_entry() -> None:
     assert len(stop.payload) <= 4096
 
 
-def test_what_the_audit_trail_tells_of_comes_with_whoever_asked() -> None:
+def test_audited_commands_carry_their_client() -> None:
     stop = Stop()
     flush = script(
         b"redis.call('SET', 'k', 1) redis.call('FLUSHALL') redis.call('PUBLISH', 'a', 'b')"
@@ -94,16 +99,16 @@ def test_what_the_audit_trail_tells_of_comes_with_whoever_asked() -> None:
     assert (act, act.asker, message) == ([b"FLUSHALL"], asker, [b"PUBLISH", b"a", b"b"])
 
 
-def test_behind_a_mark_the_log_has_the_answers_of_scripts() -> None:
+def test_after_a_mark_the_log_has_the_answers_of_scripts() -> None:
     stop = Stop()
     other = KvStore()
     mark = (int(Opcode.MARK), b"n2 7")
     texts = (INCR, b"return {1, 'a', false}", b"return redis.error_reply('NO it is')")
-    slot = stop.add(mark, GET, *[script(text, b"k") for text in texts])
+    completion = stop.add(mark, GET, *[script(text, b"k") for text in texts])
     large = stop.add(mark, script(b"return string.rep('x', 70000)"))
     stop.take()
     results = other.apply(1, stop.payload)
-    assert slot.answer == results[:5]
+    assert completion.answer == results[:5]
     assert results[1:5] == [None, 1, [1, b"a", None], ErrorReply("NO it is")]
     assert large.answer[1] == b"x" * 70_000
     assert results[6] == NOT_KEPT
@@ -120,7 +125,7 @@ def test_behind_a_mark_the_log_has_the_answers_of_scripts() -> None:
         b"return redis.call('\xff')",
     ],
 )
-def test_answers_that_are_no_text_stop_nobody(text: bytes) -> None:
+def test_answers_that_are_not_text_stop_no_node(text: bytes) -> None:
     stop, other = Stop(), KvStore()
     command = script(text, b"k")
     stop.add((int(Opcode.MARK), b"n2 7"), command)
@@ -133,25 +138,25 @@ def test_answers_that_are_no_text_stop_nobody(text: bytes) -> None:
 
 def test_a_run_with_more_than_one_entry_takes_goes_on_in_the_next() -> None:
     stop = Stop(batch_commands_max=4)
-    slot = stop.add(*[script(INCR, b"k")] * 10)
+    completion = stop.add(*[script(INCR, b"k")] * 10)
     later = stop.add(GET)
     counts = []
     while stop.batches.has_scripts:
         counts.append(stop.take())
     assert counts == [4, 4, 3]
-    assert slot.answer == [*range(1, 11)]
+    assert completion.answer == [*range(1, 11)]
     assert later.answer == [b"10"]
 
 
 def test_what_scripts_write_counts_for_the_size_of_an_entry() -> None:
     stop = Stop(batch_bytes_max=4096)
     large = b"return redis.call('SET', KEYS[1], string.rep('x', 3000))"
-    slots = [stop.add(script(large, b"%d" % number)) for number in range(5)]
+    completions = [stop.add(script(large, b"%d" % number)) for number in range(5)]
     counts = []
     while stop.batches.has_scripts:
         counts.append(stop.take())
     assert counts == [2, 2, 1]
-    assert all(slot.answer == ["OK"] for slot in slots)
+    assert all(completion.answer == ["OK"] for completion in completions)
 
 
 def test_scripts_of_many_clients_do_not_keep_the_leader_from_the_others() -> None:
@@ -161,9 +166,9 @@ def test_scripts_of_many_clients_do_not_keep_the_leader_from_the_others() -> Non
         stop.add(script(INCR, b"k"))
     ticks = iter((0, 0, SCRIPTS_MS + 1))
     stamp = (1, 1, 1)
-    rehearsal = stop.store.rehearse(stop.scripts, stamp, 3)
-    _, batch = tick.take_rehearsed(0, rehearsal, lambda _: b"", lambda: next(ticks))
-    rehearsal.close()
+    dry_run = stop.store.rehearse(stop.scripts, stamp, 3)
+    _, batch = tick.take_with_scripts(0, dry_run, lambda _: b"", lambda: next(ticks))
+    dry_run.close()
     assert len(batch.answers) == 2
     assert tick.has_scripts
 
@@ -171,8 +176,8 @@ def test_scripts_of_many_clients_do_not_keep_the_leader_from_the_others() -> Non
 def ask(cluster: Cluster, *commands: tuple[Any, ...], node: Any = None) -> list[Any]:
     """Propose one run, and return the list that receives its reply."""
     answers: list[Any] = []
-    slot = SimSlot(lambda results, failure: answers.append(results or failure))
-    (node or leader_of(cluster)).replica.propose(list(commands), slot)
+    completion = SimSlot(lambda results, failure: answers.append(results or failure))
+    (node or leader_of(cluster)).replica.propose(list(commands), completion)
     return answers
 
 
@@ -190,7 +195,7 @@ def test_scripts_and_writes_of_many_clients_are_one_history() -> None:
         assert node.replica.store.execute(GET) == b"20"
 
 
-def test_who_comes_while_a_stop_is_under_way_costs_no_turn() -> None:
+def test_a_write_that_arrives_during_a_barrier_costs_no_turn() -> None:
     cluster = healthy()
     leader = leader_of(cluster)
     others = [(leader.name, name) for name in cluster.nodes if name != leader.name]
@@ -225,24 +230,24 @@ def test_a_script_that_its_leader_could_not_commit_has_done_nothing() -> None:
 
 def test_what_a_script_calls_is_what_all_members_know() -> None:
     stop = Stop()
-    rehearsal = stop.store.rehearse(stop.scripts, (1, 1, 1), 2)
-    done = rehearsal.perform(script(b"return redis.call('XADD','s','*','a','b')"))
-    rehearsal.close()
+    dry_run = stop.store.rehearse(stop.scripts, (1, 1, 1), 2)
+    done = dry_run.perform(script(b"return redis.call('XADD','s','*','a','b')"))
+    dry_run.close()
     assert isinstance(done.result, ErrorReply)
     assert done.command == (Opcode.EXEC, 0, 0)
 
 
 def test_a_pipeline_of_scripts_may_be_spread_over_a_thousand_entries() -> None:
     stop = Stop(batch_commands_max=1)
-    slot = stop.add(*[script(INCR, b"k")] * 1024)
+    completion = stop.add(*[script(INCR, b"k")] * 1024)
     while stop.batches.has_scripts:
         stop.take()
-    assert slot.answers == [list(range(1, 1025))]
+    assert completion.answers == [list(range(1, 1025))]
 
 
 def test_the_replies_that_a_pipeline_is_owed_are_bounded_across_entries() -> None:
     stop = Stop(batch_commands_max=1)
-    slot = stop.add(*[script(b"return string.rep('x', 1e7)")] * 8)
+    completion = stop.add(*[script(b"return string.rep('x', 1e7)")] * 8)
     while stop.batches.has_scripts:
         stop.take()
-    assert [type(result) for result in slot.answers[0]] == [bytes] * 6 + [ErrorReply] * 2
+    assert [type(result) for result in completion.answers[0]] == [bytes] * 6 + [ErrorReply] * 2
