@@ -69,7 +69,7 @@ class ConfChangeOverrides(TransferOverrides):
         member = configuration.member(change.node)
         if change.kind is ChangeKind.ADD:
             if member is not None:
-                return f"{change.node} is a member already"
+                return f"{change.node} is already a member"
             return _address_refusal(configuration, change)
         if member is None:
             return f"{change.node} is not a member"
@@ -78,15 +78,15 @@ class ConfChangeOverrides(TransferOverrides):
         if change.kind is ChangeKind.PROMOTE and member.voter:
             return f"{change.node} votes already"
         if change.kind is ChangeKind.DEMOTE and not member.voter:
-            return f"{change.node} is a learner already"
-        return "" if changed(configuration, change).voters else "it would leave no voter"
+            return f"{change.node} is already a learner"
+        return "" if changed(configuration, change).voters else "the change would leave no voter"
 
     def passing_refusal(self, change: MembershipChange) -> str:
         """Return the reason why a change cannot be made yet, or "" if it can."""
         if not self.is_leader:
             return "not leader"
         if self.transfer_target is not None:
-            return f"leadership is being handed over to {self.transfer_target}"
+            return f"leadership is being transferred to {self.transfer_target}"
         if not self.quorum_takes_entries():
             return "disk full"
         if self.commit_index < self.noop_index:
@@ -106,7 +106,7 @@ class ConfChangeOverrides(TransferOverrides):
             return f"{node_id} is not connected"
         # The current configuration is committed at this point, and so is this disk.
         if member.disk_id != state.hello.disk_id:
-            return f"{node_id} has not been let in with its disk yet"
+            return f"the disk of {node_id} has not been admitted yet"
         catch_up = self._catch_ups.get(node_id)
         if catch_up is None or not catch_up.kept_up:
             behind = self.log.last_index - self.match_indexes[state.node]
@@ -262,7 +262,7 @@ def _address_refusal(configuration: Configuration, change: MembershipChange) -> 
     for member in configuration.members:
         if member.id == change.node:
             if (member.client, member.peer) == (change.client, change.peer):
-                return f"{change.node} has these addresses already"
+                return f"{change.node} already has these addresses"
         elif {member.client, member.peer} & {change.client, change.peer}:
-            return f"{member.id} has one of these addresses"
+            return f"{member.id} already has one of these addresses"
     return ""

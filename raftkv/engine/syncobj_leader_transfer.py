@@ -23,14 +23,14 @@ class TransferOverrides(ElectionOverrides):
     def transfer_refusal(self, target: NodeId | None) -> str:
         """Return the reason why leadership cannot be transferred now, or "" if it can."""
         if not self.is_leader:
-            return "this node does not lead"
+            return "this node is not the leader"
         if self.transfer_target is not None:
             return f"a transfer to {self.transfer_target} is under way"
         if target == self.node_id:
-            return "this node leads already"
+            return "this node is already the leader"
         candidates = self._transfer_candidates()
         if target is not None and target not in candidates:
-            return f"{target} is not a voter that is connected"
+            return f"{target} is not a connected voter"
         return "" if candidates else "no other voter is connected"
 
     def begin_transfer(self, target: NodeId | None) -> NodeId:

@@ -62,8 +62,8 @@ class ReplicationOverrides(ReadOverrides):
         held_term = self.log.term_at(previous)
         if held_term is not None and held_term != previous_term and previous <= self.commit_index:
             raise ContradictionError(
-                f"{node_id} leads with another entry {previous} than this node, which knows "
-                f"entries up to {self.commit_index} to be committed"
+                f"leader {node_id} has a conflicting entry {previous}, but this node has "
+                f"committed all entries up to {self.commit_index}"
             )
         if held_term is None or held_term != previous_term:
             self._reject(node_id, message.round, self._next_hint(previous, held_term))
@@ -120,8 +120,8 @@ class ReplicationOverrides(ReadOverrides):
         """Append entries after `previous`, replacing any that conflict."""
         if previous < self.commit_index:
             raise ContradictionError(
-                f"{node_id} leads with another entry {previous + 1} than this node, which knows "
-                f"entries up to {self.commit_index} to be committed"
+                f"leader {node_id} has a conflicting entry {previous + 1}, but this node has "
+                f"committed all entries up to {self.commit_index}"
             )
         if previous < self.log.last_index:
             self._SyncObj__deleteEntriesFrom(previous + 1)
@@ -214,7 +214,7 @@ class ReplicationOverrides(ReadOverrides):
 
     def _note_round(self, state: PeerState, round_: int) -> None:
         if round_ > self.round:
-            raise SafetyViolationError("answer to a round that was never begun")
+            raise SafetyViolationError(f"reply to round {round_}, which was never begun")
         state.confirmed_round = max(state.confirmed_round, round_)
         self._SyncObj__lastResponseTime[state.node] = self.now_ms / 1000
 
@@ -357,8 +357,8 @@ class ReplicationOverrides(ReadOverrides):
             held = self.log.term_at(index)
             if index != item.first + position or held not in (None, term):
                 raise SafetyViolationError(
-                    f"entry {index} of term {term} was read back, where entry "
-                    f"{item.first + position} of term {held} is known"
+                    f"entry {index} of term {term} was read back from the WAL, expected entry "
+                    f"{item.first + position} of term {held}"
                 )
         entries = item.entries[max(0, self.log.base_index + 1 - item.first) :]
         if entries and self.is_leader:

@@ -145,7 +145,7 @@ class _InertTransport(Transport):  # type: ignore[misc]
 
     def send(self, node: PeerNode, message: dict[str, Any]) -> bool:
         if self.engine is None or message["type"] != "response_vote":
-            raise SafetyViolationError(f"library message {message['type']} has no place here")
+            raise SafetyViolationError(f"unexpected library message {message['type']}")
         self.engine.send_vote_reply(NodeId(node.id), message["term"], granted=True, pre=False)
         return True
 

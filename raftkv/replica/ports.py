@@ -105,8 +105,8 @@ def stopped_by(error: BaseException) -> Stopped:
     if isinstance(error, IdentityRefusedError):
         return Stopped(EXIT_REFUSED, str(error))
     if isinstance(error, DiskFullError):
-        return Stopped(EXIT_INTERNAL, f"no space where it was promised: {error}")
+        return Stopped(EXIT_INTERNAL, f"disk full although space was reserved: {error}")
     reason = f"{type(error).__name__}: {error}"
     if isinstance(error, MemoryError):
-        reason += " - this node gets no more memory; limits.maxmemory bounds its data"
+        reason += " - no more memory is available; set limits.maxmemory to bound the data"
     return Stopped(EXIT_INTERNAL, reason)

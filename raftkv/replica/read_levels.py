@@ -114,7 +114,9 @@ class ReadLevels(ReplicaRequests):
         """Complete once the store has reached a token; fail with a definite error on timeout."""
         held = self._core.log.term_at(index)
         if held is not None and term and index <= self.store.applied_index and held != term:
-            completion.resolve([ErrorReply("ERR the token is of another history")])
+            completion.resolve(
+                [ErrorReply(f"ERR token {term}/{index} is not in this cluster's log")]
+            )
         elif self.stopped is not None:
             completion.fail(SHUTTING_DOWN)
         else:

@@ -175,11 +175,11 @@ def load_store(disk: Disk, snapshots: SnapshotStore, meta: SnapshotMeta) -> KvSt
             loader.feed(piece)
         store = loader.finish()
     except ProtocolError as error:
-        raise damaged(disk, snapshot_name(meta), 0, f"the image is refused: {error}") from None
+        raise damaged(disk, snapshot_name(meta), 0, f"invalid snapshot data: {error}") from None
     finally:
         reader.close()
     if loader.image_hash != meta.image_hash or store.applied_index != meta.index:
-        raise damaged(disk, snapshot_name(meta), 0, "the image does not match its header")
+        raise damaged(disk, snapshot_name(meta), 0, "snapshot data does not match its header")
     return store
 
 
@@ -203,7 +203,7 @@ def _join(disk: Disk, wal: Wal, log: RecoveredLog, newest: SnapshotMeta | None) 
             disk,
             "snapshots",
             0,
-            f"the log starts behind index {log.base_index}, and no snapshot covers it",
+            f"the log starts after index {log.base_index}, and no snapshot covers it",
         )
     joined, restart = join_log(log, newest)
     if not restart or newest is None:
@@ -233,7 +233,7 @@ def _apply_evicted(
         entries = wal.read(first, Index(evicted.last_index), APPLY_BYTES)
         for command, index, term in entries:
             if index != store.applied_index + 1 or term != evicted.term_at(index):
-                raise damaged(disk, DIRECTORY, 0, f"entry {index} was read at another place before")
+                raise damaged(disk, DIRECTORY, 0, f"entry {index} differs from its first read")
             if command[0] not in KINDS:
                 raise SafetyViolationError(f"entry {index} is of unknown kind {command[0]}")
             replay_entry(store, (index, term), command, identity.skipped)

@@ -90,7 +90,7 @@ class AddressCheck:
             # because it would stall.
             if self.take_unannounced():
                 for member in core.contacts:
-                    network.drop(member.id, "this node's addresses are told anew")
+                    network.drop(member.id, "reconnecting to report this node's address check")
         elif self.warning and core.has_own_noop:
             successor = self.successor(
                 core.committed_configuration,
@@ -142,7 +142,7 @@ class AddressCheck:
         ):
             return ""
         return (
-            f"{own.id} is at {own.client} and {own.peer} by its config file, but the cluster sends "
+            f"{own.id} is at {own.client} and {own.peer} in its config file, but the cluster sends "
             f"clients to {member.client} and peers to {member.peer}: correct the file and "
             f"restart, or run `raftkv member move {own.id} {own.client} {own.peer}`"
         )

@@ -49,7 +49,7 @@ class LeaderTransfer:
                 self._gave_up_ms = now_ms
             if now_ms - self._gave_up_ms > self._patience_ms:
                 self._completion = None
-                completion.fail(Failure("leadership given up, nobody leads yet", definite=False))
+                completion.fail(Failure("stepped down, but no new leader is known", definite=False))
 
     def close(self, failure: Failure) -> None:
         """Fail the waiting request, because the node is stopping."""

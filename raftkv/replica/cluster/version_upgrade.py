@@ -30,8 +30,8 @@ _COMPOUND = frozenset((int(Opcode.EXEC), int(Opcode.TXN)))
 
 
 _TOO_LARGE = (
-    "ERR not executed: until all members of the cluster have been upgraded, a request may have "
-    "{} bytes; see raft_upgrade_waits_for in RAFT STATUS"
+    "ERR not executed: until all members of the cluster have been upgraded, a request must not "
+    "exceed {} bytes; see raft_upgrade_waits_for in RAFT STATUS"
 )
 
 

@@ -147,5 +147,5 @@ class DiskSpaceGuard:
             event,
             path=self.path,
             missing_bytes=self.missing_bytes,
-            advice="free as much there, or give it a larger disk; writes go on by themselves",
+            advice="free that much space or enlarge the disk; writes resume automatically",
         )

@@ -82,7 +82,7 @@ def read_log(directory: str, keys: DataKeys) -> tuple[int, RecoveredLog]:
 def _copy_of(directory: str, keys: DataKeys) -> Iterator[tuple[RealDisk, Identity]]:
     """Lock a data directory, and yield a temporary copy of it."""
     if not os.path.isfile(os.path.join(directory, IDENTITY_NAME)):
-        raise RaftKvError(f"{directory} is no data directory of a node")
+        raise RaftKvError(f"{directory} is not a node's data directory")
     lock = RealDisk(directory)
     has_lock = lock.exists(LOCK_NAME)
     if has_lock:
@@ -93,7 +93,7 @@ def _copy_of(directory: str, keys: DataKeys) -> Iterator[tuple[RealDisk, Identit
             disk.keys = keys
             identity = read_identity(disk)
             if identity is None:
-                raise RaftKvError("the directory belongs to no node: it has no identity")
+                raise RaftKvError(f"{directory} has no node identity")
             yield disk, identity
     finally:
         if has_lock:

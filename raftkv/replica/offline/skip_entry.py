@@ -24,7 +24,7 @@ from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
 
 _NEVER_SKIPPED = {
     Opcode.SET_LEVEL: "it raises the cluster version",
-    Opcode.PART: "it is a part of a large command, which would be executed without it",
+    Opcode.PART: "it is a chunk of a large command, which would be executed without it",
 }
 
 
@@ -41,8 +41,9 @@ def lost_commands(directory: str, keys: DataKeys, entry: EntryId) -> list[Comman
     snapshot_index, log = read_log(directory, keys)
     if index <= snapshot_index:
         raise RaftKvError(
-            f"this node has applied entry {index}: its snapshot reaches {snapshot_index}. Give the "
-            "other nodes what it has, such as more memory, or start it with an empty directory"
+            f"this node has applied entry {index}: its snapshot is at index {snapshot_index}. "
+            "Give the other nodes the same resources, such as more memory, or start this node "
+            "with an empty directory"
         )
     record = next((one[0] for one in log.entries if (one[1], one[2]) == (index, term)), None)
     return None if record is None else commands_of(index, record)
@@ -87,7 +88,7 @@ def record_skip(directory: str, entry: EntryId) -> None:
     try:
         identity = read_identity(disk)
         if identity is None:
-            raise RaftKvError(f"{directory} is no data directory of a node")
+            raise RaftKvError(f"{directory} is not a node's data directory")
         skipped = tuple(sorted({*identity.skipped, entry}))
         if len(skipped) > SKIPPED_ENTRIES_MAX:
             raise RaftKvError(f"a cluster can skip at most {SKIPPED_ENTRIES_MAX} entries")

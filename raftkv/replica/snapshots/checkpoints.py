@@ -123,7 +123,7 @@ class Checkpoints(LeaderProposal):
         if next(self._pieces, None) is not None:
             return
         if state_snapshot.image_hash is None:
-            raise AssertionError("the image was not walked to its end")
+            raise AssertionError("the snapshot was not hashed to its end")
         self._state_snapshot = None
         self._agreement.note_snapshot_hash(
             state_snapshot.meta.applied_index, state_snapshot.image_hash, state_snapshot.meta.format

@@ -99,7 +99,9 @@ def decode(body: bytes) -> StateReport:
         (report.image_index, report.image_hash),
     ):
         if index < 0 or len(value) != (_HASH_BYTES if index else 0):
-            raise ProtocolError("a state report with a strange index or hash")
+            raise ProtocolError(
+                "a state report with a negative index or a hash of the wrong length"
+            )
     return report
 
 

@@ -104,7 +104,7 @@ class _Attempt:
     def meta(self) -> SnapshotMeta:
         """Return the snapshot's metadata, once every piece has been taken."""
         if self.state_snapshot.image_hash is None:
-            raise AssertionError("the image was not walked to its end")
+            raise AssertionError("the snapshot was not encoded to its end")
         return replace(self._meta, image_hash=self.state_snapshot.image_hash)
 
 

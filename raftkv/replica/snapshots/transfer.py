@@ -247,7 +247,7 @@ class SnapshotInbox:
         if receiver is None or receiver.content_id != chunk.content_id:
             self._open(node, chunk)
         elif receiver.size != chunk.size:
-            raise ProtocolError("a snapshot that changed its size on the way")
+            raise ProtocolError(f"snapshot size changed from {receiver.size} to {chunk.size}")
         else:
             self._take(node, chunk, receiver)
 
@@ -381,7 +381,7 @@ class SnapshotInbox:
     def _loaded(self, node: NodeId, meta: SnapshotMeta, loader: ImageLoader) -> None:
         store = loader.finish()
         if loader.image_hash != meta.image_hash or store.applied_index != meta.index:
-            self._fail(ProtocolError("a verified snapshot loaded into another state"))
+            self._fail(ProtocolError("a verified snapshot's data does not match its header"))
             return
         self._ready(node, meta, store)
 

@@ -39,7 +39,7 @@ def report_failed_entry(error: EntryFailedError, disk: Disk, observer: Observer)
     if isinstance(cause, ProtocolError):
         return f"{text}: {cause}"
     if isinstance(cause, MemoryError):
-        text += " - this node gets no more memory; limits.maxmemory bounds its data"
+        text += " - no more memory is available; set limits.maxmemory to bound the data"
     return (
         f"{text}. If every node stops at this entry, see what skipping it would lose: "
         f"raftkv wal skip {shlex.quote(disk.path(''))} --index {index} --term {term}"

@@ -140,7 +140,7 @@ def test_b_the_commit_index_stays_within_what_the_message_proved() -> None:
 
 def test_b_an_entry_that_contradicts_a_committed_one_stops_the_node() -> None:
     cluster = Cluster.led_by_first("ABC")
-    with pytest.raises(SafetyViolationError, match="leads with another entry 2"):
+    with pytest.raises(SafetyViolationError, match="has a conflicting entry 2"):
         cluster.inject("A", "B", Append(2, 50, 2, 1, 1, False, [(2, NOOP)]))
 
 

@@ -91,12 +91,12 @@ def test_only_the_leader_of_the_term_makes_others_campaign(source: str, term: in
 def test_why_it_is_refused() -> None:
     cluster = Cluster.led_by_first()
     leader, follower = cluster["A"].core, cluster["B"].core
-    assert follower.transfer_refusal(None) == "this node does not lead"
-    assert leader.transfer_refusal(NodeId("A")) == "this node leads already"
-    assert leader.transfer_refusal(NodeId("X")) == "X is not a voter that is connected"
+    assert follower.transfer_refusal(None) == "this node is not the leader"
+    assert leader.transfer_refusal(NodeId("A")) == "this node is already the leader"
+    assert leader.transfer_refusal(NodeId("X")) == "X is not a connected voter"
     cluster.disconnect("A", "B")
     cluster.step("A")
-    assert leader.transfer_refusal(NodeId("B")) == "B is not a voter that is connected"
+    assert leader.transfer_refusal(NodeId("B")) == "B is not a connected voter"
     leader.begin_transfer(NodeId("C"))
     assert leader.transfer_refusal(None) == "a transfer to C is under way"
 

@@ -249,7 +249,7 @@ class TestOneAtATime:
     def test_none_while_leadership_is_handed_over(self) -> None:
         cluster = Cluster.led_by_first("ABC")
         cluster["A"].core.begin_transfer(NodeId("B"))
-        assert ask(cluster, "A", ("add", "D")) == ["leadership is being handed over to B"]
+        assert ask(cluster, "A", ("add", "D")) == ["leadership is being transferred to B"]
 
     def test_after_a_restart_with_an_uncommitted_one_in_the_log(self) -> None:
         """The unmodified library accepts a second change here, so majorities may not overlap."""
@@ -264,7 +264,7 @@ class TestNonsense:
     @pytest.mark.parametrize(
         ("kind", "name", "refusal"),
         [
-            ("add", "B", "B is a member already"),
+            ("add", "B", "B is already a member"),
             ("promote", "B", "B votes already"),
             ("promote", "X", "X is not a member"),
             ("demote", "X", "X is not a member"),
@@ -281,17 +281,17 @@ class TestNonsense:
     def test_no_voter_left(self) -> None:
         cluster = Cluster.led_by_first("A")
         for kind in ("remove", "demote"):
-            assert ask(cluster, "A", (kind, "A")) == ["it would leave no voter"]
+            assert ask(cluster, "A", (kind, "A")) == ["the change would leave no voter"]
 
     def test_an_address_of_another_member(self) -> None:
         cluster = Cluster.led_by_first("ABC")
         move = MembershipChange(kind=ChangeKind.MOVE, node=NodeId("A"), client="A:1", peer="B:2")
         engine = cluster["A"].engine
-        assert engine.permanent_refusal(move) == "B has one of these addresses"
+        assert engine.permanent_refusal(move) == "B already has one of these addresses"
 
     def test_a_demoted_learner(self) -> None:
         cluster = added()
-        assert ask(cluster, "A", ("demote", "D")) == ["D is a learner already"]
+        assert ask(cluster, "A", ("demote", "D")) == ["D is already a learner"]
 
     def test_no_quorum_that_answers_would_be_left(self) -> None:
         cluster = Cluster.led_by_first("ABC")

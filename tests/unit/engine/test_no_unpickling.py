@@ -234,7 +234,7 @@ def test_the_engine_opens_no_socket_of_the_library() -> None:
     with pytest.raises(SafetyViolationError, match="socket"):
         engine._poller.subscribe(1, None, 0)
     # The library's utility commands arrive only through that transport.
-    with pytest.raises(SafetyViolationError, match="no place here"):
+    with pytest.raises(SafetyViolationError, match="unexpected library message"):
         engine._SyncObj__transport.send(engine.peers["B"].node, {"type": "status"})
 
 

@@ -156,4 +156,4 @@ def test_it_says_where_how_much_is_missing_and_what_to_do_before_writes_are_refu
     assert one.observer.names() == ["disk_nearly_full", "disk_full", "disk_space_returned"]
     for _, fields in one.observer.events[:2]:
         assert (fields["path"], fields["missing_bytes"]) == ("/data", SEGMENT)
-        assert "free as much" in str(fields["advice"])
+        assert "free that much" in str(fields["advice"])

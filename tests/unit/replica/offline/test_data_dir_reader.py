@@ -27,5 +27,5 @@ def test_damage_that_stays_after_a_cut_ends_the_attempt(tmp_path, monkeypatch):
 
 
 def test_another_directory_is_named(tmp_path):
-    with pytest.raises(RaftKvError, match="is no data directory of a node"):
+    with pytest.raises(RaftKvError, match="is not a node's data directory"):
         data_dir_reader.salvage(str(tmp_path))

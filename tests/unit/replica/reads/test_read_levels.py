@@ -72,101 +72,99 @@ class Levels(ReadLevels):
 
 
 def test_a_read_under_a_lease_is_answered_at_once() -> None:
-    version_upgrade, completion = Levels(), TestSlot()
-    version_upgrade.core.lease_end_ms = 1001
-    version_upgrade.read_leased([GET, GET], completion)
+    replica, completion = Levels(), TestSlot()
+    replica.core.lease_end_ms = 1001
+    replica.read_leased([GET, GET], completion)
     assert completion.answer == [b"value", b"value"]
 
 
 def test_a_read_that_outlives_the_lease_is_executed_once_and_the_next_waits_for_a_round() -> None:
-    version_upgrade, first, second = Levels(), TestSlot(), TestSlot()
-    version_upgrade.core.lease_end_ms = 1100
-    version_upgrade.store.takes_ms = 100  # type: ignore[attr-defined]
-    version_upgrade.read_leased([GET], first)
+    replica, first, second = Levels(), TestSlot(), TestSlot()
+    replica.core.lease_end_ms = 1100
+    replica.store.takes_ms = 100  # type: ignore[attr-defined]
+    replica.read_leased([GET], first)
     assert first.answer == [b"value"]
-    assert not version_upgrade._reads.has_new
-    version_upgrade.read_leased([GET], second)
+    assert not replica._reads.has_new
+    replica.read_leased([GET], second)
     assert second.answers == []
-    assert version_upgrade._reads.has_new
-    assert version_upgrade._clock.now_ms() == 1100
+    assert replica._reads.has_new
+    assert replica._clock.now_ms() == 1100
 
 
 @pytest.mark.parametrize("lacks", ["has_own_noop", "applied"])
 def test_a_lease_is_of_no_use_to_a_store_that_may_lack_something(lacks: str) -> None:
-    version_upgrade, completion = Levels(), TestSlot()
-    version_upgrade.core.lease_end_ms = 5000
+    replica, completion = Levels(), TestSlot()
+    replica.core.lease_end_ms = 5000
     if lacks == "applied":
-        version_upgrade.core.commit_index = 8
+        replica.core.commit_index = 8
     else:
-        version_upgrade.core.has_own_noop = False
-    version_upgrade.read_leased([GET], completion)
+        replica.core.has_own_noop = False
+    replica.read_leased([GET], completion)
     assert completion.answers == []
-    assert version_upgrade._reads.has_new
+    assert replica._reads.has_new
 
 
 def test_a_bounded_read_is_refused_with_the_age_that_it_may_have() -> None:
-    version_upgrade = Levels()
-    version_upgrade.core.stale_ms = 30
-    assert version_upgrade.read_local(GET, 30, Index(0)) == b"value"
-    assert version_upgrade.read_local(GET, 29, Index(0)) == ErrorReply("NOTAPPLIED stale 30")
-    version_upgrade.core.stale_ms = None
-    assert version_upgrade.read_local(GET, 29, Index(0)) == ErrorReply("NOTAPPLIED stale unknown")
-    assert version_upgrade.read_local(GET, None, Index(0)) == b"value"
+    replica = Levels()
+    replica.core.stale_ms = 30
+    assert replica.read_local(GET, 30, Index(0)) == b"value"
+    assert replica.read_local(GET, 29, Index(0)) == ErrorReply("NOTAPPLIED stale 30")
+    replica.core.stale_ms = None
+    assert replica.read_local(GET, 29, Index(0)) == ErrorReply("NOTAPPLIED stale unknown")
+    assert replica.read_local(GET, None, Index(0)) == b"value"
 
 
 def test_a_read_below_its_floor_is_refused() -> None:
-    version_upgrade = Levels()
-    assert version_upgrade.read_local(GET, None, Index(7)) == b"value"
-    assert version_upgrade.read_local(GET, None, Index(8)) == ErrorReply(
-        "NOTAPPLIED behind the token"
-    )
+    replica = Levels()
+    assert replica.read_local(GET, None, Index(7)) == b"value"
+    assert replica.read_local(GET, None, Index(8)) == ErrorReply("NOTAPPLIED behind the token")
 
 
 def test_a_follower_that_is_behind_leaves_reads_to_the_leader() -> None:
-    version_upgrade = Levels()
-    assert version_upgrade.can_read_by_index
-    version_upgrade.core.stale_ms = 1001
-    assert not version_upgrade.can_read_by_index
-    version_upgrade.core.stale_ms = None
-    assert not version_upgrade.can_read_by_index
-    version_upgrade.core.stale_ms, version_upgrade.core.can_ask = 0, False
-    assert not version_upgrade.can_read_by_index
+    replica = Levels()
+    assert replica.can_read_by_index
+    replica.core.stale_ms = 1001
+    assert not replica.can_read_by_index
+    replica.core.stale_ms = None
+    assert not replica.can_read_by_index
+    replica.core.stale_ms, replica.core.can_ask = 0, False
+    assert not replica.can_read_by_index
 
 
 def test_a_token_names_term_and_index() -> None:
-    version_upgrade, completion = Levels(), TestSlot()
-    version_upgrade.take_token(completion, ask=False)
+    replica, completion = Levels(), TestSlot()
+    replica.take_token(completion, ask=False)
     assert completion.answer == [b"3/7"]
 
 
 def test_a_leader_asks_a_quorum_for_a_token_of_what_others_answered() -> None:
     """A new leader may not yet have applied everything that its predecessor acknowledged."""
-    version_upgrade, completion = Levels(), TestSlot()
-    version_upgrade.take_token(completion, ask=True)
+    replica, completion = Levels(), TestSlot()
+    replica.take_token(completion, ask=True)
     assert completion.answers == []
-    assert version_upgrade._reads.has_new
+    assert replica._reads.has_new
 
 
 def test_a_follower_asks_the_leader_for_a_token_of_what_others_answered() -> None:
-    version_upgrade, completion = Levels(), TestSlot()
-    version_upgrade.core.is_leader = False
-    version_upgrade.take_token(completion, ask=True)
+    replica, completion = Levels(), TestSlot()
+    replica.core.is_leader = False
+    replica.take_token(completion, ask=True)
     assert completion.answers == []
     ready = Ready(sequence=WriteSequence(0))
-    version_upgrade._follower_reads.turn(ready, Index(7), 0, version_upgrade._execute)
+    replica._follower_reads.turn(ready, Index(7), 0, replica._execute)
     assert completion.answer == NOT_LEADER
 
 
 def test_a_token_of_another_history_is_refused() -> None:
-    version_upgrade, completion = Levels(), TestSlot()
-    version_upgrade.await_token(Term(2), Index(7), completion)
-    assert completion.answer == [ErrorReply("ERR the token is of another history")]
+    replica, completion = Levels(), TestSlot()
+    replica.await_token(Term(2), Index(7), completion)
+    assert completion.answer == [ErrorReply("ERR token 2/7 is not in this cluster's log")]
 
 
 def test_a_node_that_has_stopped_waits_for_nothing() -> None:
-    version_upgrade = Levels()
-    version_upgrade.stopped = object()  # type: ignore[assignment]
+    replica = Levels()
+    replica.stopped = object()  # type: ignore[assignment]
     token, read = TestSlot(), TestSlot()
-    version_upgrade.await_token(Term(3), Index(7), token)
-    version_upgrade.read_by_index([GET], read)
+    replica.await_token(Term(3), Index(7), token)
+    replica.read_by_index([GET], read)
     assert token.answer == read.answer == SHUTTING_DOWN
