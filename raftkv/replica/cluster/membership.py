@@ -146,7 +146,7 @@ class Membership:
                 f"{who} refuse it as not a member. {_ADVICE}"
             )
         return IdentityRefusedError(
-            f"{who} belong to a different cluster than this node's data directory"
+            f"{who} belong to another cluster than this node's data directory"
         )
 
     def retirement(self) -> Stopped | None:

@@ -165,7 +165,7 @@ def test_a_snapshot_over_pending_proposals_answers_them_as_unknown() -> None:
     cluster.settle()
     said = answers(cluster, "A")
     assert sorted(token for token, _ in said) == [0, 1, 2, 3]  # type: ignore[type-var]
-    assert [arg for _, arg in said[done:]] == ["unknown: leadership lost"] * (4 - done)
+    assert [outcome for _, outcome in said[done:]] == ["unknown: leadership lost"] * (4 - done)
 
 
 @pytest.mark.parametrize(

@@ -209,7 +209,9 @@ class TestPromoting:
         for name in "ABC":
             cluster.connect(name, "D")
         cluster.step("A")
-        assert ask(cluster, "A", ("promote", "D"))[0].startswith("D has not been let in")
+        assert ask(cluster, "A", ("promote", "D"))[0].startswith(
+            "the disk of D has not been admitted"
+        )
         cluster.beat(n=5)
         assert ask(cluster, "A", ("promote", "D")) == []
 

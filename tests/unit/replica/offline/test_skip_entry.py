@@ -35,7 +35,7 @@ def test_the_commands_inside_others_are_named_with_their_keys_and_without_values
         ),
     )
     assert lines[1] == "  3 x SET 'k\\x1b' in database 3"
-    assert lines[-1] == "These changes of users are lost; repeat them: ACL_SETUSER 'app'"
+    assert lines[-1] == "These ACL changes are lost; repeat them: ACL_SETUSER 'app'"
     assert "secret" not in "".join(lines)
     assert len(lines) == 6
 
