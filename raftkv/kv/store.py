@@ -312,8 +312,7 @@ class KvStore:
         keyspace.begin_batch(batch.log_time_ms, batch.lease_time_ms, batch.seed, version)
         keyspace.expect_keys_in(payload)
         keyspace.expire_due(EXPIRE_SLICE_KEYS + len(batch.commands))
-        if system.sessions.by_id:
-            system.sessions.expire_due(keyspace.lease_time_ms)
+        system.sessions.expire_due(keyspace.lease_time_ms)
         if system.chunks:
             chunked_commands.forget_late(keyspace)
         if keyspace.undo:

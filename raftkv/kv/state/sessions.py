@@ -274,7 +274,7 @@ class Sessions:
     def expire_due(self, lease_time_ms: int) -> None:
         """Drop a bounded number of expired sessions, earliest first."""
         dropped = 0
-        while dropped < DROPPED_ANSWERS_MAX:
+        while self.by_id and dropped < DROPPED_ANSWERS_MAX:
             deadline_ms = self.next_deadline_ms
             if deadline_ms is None or deadline_ms > lease_time_ms:
                 return
