@@ -45,7 +45,7 @@ from tests.support.cluster.writers import Load
 
 EXIT_DAMAGED = 3
 SAY_EVERY = 20
-# Several segments, a snapshot, and log behind it.
+# Produces several segments, a snapshot, and log entries after it.
 SETTINGS = (
     *SMALL_SEGMENTS,
     "limits.snapshot_log_bytes=2097152",
@@ -70,11 +70,11 @@ def in_identity(data_dir: Path, source: random.Random) -> Place:
 
 
 class BitRot:
-    """One run on one cluster.
+    """One bit rot run on one cluster.
 
     Attributes:
-        noticed: Flips that stopped the node, by where they were.
-        starts_s: How long each refused start took.
+        noticed: Number of flips that stopped the node, by location.
+        starts_s: Duration of each failed start.
     """
 
     def __init__(self, script: Script, cluster: Cluster, load: Load) -> None:
@@ -88,7 +88,7 @@ class BitRot:
         self._load = load
 
     def flips(self, victim: ClusterNode, where: str, choose: Choose, count: int) -> None:
-        """Flip and start, again and again, in a copy of the directory."""
+        """Repeatedly flip a bit in a copy of the data directory and start a node on it."""
         aside = victim.data_dir.with_name("aside")
         victim.data_dir.rename(aside)
         shutil.copytree(aside, victim.data_dir)
@@ -116,7 +116,7 @@ class BitRot:
         self.exact += report.file == place.path and report.position <= place.position
 
     def follow_the_advice(self, victim: ClusterNode, where: str, choose: Choose) -> None:
-        """Damage the directory itself, be refused, delete it, and be refilled."""
+        """Corrupt the real directory, check that the start fails, then wipe and refill it."""
         self._flip_and_start(
             victim, choose(victim.data_dir, self._random), self._random.randrange(8), where
         )
@@ -136,7 +136,7 @@ def _flip_everywhere(
     places: list[tuple[str, Choose, int]],
     ending: str,
 ) -> None:
-    """End one node in one way, and make half of all flips in its data."""
+    """Stop or kill one node, and make half of all flips in its data."""
     victim = script.random.choice(cluster.followers())
     if ending == "stop":
         assert victim.stop() == 0
@@ -154,7 +154,6 @@ def _flip_everywhere(
 
 
 def run(script: Script) -> str:
-    """Flip every bit and return the summary."""
     arguments = script.arguments
     places: list[tuple[str, Choose, int]] = [
         ("WAL", in_wal, arguments.flips),

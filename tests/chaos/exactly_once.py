@@ -27,21 +27,21 @@ from tests.support.cluster.processes import Cluster
 
 DEADLINE_S = 30.0
 KEY = "counter"
-# A thousandth of the calls may raise.
+# Largest share of calls that may raise.
 RAISED_SHARE_MAX = 0.001
-# A kill comes only when calls return again, so that each one finds some in flight.
+# Calls that must return before the next kill, so that every kill hits calls in flight.
 FLOWING_CALLS = 100
-# What was raised is asked about for this long.
+# How long to keep asking for the outcome of a call that raised.
 ASKED_S_MAX = 60.0
 
 
 class Incrementers:
-    """Threads that increment, and what became of their calls.
+    """Threads that increment the counter, and the outcomes of their calls.
 
     Attributes:
-        returned: What the calls returned.
+        returned: Results of the successful calls.
         definite: Calls that raised a definite error.
-        indefinite: Errors of the others.
+        indefinite: The indefinite errors that were raised.
     """
 
     def __init__(self, client: Client[bytes], threads: int) -> None:
@@ -66,7 +66,7 @@ class Incrementers:
             thread.start()
 
     def stop(self) -> None:
-        """End all threads, after their last calls."""
+        """Stop all threads after their current calls."""
         self._stopping.set()
         for thread in self._threads:
             thread.join(2 * DEADLINE_S)
@@ -93,7 +93,7 @@ class Incrementers:
 
 
 def kill_leader(script: Script, cluster: Cluster, work: Incrementers) -> None:
-    """Let calls return, kill the leader at a random moment, bring it back."""
+    """Wait for calls to return, kill the leader at a random moment, and restart it."""
     goal = work.calls + FLOWING_CALLS
 
     def flowing() -> bool:
@@ -111,7 +111,7 @@ def kill_leader(script: Script, cluster: Cluster, work: Incrementers) -> None:
 
 
 def ask(client: Client[bytes], error: IndefiniteError) -> int | None:
-    """Return what a call that raised was answered, None if it was not executed."""
+    """Return the result of a call that raised, or None if it was not executed."""
     end_s = time.monotonic() + ASKED_S_MAX
     while True:
         try:
@@ -124,7 +124,7 @@ def ask(client: Client[bytes], error: IndefiniteError) -> int | None:
 
 
 def check(work: Incrementers, applied: list[int], counter: int) -> None:
-    """Compare what callers were told with what is there."""
+    """Compare the callers' results with the stored counter."""
     seen = work.returned + applied
     twice = [number for number, count in Counter(seen).items() if count > 1]
     assert not twice, f"two calls got the same number: {twice[:5]}"
@@ -135,7 +135,6 @@ def check(work: Incrementers, applied: list[int], counter: int) -> None:
 
 
 def run(script: Script) -> str:
-    """Increment, kill, count; return the summary."""
     arguments = script.arguments
     settings = ("limits.snapshot_log_bytes=1048576", "limits.snapshot_keep_log_bytes=0")
     with script.cluster(*settings) as cluster:

@@ -33,12 +33,12 @@ from tests.support.chaos.script import Script
 from tests.support.chaos.verdict import add_report_option, judge, require_ok, write_course
 from tests.support.cluster.processes import Cluster
 
-# Acknowledged writes before the kill and behind it that count as a steady flow.
+# Acknowledged writes before and after the kill that count as a steady flow.
 _FLOWING_WRITES = 50
 
 
 def gap_ms(acknowledged_us: Sequence[int], killed_us: int, end_us: int) -> float:
-    """Return the longest time without an acknowledged write that ended behind a kill."""
+    """Return the longest gap between acknowledged writes that ended after a kill."""
     first = max(0, bisect_left(acknowledged_us, killed_us) - 1)
     last = bisect_left(acknowledged_us, end_us)
     moments = [*acknowledged_us[first:last], end_us]
@@ -56,7 +56,7 @@ def wait_for_writes(cluster: Cluster, load: Load) -> None:
 
 
 def kill_leader(script: Script, cluster: Cluster, load: Load) -> tuple[float, timeline_page.Blow]:
-    """Kill the leader once; returns the gap in milliseconds, and what to draw."""
+    """Kill the leader once; return the gap in milliseconds and the data for the timeline."""
     leader = cluster.wait_for_leader()
     wait_for_writes(cluster, load)
     time.sleep(script.random.uniform(0.2, 0.7))
@@ -73,7 +73,6 @@ def kill_leader(script: Script, cluster: Cluster, load: Load) -> tuple[float, ti
 
 
 def run(script: Script) -> str:
-    """Kill, measure, judge; returns the summary."""
     arguments = script.arguments
     with script.cluster() as cluster:
         cluster.start()

@@ -27,16 +27,16 @@ from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, 
 from tests.support.cluster.writers import Load
 
 MODES = ("all at once", "majority", "leader", "in turn")
-# A round begins only when writes flow again, so that each one finds some in flight.
+# Writes that must succeed before the next round, so that every kill hits writes in flight.
 FLOWING_WRITES = 50
 
 
 class Storm:
-    """One run on one cluster.
+    """One kill storm on one cluster.
 
     Attributes:
-        kills: Killed processes.
-        in_flight: For each kill, how many clients waited for replies.
+        kills: Number of killed processes.
+        in_flight: For each kill, the number of clients waiting for replies.
     """
 
     def __init__(self, script: Script, cluster: Cluster, load: Load) -> None:
@@ -49,7 +49,7 @@ class Storm:
         self._load = load
 
     def round(self, mode: str) -> None:
-        """Let writes flow, kill at a random moment, bring everything back."""
+        """Wait for writes to resume, kill at a random moment, and restart the killed nodes."""
         self._let_writes_flow()
         time.sleep(self._random.uniform(0.0, 1.5))
         if mode == "in turn":
@@ -100,7 +100,6 @@ class Storm:
 
 
 def run(script: Script) -> str:
-    """Run the storm and return its summary."""
     rounds: int = script.arguments.rounds
     settings = (*SMALL_LOG, *SMALL_SEGMENTS) if script.arguments.small_log else ()
     with script.cluster(*settings) as cluster:

@@ -41,7 +41,7 @@ TTL_S = 1.5
 
 
 class Period(NamedTuple):
-    """A time in which one holder believed to have the lock."""
+    """An interval in which one holder believed that it held the lock."""
 
     from_s: float
     until_s: float
@@ -50,7 +50,7 @@ class Period(NamedTuple):
 
 
 class Write(NamedTuple):
-    """What the resource was asked."""
+    """A write that the resource received."""
 
     at_s: float
     token: int
@@ -62,7 +62,7 @@ class Holders:
     """Processes that compete for the lock.
 
     Attributes:
-        strikes: What was done, by name.
+        strikes: Injected faults, by name.
     """
 
     def __init__(self, script: Script, cluster: Cluster, directory: Path, count: int) -> None:
@@ -85,7 +85,7 @@ class Holders:
         return subprocess.Popen(program, env=node_environment())
 
     def _of_the_lock(self) -> int:
-        """Return the number of who holds the lock, as the logs tell; or of anybody."""
+        """Return the number of the lock's holder according to the logs, or else of any process."""
         last: list[tuple[float, int]] = []
         for number, process in enumerate(self._processes):
             log = self._logs[number]
@@ -97,7 +97,7 @@ class Holders:
         return self._script.random.randrange(len(self._processes))
 
     def suspend(self) -> None:
-        """Stop a holder for longer than its lease lives, and let it go on."""
+        """Pause a holder for longer than its lease's TTL, then resume it."""
         process = self._processes[self._of_the_lock()]
         process.send_signal(signal.SIGSTOP)
         try:
@@ -107,18 +107,17 @@ class Holders:
         self.strikes["suspended"] += 1
 
     def kill(self) -> None:
-        """Kill a holder; another one takes its place."""
+        """Kill a holder and start a replacement."""
         number = self._of_the_lock()
         self._processes[number].kill()
         self._processes[number].wait()
         log = self._logs[number]
         self._processes[number] = self._start()
-        # The new one's log belongs to its number, the old one is kept at the end.
+        # The replacement's log takes the holder's index; the old log moves to the end.
         self._logs[number], self._logs[-1] = self._logs[-1], log
         self.strikes["holder killed"] += 1
 
     def kill_leader(self) -> None:
-        """Kill the leader and start it again."""
         leader = self._cluster.wait_for_leader()
         leader.kill()
         time.sleep(self._script.random.uniform(0.0, 2 * TTL_S))
@@ -127,7 +126,7 @@ class Holders:
         self.strikes["leader killed"] += 1
 
     def pause_leader(self) -> None:
-        """Stop the leader for a while, long or short."""
+        """Pause the leader for a short or a long time."""
         leader = self._cluster.wait_for_leader()
         leader.pause()
         try:
@@ -137,29 +136,29 @@ class Holders:
         self.strikes["leader stopped"] += 1
 
     def stop(self) -> None:
-        """Let all of them end."""
+        """Stop all holders gracefully."""
         for process in self._processes:
             process.send_signal(signal.SIGTERM)
         for process in self._processes:
             process.wait(60)
 
     def close(self) -> None:
-        """End what is left."""
+        """Kill the remaining processes."""
         for process in self._processes:
             if process.poll() is None:
                 process.kill()
                 process.wait()
 
     def have_handed_over(self) -> bool:
-        """Whether a period followed another so closely that too long a belief would show."""
+        """Whether the lock changed hands within one TTL, which is needed to detect an overlap."""
         periods = self.periods()
         return any(after.from_s - before.until_s < TTL_S for before, after in pairwise(periods))
 
     def periods(self, *, believed_s: float | None = None) -> list[Period]:
-        """Return what all of them believed, in order of time.
+        """Return the periods of all holders, in time order.
 
         Args:
-            believed_s: Lie: they believed so long after their last look.
+            believed_s: Planted bug: assume that holders trust the lock this long after a check.
         """
         found = []
         for log in self._logs:
@@ -182,14 +181,14 @@ def _events_of(log: Path) -> Iterator[dict]:  # type: ignore[type-arg]
         try:
             yield json.loads(line)
         except ValueError:
-            return  # The last line of a process that was killed, or is about to write more.
+            return  # An incomplete last line: the process was killed or is still writing.
 
 
 def judge(periods: Sequence[Period], writes: Sequence[Write]) -> None:
-    """Check what was promised.
+    """Check mutual exclusion and the order of fencing tokens.
 
     Raises:
-        AssertionError: It was not kept.
+        AssertionError: A guarantee was violated.
     """
     tokens = Counter(period.token for period in periods)
     assert max(tokens.values(), default=1) == 1, f"two holders have one token: {tokens}"
@@ -208,7 +207,7 @@ def judge(periods: Sequence[Period], writes: Sequence[Write]) -> None:
 
 
 def writes_of(log: Path) -> list[Write]:
-    """Return what the resource wrote down."""
+    """Return the writes in the resource's log."""
     writes = []
     for line in log.read_text(encoding="utf-8").splitlines():
         at_s, token, holder, accepted = line.split()
@@ -218,7 +217,7 @@ def writes_of(log: Path) -> list[Write]:
 
 @contextmanager
 def fenced_resource(directory: Path) -> Iterator[Path]:
-    """Run the resource; gives its log."""
+    """Run the resource process and yield its log."""
     log = directory / "resource.log"
     program = [sys.executable, str(HELPERS / "fenced_resource.py")]
     process = subprocess.Popen(
@@ -234,7 +233,6 @@ def fenced_resource(directory: Path) -> Iterator[Path]:
 
 
 def run(script: Script) -> str:
-    """Let them compete, hurt them, judge; returns the summary."""
     directory = script.directory
     with script.cluster() as cluster, fenced_resource(directory) as resource_log:
         cluster.start()

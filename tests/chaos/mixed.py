@@ -38,26 +38,26 @@ from tests.support.chaos.nemeses import NEMESES
 from tests.support.chaos.script import Script
 from tests.support.chaos.trial import WRITERS_A_KEY_MIN, Figures, Trial, add_options
 
-# What a run of this length has to reach, or a longer one.
+# The full thresholds apply to runs of this length or longer.
 FULL_DURATION_S = 1800.0
 STRIKES_MIN = 20
 ACKNOWLEDGED_MIN = 200_000
 
 
 def in_proportion(count: int, duration_s: float) -> int:
-    """Return what of a full run's count is asked of a run of this length."""
+    """Scale a full run's threshold to the duration of this run."""
     return math.floor(count * min(1.0, duration_s / FULL_DURATION_S))
 
 
 def shortcomings(
     figures: Figures, names: Sequence[str], arguments: argparse.Namespace
 ) -> list[str]:
-    """Say what a run did too seldom to show anything.
+    """List the thresholds that a run missed.
 
     Args:
-        figures: What it did.
-        names: Of its nemeses.
-        arguments: Parsed; thresholds that are None follow from the duration.
+        figures: The run's statistics.
+        names: Names of its nemeses.
+        arguments: Parsed options; thresholds that are None are derived from the duration.
     """
     strikes_min, acknowledged_min = (
         in_proportion(count, arguments.duration) if given is None else given
@@ -81,7 +81,7 @@ def shortcomings(
 
 
 def run(script: Script) -> str:
-    """Run the trial and hold its figures against the thresholds."""
+    """Run the trial and check its statistics against the thresholds."""
     arguments = script.arguments
     if arguments.report is None:
         arguments.report = Path(tempfile.gettempdir()) / f"raftkv-chaos-{arguments.seed}"

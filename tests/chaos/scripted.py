@@ -41,14 +41,14 @@ _LOCK_S = 5.0
 
 
 class Shared:
-    """What the threads do together, and what they found.
+    """State and findings that the threads share.
 
     Attributes:
-        limit: Number of the one that is used at present.
-        granted: Permits that a client was told of, by limit.
-        unknown: Calls whose outcome nobody was told, by limit.
+        limit: Number of the current rate limit.
+        granted: Permits that clients received, by limit.
+        unknown: Calls with an unknown outcome, by limit.
         held: How often the lock was held.
-        wrong: The first thing that must not be.
+        wrong: The first violation.
     """
 
     def __init__(self, addresses: Sequence[str]) -> None:
@@ -64,18 +64,18 @@ class Shared:
 
     def client(self, dice: random.Random) -> redis.Redis:
         host, _, port = dice.choice(self.addresses)
-        # A call is one request: what is sent again behind our back would be counted once.
+        # Disable retries: a request that the library resends would be counted only once.
         once = Retry(NoBackoff(), 0)
         return redis.Redis(host, int(port), socket_timeout=6, socket_connect_timeout=1, retry=once)
 
     def ask(self, client: redis.Redis) -> None:
-        """Take a permit of the present limit, or go on to the next one."""
+        """Take a permit from the current limit, or move to the next limit."""
         limit = self.limit
         try:
             granted = client.eval(_GRANT, 1, f"limit:{limit}", _PERMITS)
         except RedisError as error:
             with self.mutex:
-                # What begins so was certainly not executed.
+                # Errors with these codes mean that the call was not executed.
                 self.unknown[limit] += not str(error).startswith(("NOTAPPLIED", "CLUSTERDOWN"))
             raise
         with self.mutex:
@@ -86,7 +86,7 @@ class Shared:
     def lock(self, client: redis.Redis, number: int) -> None:
         """Hold the lock for a moment, if it is free."""
         lock = client.lock("lock", timeout=_LOCK_S, blocking=False)
-        # It lives at least until so long after the question, less what clocks may differ.
+        # The lock lasts at least this long after the request, allowing for clock differences.
         ends_s = time.monotonic() + _LOCK_S - 1
         if not lock.acquire():
             return
@@ -103,7 +103,7 @@ class Shared:
         lock.release()
 
     def work(self, number: int, seed: int) -> None:
-        """Go on until all is over, with another node whenever one fails."""
+        """Work until the run ends, switching nodes after every failure."""
         dice = random.Random(seed)
         client = self.client(dice)
         while not self.ended.is_set():
@@ -119,7 +119,7 @@ class Shared:
 
 
 def check(shared: Shared) -> None:
-    """Compare what was granted with the limits."""
+    """Compare the granted permits with the limits."""
     assert not shared.wrong, shared.wrong
     for limit in range(shared.limit):
         granted, unknown = shared.granted[limit], shared.unknown[limit]
@@ -129,7 +129,6 @@ def check(shared: Shared) -> None:
 
 
 def run(script: Script) -> str:
-    """Kill leaders while threads work; returns the summary."""
     arguments = script.arguments
     with script.cluster("writes.on_follower=proxy") as cluster:
         cluster.start()
@@ -159,7 +158,7 @@ def run(script: Script) -> str:
 
 
 def kill(script: Script, cluster: Cluster, shared: Shared) -> None:
-    """Let the threads work for a moment, and kill the leader under them."""
+    """Let the threads work for a moment, then kill the leader."""
     time.sleep(script.random.uniform(0.5, 1.5))
     leader = cluster.wait_for_leader()
     leader.kill()

@@ -32,16 +32,16 @@ from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, 
 from tests.support.cluster.writers import Load
 
 DISTURBANCES = ("nothing", "follower killed", "leader killed", "directory deleted")
-# So that a transfer takes several pieces and is caught in its middle.
+# Small chunks make a transfer long enough to interrupt.
 SMALL_CHUNKS = ("limits.snapshot_chunk_bytes=16384",)
 
 
 class CatchUp:
-    """One run on one cluster.
+    """One catch-up run on one cluster.
 
     Attributes:
-        rounds: By disturbance.
-        catch_up_s: From the last start of the follower until it has caught up.
+        rounds: Number of rounds, by fault.
+        catch_up_s: Time from the follower's last start until it has caught up.
     """
 
     def __init__(self, script: Script, cluster: Cluster, load: Load) -> None:
@@ -84,12 +84,12 @@ class CatchUp:
         )
 
     def _write_until_dropped(self, index: int) -> None:
-        """Write bulk until no running node has the log from `index` on."""
+        """Write bulk data until every running node has compacted its log past `index`."""
 
         def dropped() -> bool:
             self._load.check_alive()
             count, value_bytes = 300, 1000
-            # The same keys each time: the cluster grows in log, not in data.
+            # Reuse the keys, so that the log grows but the data does not.
             fill(self._cluster, prefix="bulk", count=count, value_bytes=value_bytes)
             self.bulk_bytes += count * value_bytes
             statuses = [node.status() for node in self._cluster.running]
@@ -98,7 +98,7 @@ class CatchUp:
         self._cluster.wait_until(dropped, f"the log before index {index} is dropped")
 
     def _kill_leader_at_random(self, follower: ClusterNode) -> None:
-        """Kill the leader while it sends, and bring it back."""
+        """Kill the leader during the transfer, and restart it."""
         follower.wait_until_serving()
         time.sleep(self._random.uniform(0.0, 0.3))
         leader = self._cluster.leader()
@@ -110,7 +110,6 @@ class CatchUp:
 
 
 def run(script: Script) -> str:
-    """Run rounds until the time is over and return the summary."""
     with script.cluster(*SMALL_LOG, *SMALL_SEGMENTS, *SMALL_CHUNKS) as cluster:
         cluster.start()
         load = Load(

@@ -31,14 +31,14 @@ from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, 
 from tests.support.cluster.writers import Load
 from tests.support.repo import ROOT
 
-# 0.2.0, 0.1.0, and the last commit whose log and images were of version 1.
+# 0.2.0, 0.1.0, and the last commit with version 1 of the log and snapshot formats.
 EARLIER = ("0f19fb9", "789b236", "18492b0")
 WITHOUT_SCRIPTS = EARLIER[1:]
 FLOWING_WRITES = 50
 
 
 def has_commit(commit: str) -> bool:
-    """Whether this copy of the repository goes back so far."""
+    """Whether this clone contains the commit."""
     command = ["git", "cat-file", "-e", f"{commit}^{{commit}}"]
     return subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode == 0
 
@@ -59,11 +59,11 @@ def check_out(commit: str, directory: Path) -> Path:
 
 
 class Upgrade:
-    """One run on one cluster.
+    """One rolling upgrade of one cluster.
 
     Attributes:
-        steps: What was done.
-        snapshots: How many were installed when they had to be.
+        steps: The completed steps.
+        snapshots: Number of required snapshot installations that happened.
     """
 
     def __init__(self, script: Script, cluster: Cluster, load: Load, source: Path) -> None:
@@ -90,7 +90,7 @@ class Upgrade:
         add_script_writers(self._load, cluster.addresses, leader, self._script.random)
 
     def course(self, witnesses: Witnesses) -> None:
-        """Go from the one version to the other, with every mixture between them."""
+        """Upgrade the nodes one by one, passing through every mix of versions."""
         first, second, third = self._script.random.sample(self._cluster.nodes, 3)
         with witnesses.watching("upgrade one node from a snapshot"):
             self._restart(first, upgraded=True, misses_log=True)
@@ -118,12 +118,12 @@ class Upgrade:
             self._take_back_too_late(second)
 
     def _restart(self, node: ClusterNode, *, upgraded: bool, misses_log: bool = False) -> None:
-        """End a node as an operator does and start it in one of the versions."""
+        """Stop a node gracefully and restart it in the given version."""
         self._cluster.wait_until_settled()
         code = node.stop()
         assert code == 0, f"{node.id} ended with {code}: {node.log_tail()}"
         if misses_log:
-            # Its log grew until it ended: only the leader's is certainly not shorter.
+            # The node's log grew until it stopped; only the leader's is sure to be as long.
             leader = self._cluster.wait_for_leader()
             status = self._cluster.wait_until(leader.status, f"{leader.id} answers")
             self._write_until_dropped(int(status["last_index"]) + 1)
@@ -138,7 +138,7 @@ class Upgrade:
         self._done(f"{node.id} runs the {'new' if upgraded else 'old'} version")
 
     def _take_back_too_late(self, node: ClusterNode) -> None:
-        """The old version must not serve the data, and leave it as it is."""
+        """Roll back after the switch: the old version must neither serve nor modify the data."""
         node.stop()
         node.environment = dict(self._old)
         code = node.run_to_exit()[0]
@@ -149,7 +149,7 @@ class Upgrade:
         self._done(f"{node.id} ended with {code} in the old version, and is back")
 
     def _lead(self, node: ClusterNode) -> None:
-        """Hand the leadership to a node."""
+        """Transfer leadership to a node."""
 
         def leads() -> bool:
             leader = self._cluster.wait_for_leader()
@@ -162,7 +162,7 @@ class Upgrade:
         self._done(f"{node.id} leads")
 
     def _fail_over(self) -> None:
-        """Kill the leader; it comes back in the version that it had."""
+        """Kill the leader and restart it in the same version."""
         leader = self._cluster.wait_for_leader()
         leader.kill()
         self._cluster.wait_for_leader(other_than=leader)
@@ -188,7 +188,7 @@ class Upgrade:
         self._cluster.wait_until(flowing, "writes are acknowledged")
 
     def _write_until_dropped(self, index: int) -> None:
-        """Write until no running node has the log from `index` on."""
+        """Write until every running node has compacted its log past `index`."""
 
         def dropped() -> bool:
             fill(self._cluster, prefix="bulk", count=300, value_bytes=1000)

@@ -59,17 +59,17 @@ class Writers:
                 for _ in range(PIPELINE):
                     count += 1
                     pipeline.set(f"writer:{number}:{count % 1000}", f"{number}:{count}")
-                # What a killed leader did with some of them shows in the revisions.
+                # The revisions show which of these writes a killed leader committed.
                 pipeline.execute(raise_first=False)
 
 
 class Spectator:
-    """One watch in a thread of its own, and all that it saw.
+    """A watch in its own thread, and the events that it received.
 
     Attributes:
-        seen: Of each revision, key and value of its events.
+        seen: Keys and values of the events, by revision.
         last: Revision of the newest change.
-        defect: Why it ended early.
+        defect: Why the watch ended early.
     """
 
     def __init__(self, client: Client[bytes], first: int) -> None:
@@ -99,11 +99,11 @@ class Spectator:
 
 
 class Marathon:
-    """One run on one cluster.
+    """One watch run on one cluster.
 
     Attributes:
-        kills: Leaders killed.
-        spectators: By where they watch.
+        kills: Number of killed leaders.
+        spectators: The watches, by where they run.
     """
 
     def __init__(self, script: Script, cluster: Cluster) -> None:
@@ -118,7 +118,7 @@ class Marathon:
         self.spectators[name] = Spectator(client, first)
 
     def wait_for(self, name: str, revision: int) -> None:
-        """Wait until a watch has come so far."""
+        """Wait until a watch has reached a revision."""
 
         def come() -> bool:
             spectator = self.spectators[name]
@@ -138,7 +138,7 @@ class Marathon:
         """Keep a follower down until the others have dropped the log that it needs."""
         fed = self._cluster.followers()[0]
         fed.kill()
-        # Its log grew until it ended: only the leader's is certainly not shorter.
+        # The node's log grew until it stopped; only the leader's is sure to be as long.
         leader = self._cluster.wait_for_leader()
         status = self._cluster.wait_until(leader.status, f"{leader.id} answers")
 
@@ -158,7 +158,7 @@ class Marathon:
         return fed
 
     def check_equal(self) -> None:
-        """Every watch must have been told what the first one was."""
+        """Check that every watch received the same events as the first."""
         everything = self.spectators["anywhere"]
         for name, spectator in self.spectators.items():
             assert not spectator.defect, f"{name}: {spectator.defect}"
@@ -166,7 +166,7 @@ class Marathon:
             assert spectator.seen == part, f"{name} received different events"
 
     def check_compacted(self) -> int:
-        """Cut the history, and ask below its end on every node."""
+        """Compact the history, and request a compacted revision from every node."""
         self._client.flushall()
         self._client.set("behind", "the cut")
         (oldest,) = self._client.execute("KV", "REVISIONS", "behind")
@@ -182,16 +182,14 @@ class Marathon:
         return int(oldest)
 
     def close(self) -> None:
-        """End all watches, and the client."""
         for spectator in self.spectators.values():
             spectator.stop()
         self._client.close()
 
 
 def run(script: Script) -> str:
-    """Run it and return the summary."""
     goal: int = script.arguments.events
-    # A snapshot holds the whole history, so that there are to be a few, not hundreds.
+    # A snapshot holds the whole history, so take a few rather than hundreds.
     log = (f"limits.snapshot_log_bytes={max(65536, 10 * goal)}", "limits.snapshot_keep_log_bytes=0")
     with script.cluster(*HISTORY, *log, *SMALL_SEGMENTS) as cluster:
         cluster.start()

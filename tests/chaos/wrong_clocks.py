@@ -43,7 +43,7 @@ def set_clocks(script: Script, cluster: Cluster) -> list[ClusterNode]:
 
 
 def take(cluster: Cluster, name: str, ttl_ms: int) -> bool:
-    """Ask whoever leads for the lock, once."""
+    """Try once to take the lock on the current leader."""
     leader = cluster.leader()
     with contextlib.suppress(OSError):
         if leader is not None:
@@ -52,7 +52,7 @@ def take(cluster: Cluster, name: str, ttl_ms: int) -> bool:
 
 
 def when_free(addresses: list[str], from_s: float, until_s: float) -> float:
-    """Ask all nodes for the lock in a stretch of time; return when one gave it."""
+    """Poll all nodes for the lock during an interval; return the time when it was granted."""
     time.sleep(max(0.0, from_s - time.monotonic()))
     while time.monotonic() < until_s:
         for address in addresses:
@@ -64,7 +64,7 @@ def when_free(addresses: list[str], from_s: float, until_s: float) -> float:
 
 
 def change_leader(script: Script, cluster: Cluster, number: int) -> None:
-    """Hand the leadership to the next node, or kill who has it."""
+    """Transfer leadership to the next node, or kill the leader."""
     leader = cluster.wait_for_leader()
     if number % 3 == 2:
         leader.kill()
@@ -74,7 +74,7 @@ def change_leader(script: Script, cluster: Cluster, number: int) -> None:
         target = cluster.nodes[(cluster.nodes.index(leader) + 1) % len(cluster.nodes)]
 
         def handed_over() -> bool:
-            # A transfer is given up when its target stalls, or has only just started.
+            # A transfer is aborted if its target stalls or has only just started.
             with contextlib.suppress(OSError):
                 leader.call("RAFT", "TRANSFER", target.id)
             return cluster.wait_for_leader() is not leader
@@ -84,7 +84,7 @@ def change_leader(script: Script, cluster: Cluster, number: int) -> None:
 
 
 def run(script: Script) -> str:
-    """Measure how long one lock lives."""
+    """Measure how long one lock takes to expire."""
     ttl_s = max(10.0, script.arguments.duration)
     with script.cluster() as cluster:
         wrong = set_clocks(script, cluster)
@@ -95,7 +95,7 @@ def run(script: Script) -> str:
         step_s = ttl_s / (LEADERS + 2)
         asked_s = taken_s + LEADERS * step_s
         leaders = 0
-        # In a thread: on a slow machine a change of leader is under way when the lock ends.
+        # Use a thread: on a slow machine, the lock may expire during a leader change.
         with ThreadPoolExecutor(1) as second:
             freed = second.submit(when_free, cluster.addresses, asked_s, taken_s + 2 * ttl_s)
             while leaders < LEADERS and time.monotonic() < asked_s:

@@ -23,18 +23,18 @@ EXIT_DAMAGED = 3
 EXIT_DISK_FAILED = 6
 EXIT_REFUSED = 7
 _ANSWER_S = 2.0
-# Another nemesis may be hurting a node: then this one comes again later.
+# Short, because another nemesis may be disrupting a node; this one is then retried later.
 _EVERYBODY_S = 4.0
 
 
 @dataclass
 class Field:
-    """What a nemesis works on, and what it met.
+    """The cluster and load that nemeses act on, and their statistics.
 
     Attributes:
-        strikes_by_name: How often each hurt.
-        in_flight_by_name: How often with operations in flight.
-        facts: Whatever else is worth a figure.
+        strikes_by_name: Number of injections per nemesis.
+        in_flight_by_name: Number of those with operations in flight.
+        facts: Other counters for the report.
     """
 
     cluster: HurtCluster
@@ -47,7 +47,7 @@ class Field:
     name: str = ""
 
     def strikes(self) -> None:
-        """Wait for operations in flight and count: the next statement hurts."""
+        """Wait for operations in flight and count an injection; call just before the fault."""
         self.strikes_by_name[self.name] += 1
         if self.load.wait_for_flight():
             self.in_flight_by_name[self.name] += 1
@@ -68,10 +68,10 @@ class Field:
         return self.leader if self.dice.random() < 0.5 else self.dice.choice(self.cluster.nodes)
 
     def everybody_counts(self) -> bool:
-        """Wait a little until every node votes with its disk, so that one of them may be lost.
+        """Wait briefly until every node is an admitted voter, so that one disk may be lost.
 
-        Why votes count: of three nodes, one of them a learner, two are the majority, and
-        nothing is promised once one of these two has lost its disk.
+        Learners are not enough: with three nodes and one learner, the majority is both voters, and
+        no guarantee holds if one of them loses its disk.
         """
         end_s = time.monotonic() + _EVERYBODY_S
         while time.monotonic() < end_s:
@@ -95,7 +95,7 @@ class Field:
         return False
 
     def ask(self, node: HurtNode, *words: str) -> None:
-        """Send RAFT ...; the answer, or that there is none, is a figure and nothing more."""
+        """Send a RAFT command; its reply or failure is only counted, not checked."""
         answer = "no answer"
         with contextlib.suppress(OSError):
             with Wire(node.client, timeout_s=_ANSWER_S, connect_timeout_s=_ANSWER_S) as wire:
@@ -120,7 +120,7 @@ def nemesis(function: Callable[[Field], Iterator[None]]) -> Nemesis:
 
 @contextlib.contextmanager
 def may_end(node: HurtNode, code: int) -> Iterator[None]:
-    """Tell other nemeses at the same node that this one has it end with that code."""
+    """Declare an exit code as expected, so that other nemeses on the node accept it."""
     node.expected_exits = (*node.expected_exits, code)
     try:
         yield

@@ -24,13 +24,13 @@ from tests.support.chaos.context import (
 from tests.support.chaos.faulty_cluster import HurtNode
 from tests.support.cluster.damage import Place, covered_by_sync, flip_bit, snapshots
 
-# A wiped node has to be let in before it is filled.
+# A wiped node must be accepted by the cluster before the transfer starts.
 _TRANSFER_S = 4.0
 
 
 @nemesis
 def slow_sync(field: Field) -> Iterator[None]:
-    """Every sync of some nodes takes up to half a second longer."""
+    """Delay every sync of some nodes by up to half a second."""
     nodes = field.minority() if field.dice.random() < 0.7 else list(field.cluster.nodes)
     if field.dice.random() < 0.5 and field.leader not in nodes:
         nodes.append(field.leader)
@@ -41,7 +41,7 @@ def slow_sync(field: Field) -> Iterator[None]:
 
 @nemesis
 def failing_sync(field: Field) -> Iterator[None]:
-    """Every sync of a node fails; it must stop with 6, and what it wrote is lost."""
+    """Fail every sync of a node; it must exit with code 6, and loses its unsynced writes."""
     node = field.leader_or_random()
     failed = node.wishes.syncs_failed
     field.strikes()
@@ -56,7 +56,7 @@ def failing_sync(field: Field) -> Iterator[None]:
             assert code == EXIT_DISK_FAILED, f"{node.id} ended with {code} after a failed sync"
             field.facts["nodes that stopped at a failed sync"] += 1
             node.wishes.sync_fails = 0
-            # Nobody can say what is on such a disk: the worst is that nothing is.
+            # The disk's contents are undefined after a failed sync; assume the worst case.
             field.facts["bytes lost at failed syncs"] += node.cut_power(None)
         node.wishes.sync_fails = 0
         start_again([node])
@@ -64,7 +64,7 @@ def failing_sync(field: Field) -> Iterator[None]:
 
 @nemesis
 def failing_write(field: Field) -> Iterator[None]:
-    """Every write of a node fails; it must stop with 6."""
+    """Fail every write of a node; it must exit with code 6."""
     node = field.leader_or_random()
     failed = node.wishes.writes_failed
     field.strikes()
@@ -84,7 +84,7 @@ def failing_write(field: Field) -> Iterator[None]:
 
 @nemesis
 def full_disk(field: Field) -> Iterator[None]:
-    """The file systems of a minority, of the leader or of all are full."""
+    """Fill the file systems of a minority, of the leader, or of all nodes."""
     nodes = field.dice.choice((field.minority(), [field.leader], list(field.cluster.nodes)))
     field.strikes()
     try:
@@ -114,14 +114,14 @@ def _without_power(field: Field, nodes: list[HurtNode]) -> Iterator[None]:
 
 @nemesis
 def power_cut_one(field: Field) -> Iterator[None]:
-    """A node, mostly the leader, loses the power and every byte that was not synced."""
+    """Cut the power of one node, usually the leader; all unsynced bytes are lost."""
     with _without_power(field, [field.leader_or_random()]):
         yield
 
 
 @nemesis
 def power_cut_all(field: Field) -> Iterator[None]:
-    """Every node loses the power at once."""
+    """Cut the power of all nodes at once."""
     with _without_power(field, list(field.cluster.nodes)):
         field.pause(0.0, 0.2)
     yield
@@ -129,7 +129,7 @@ def power_cut_all(field: Field) -> Iterator[None]:
 
 @nemesis
 def wiped_disk(field: Field) -> Iterator[None]:
-    """A node is killed, loses its disk, and comes back empty: it is filled by a snapshot."""
+    """Kill a node and restart it with an empty disk, so that it needs a snapshot."""
     if not field.everybody_counts():
         yield
         return
@@ -143,9 +143,9 @@ def wiped_disk(field: Field) -> Iterator[None]:
 
 @nemesis
 def interrupted_snapshot(field: Field) -> Iterator[None]:
-    """A follower with an empty disk is being filled when it, the leader or the link goes.
+    """Kill the follower or the leader, or cut their link, during a snapshot transfer.
 
-    Its links are slow, so that the transfer is under way for a while.
+    The follower starts with an empty disk, and its links are slowed to prolong the transfer.
     """
     if not field.everybody_counts():
         yield
@@ -179,7 +179,7 @@ def interrupted_snapshot(field: Field) -> Iterator[None]:
 
 
 def _tells_of_sending(log: Path, position: int) -> bool:
-    """Whether a node has begun to send a snapshot since its log was so long."""
+    """Whether a node has logged the start of a snapshot transfer after the given log offset."""
     with log.open("rb") as file:
         file.seek(position)
         return b"snapshot_sending" in file.read()
@@ -187,11 +187,10 @@ def _tells_of_sending(log: Path, position: int) -> bool:
 
 @nemesis
 def rotten_disk(field: Field) -> Iterator[None]:
-    """A bit flips in the files of a node that is down: it must refuse with 3.
+    """Flip a bit in a stopped node's files; its next start must fail with exit code 3.
 
-    Then it is wiped, as it advises. The bit is in the newest snapshot, or in what a
-    sync of the log had covered: damage behind that cannot be told from a torn write (see
-    the guarantees).
+    The node is then wiped, as its error message advises. The bit is in the newest snapshot or in
+    the synced part of the WAL: later damage looks like a torn write (see the guarantees).
     """
     if not field.everybody_counts():
         yield

@@ -31,11 +31,11 @@ DISK_BYTES = 64 * 1024 * 1024
 
 
 class HurtNode(ClusterNode):
-    """One member.
+    """A cluster member with fault injection.
 
     Attributes:
-        number: From 1; the name of its cable.
-        expected_exits: Codes with which its process may end by itself just now.
+        number: Starts at 1; identifies the node's network link.
+        expected_exits: Exit codes that are currently expected of its process.
     """
 
     def __init__(self, cluster: HurtCluster, number: int, config: Path) -> None:
@@ -64,30 +64,29 @@ class HurtNode(ClusterNode):
 
     @property
     def ended_as_expected(self) -> bool:
-        """Whether the process runs, was killed, or ended as somebody has caused."""
+        """Whether the process is running, was killed, or exited because of an injected fault."""
         code = self.process.poll() if self.process is not None else None
         return code in (None, -signal.SIGKILL, *self.expected_exits)
 
     def close(self) -> None:
-        """End the process and give the file system back."""
+        """End the process and unmount its file system."""
         with contextlib.suppress(ProcessLookupError):
             self.kill()
         self._nursery.close()
         subprocess.run(["umount", str(self.data_dir)], check=False)
 
     def cut_power(self, torn: random.Random | None) -> int:
-        """Kill the process and lose what was not synced; returns the bytes lost."""
+        """Kill the process and discard unsynced data; return the number of bytes lost."""
         self.kill()
         return cut_power(self.data_dir, self.platter, torn=torn)
 
     def wipe(self) -> None:
-        """Give a node that does not run an empty disk."""
+        """Empty the disk of a stopped node."""
         assert not self.is_running
         clear_directory(self.data_dir)
         forget_platter(self.platter)
 
     def fill_disk(self) -> None:
-        """Take all the space there is."""
         with (self.data_dir / BALLAST).open("ab", buffering=0) as ballast:
             for size in (1 << 20, 1 << 12):
                 with contextlib.suppress(OSError):
@@ -99,10 +98,10 @@ class HurtNode(ClusterNode):
 
 
 class HurtCluster(Cluster):
-    """Nodes on private links; only inside of `world.enter`.
+    """Nodes on a private network; usable only after `network.enter`.
 
     Args:
-        directory: Empty.
+        directory: An empty directory.
         size: Number of nodes, 1..9.
         overrides: `section.key=value` for every node.
     """
@@ -144,13 +143,13 @@ class HurtCluster(Cluster):
             self.nodes.append(HurtNode(self, number, config))
 
     def close(self) -> None:
-        """End every process and give the file systems back."""
+        """End every process and unmount the file systems."""
         for node in self.nodes:
             node.close()
         self.links.close()
 
     def relieve(self) -> None:
-        """Take every fault away; who does not run stays down."""
+        """Remove all faults; stopped nodes are not restarted."""
         self.links.mend()
         self.links.unshape()
         for node in self.nodes:
@@ -163,17 +162,17 @@ class HurtCluster(Cluster):
         return len(self.nodes) // 2 + 1
 
     def leader_or_any(self, dice: random.Random) -> HurtNode:
-        """Return the leader; while there is none, any node that runs."""
+        """Return the leader, or any running node if there is none."""
         leader = self.leader()
         if isinstance(leader, HurtNode):
             return leader
         return dice.choice([node for node in self.nodes if node.is_running] or self.nodes)
 
     def members(self, leader: ClusterNode) -> dict[str, bool]:
-        """Ask the leader for the members; tells of each whether it votes.
+        """Ask the leader for the members and whether each is a voter.
 
         Raises:
-            OSError: It did not answer.
+            OSError: The leader did not reply.
         """
         with Wire(leader.client, timeout_s=5.0, connect_timeout_s=1.0) as wire:
             rows = [
@@ -182,7 +181,7 @@ class HurtCluster(Cluster):
         return {row[b"id"].decode(): bool(row[b"voter"]) for row in rows}
 
     def keep_data(self, target: Path) -> None:
-        """Copy the data directories out, before their file systems go."""
+        """Copy the data directories before their file systems are unmounted."""
         target.mkdir(exist_ok=True)
         for node in self.nodes:
             if os.path.ismount(node.data_dir):

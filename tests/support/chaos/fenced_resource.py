@@ -25,14 +25,14 @@ class FencedResource:
         self._log = log
 
     def write(self, token: int, holder: str) -> bool:
-        """Take a write, unless a newer holder was there before."""
+        """Accept a write unless a higher token has been seen."""
         accepted = token >= self.highest
         self.highest = max(self.highest, token)
         self._log.write(f"{time.monotonic():.6f} {token} {holder} {int(accepted)}\n")
         return accepted
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve one holder until it goes, or is killed."""
+        """Serve one holder until it disconnects."""
         with suppress(ConnectionError):
             while line := await reader.readline():
                 token, holder = line.decode().split()
@@ -52,7 +52,7 @@ async def serve(resource: FencedResource, path: str) -> None:
 
 def main() -> int:
     path, log_path = sys.argv[1:]
-    # Line by line: it is killed at the end.
+    # Line-buffered, because the process is killed at the end.
     with Path(log_path).open("w", encoding="utf-8", buffering=1) as log:
         asyncio.run(serve(FencedResource(log), path))
     return 0

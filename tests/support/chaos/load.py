@@ -34,16 +34,16 @@ from tests.support.linearizability.history import Operation, Outcome, Value, val
 from tests.support.linearizability.retirement import KeyRetirement
 
 PLANTS = ("stale-read", "lost-write", "double-apply")
-# One lie in so many chances.
+# With `--plant`, one in this many eligible results is falsified.
 _PLANT_EVERY = 25
 CONNECT_TIMEOUT_S = 0.5
 BACK_OFF_S = 0.01
-# Between the least that a failover needs and more than any deadline of the server.
+# Client timeouts, from the shortest failover to longer than any server deadline.
 PATIENCE_S = (0.4, 0.8, 1.5, 5.0)
 _DEFINITE = ("MOVED", "CLUSTERDOWN", "NOTAPPLIED", "TRYAGAIN", "LOADING")
 _FULL = "ERR max number of clients reached"
 
-# By kind of slot: operation and weight.
+# Operations and their weights, for each kind of key.
 _REGISTER = (
     ("get", 40), ("set", 26), ("getset", 8), ("setnx", 8), ("setxx", 8), ("getdel", 4),
     ("del", 4), ("exists", 2),
@@ -60,8 +60,7 @@ _COMMANDS = {
 }  # fmt: skip
 
 
-# Transactions of a key and its partner. Each step: its kind, whether it is about the partner, and
-# whether it writes the value.
+# Transactions on a key and its partner. Each step is (kind, uses the partner, writes the value).
 _TRANSACTIONS = {
     "pairset": (("set", False, True), ("set", True, True)),
     "pairmove": (("getdel", False, False), ("set", True, True)),
@@ -70,12 +69,12 @@ _TRANSACTIONS = {
 
 
 def now_us() -> int:
-    """Read the clock of the history."""
+    """Return the current time on the history's clock."""
     return time.monotonic_ns() // 1000
 
 
 def steps_of(kind: str, key: str, arguments: Sequence[Value]) -> tuple[tuple[Value, ...], ...]:
-    """Return the steps of a transaction, as the models of the checker know them."""
+    """Return the steps of a transaction in the format of the checker's models."""
     return tuple(
         (inner, partner_of(key) if is_partner else key, *(arguments if has_value else ()))
         for inner, is_partner, has_value in _TRANSACTIONS[kind]
@@ -83,7 +82,7 @@ def steps_of(kind: str, key: str, arguments: Sequence[Value]) -> tuple[tuple[Val
 
 
 def is_read(operation: Operation) -> bool:
-    """Whether it changes nothing, whatever its outcome."""
+    """Whether an operation is read-only."""
     if operation.kind == "transaction":
         return all(isinstance(step, tuple) and step[0] in READS for step in operation.arguments)
     return operation.kind in READS
@@ -108,14 +107,14 @@ def request(kind: str, key: str, arguments: Sequence[Value]) -> bytes:
 
 
 def result_of(kind: str, reply: Any) -> Value:
-    """Return a reply as the models of the checker know it."""
+    """Convert a reply to the format of the checker's models."""
     if kind == "setxx":
         return int(reply is not None)
     return value_of(reply)
 
 
 def judge(reply: Any) -> Outcome | None:
-    """Return what an answer says; None for an error that nothing explains."""
+    """Classify a reply; return None for an unexpected error."""
     if not isinstance(reply, hiredis.ReplyError):
         return Outcome.OK
     text = str(reply)
@@ -126,8 +125,6 @@ def judge(reply: Any) -> Outcome | None:
 
 
 class Connection:
-    """One connection of one client."""
-
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
@@ -160,11 +157,11 @@ class Connection:
 
 
 class Recorder:
-    """The history, and what is in flight."""
+    """The history and the operations in flight."""
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
-        # When each acknowledged write was answered, for gaps and progress.
+        # Time of each write acknowledgement, for measuring gaps and progress.
         self.acknowledged_us: list[int] = []
         self.in_flight = 0
         self.problems: list[str] = []
@@ -180,7 +177,7 @@ class Recorder:
         outcome: Outcome,
         result: Value = None,
     ) -> None:
-        """Note an operation that ends now."""
+        """Record an operation that ends now."""
         returned_us = now_us()
         if outcome is Outcome.OK and kind not in READS:
             self.acknowledged_us.append(returned_us)
@@ -198,7 +195,7 @@ class Recorder:
 
 
 class Client:
-    """One lane of the history."""
+    """A sequential client; one lane of the history."""
 
     def __init__(
         self, load: Load, name: str, dice: random.Random,
@@ -272,7 +269,7 @@ class Client:
     async def perform(
         self, connection: Connection, kind: str, key: str, arguments: tuple[Value, ...]
     ) -> Outcome:
-        """Send one operation, wait, record; return its outcome."""
+        """Send one operation, record it, and return its outcome."""
         recorder = self._load.recorder
         plant = self._load.plant_for(kind, self._dice)
         data = request(kind, key, arguments)
@@ -321,20 +318,20 @@ class Client:
 
 
 class Load:
-    """Several clients at once, as a context manager.
+    """Concurrent recording clients, as a context manager.
 
     Args:
-        addresses: Of all nodes, for clients.
-        clients: How many.
-        dice: Decides what is asked; not when.
-        slots: Keys that are in use at once: registers, counters, appended ones and couples.
+        addresses: Client addresses of all nodes.
+        clients: Number of clients.
+        dice: Chooses the requests, but not their timing.
+        slots: Keys in use at once: registers, counters, append keys and pairs.
         think_s: Pause of a client after each operation.
         plant: One of `PLANTS`.
 
     Attributes:
-        recorder: What happened.
-        keys: Hands out the keys.
-        planted: Lies told.
+        recorder: Holds the history.
+        keys: Allocates the keys.
+        planted: The falsified results.
     """
 
     def __init__(
@@ -389,14 +386,14 @@ class Load:
             self.check()
 
     def stop(self) -> None:
-        """Let every client end its operation, and end the thread."""
+        """Let every client finish its operation, then stop the thread."""
         self.stopping = True
         if self._thread.is_alive():
             self._thread.join(max(PATIENCE_S) + 10)
         self.ended_us = self.ended_us or now_us()
 
     def check(self) -> None:
-        """Fail at once with what a client met."""
+        """Fail if a client has hit an error."""
         if self._failure is not None:
             raise AssertionError("a client failed") from self._failure
         if self.recorder.problems:
@@ -417,7 +414,7 @@ class Load:
             for client in self.clients:
                 group.create_task(client.run())
 
-    # ------------------------------------------------------------- questions
+    # --------------------------------------------------------------- queries
 
     @property
     def acknowledged(self) -> int:
@@ -425,7 +422,7 @@ class Load:
         return len(self.recorder.acknowledged_us)
 
     def wait_for_flight(self, limit_s: float = 0.5) -> int:
-        """Wait for a moment with operations in flight; returns how many."""
+        """Wait until operations are in flight; return their number."""
         end_s = time.monotonic() + limit_s
         while not (count := self.recorder.in_flight) and time.monotonic() < end_s:
             time.sleep(0.0005)
@@ -434,17 +431,17 @@ class Load:
     # ---------------------------------------------------------------- probes
 
     def probe(self, name: str, address: str) -> Probe:
-        """Return a reader of its own, with a connection that stays."""
+        """Return a separate reader with a persistent connection."""
         return Probe(self, name, address)
 
     def submit(self, work: Any) -> Future[Any]:
         """Run a coroutine on the clients' loop."""
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
-    # ---------------------------------------------------------------- plants
+    # ---------------------------------------------------------- planted bugs
 
     def plant_for(self, kind: str, dice: random.Random) -> str | None:
-        """Return the lie to be told of this operation, if one is."""
+        """Return the bug to plant in this operation, if any."""
         wanted = {
             "stale-read": ("get",), "lost-write": ("append", "incrby", "set"),
             "double-apply": ("append", "incrby"),
@@ -462,7 +459,7 @@ class Load:
                 older.append(value)
 
     def stale(self, key: str, value: Value) -> Value:
-        """Return what a read of the key gave long before, if that is another value."""
+        """Return a much older value of the key, if it differs from the current one."""
         older = self._older.get(key)
         if not older or len(older) < 10 or older[0] == value:
             return value
@@ -472,7 +469,7 @@ class Load:
     async def lie_about(
         self, kind: str, connection: Connection, key: str, arguments: tuple[Value, ...]
     ) -> Value:
-        """Return what a write would have been answered, had it been sent; None if not known."""
+        """Return the result that an unsent write would have had, or None if unknown."""
         if kind == "set":
             self.planted += 1
             return "OK"
@@ -491,7 +488,7 @@ class Load:
 
 
 class Probe:
-    """A reader whose connection was made before the trouble and is kept through it."""
+    """A reader that connects before a fault and keeps its connection throughout."""
 
     def __init__(self, load: Load, name: str, address: str) -> None:
         self._load = load
@@ -500,7 +497,7 @@ class Probe:
         self._connection: Connection | None = None
 
     def connect(self) -> bool:
-        """Make the connection and use it once; tells whether it works."""
+        """Connect and send one request; return whether it succeeded."""
         return bool(self._load.submit(self._connect()).result())
 
     async def _connect(self) -> bool:
@@ -511,11 +508,11 @@ class Probe:
             return False
 
     def ask(self, patience_s: float) -> Future[Counter[str]]:
-        """Send a read of every key in use now; the answers come when they come.
+        """Send a read of every key in use, without waiting for the replies.
 
         Returns:
-            Outcomes by name, once all are known. Each read is in the history, called
-            now, so the checker says whether an answer was stale.
+            Outcomes by name, once all are known. The history records each read as invoked now, so
+            the checker detects stale replies.
         """
         return self._load.submit(self._read_all(patience_s))
 

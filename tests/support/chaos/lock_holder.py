@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 from raftkv import Client, LeaseLostError, RequestError
 from raftkv.client.environment import boot_s
 
-# How long a lock is held if nothing goes wrong, and pauses within.
+# Range of a hold's duration without faults, and the pauses during it.
 HELD_S = (0.3, 2.0)
 PAUSE_S = (0.0, 0.05)
 
@@ -38,13 +38,13 @@ class Resource:
         self._reader = self._socket.makefile("rb")
 
     def write(self, token: int, holder: str) -> bool:
-        """Write under a token; False if it was refused."""
+        """Write with a fencing token; return False if the write was rejected."""
         self._socket.sendall(b"%d %b\n" % (token, holder.encode()))
         return self._reader.readline() == b"accepted\n"
 
 
 def hold_once(client: Client[bytes], name: str, ttl_s: float, resource: Resource, log: Any) -> None:
-    """Hold the lock for a while, and tell what was believed."""
+    """Hold the lock for a while, and log when it was believed to be held."""
 
     def tell(event: str, **facts: object) -> None:
         log.write(json.dumps({"event": event, "at_s": boot_s(), **facts}) + "\n")
@@ -53,7 +53,7 @@ def hold_once(client: Client[bytes], name: str, ttl_s: float, resource: Resource
     lock = client.lock(name, ttl_s=ttl_s)
     if not lock.acquire(wait_s=5):
         return
-    token = None  # suspended from here until it is lost, a holder has never seen one
+    token = None  # stays None if the holder is paused here until it loses the lock
     try:
         token = lock.check()
         tell("held", token=token, until_s=boot_s() + lock.remaining())

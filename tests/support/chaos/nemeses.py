@@ -20,7 +20,7 @@ from tests.support.chaos.context import EXIT_REFUSED, NEMESES, Field, may_end, n
 from tests.support.chaos.faulty_cluster import HurtNode
 from tests.support.cluster.wire import ReplyError, Wire, encode
 
-# Longer than a request may take, so that silence is noticed.
+# Longer than any request may take, so that a missing reply is detected.
 _PROBE_PATIENCE_S = 8.0
 
 __all__ = ["NEMESES", "disk_nemeses"]
@@ -37,14 +37,14 @@ def _cut(field: Field, directions: set[Direction]) -> Iterator[None]:
 
 @nemesis
 def leader_alone(field: Field) -> Iterator[None]:
-    """Nobody but clients reach the leader."""
+    """Isolate the leader from its peers; clients can still reach it."""
     with _cut(field, field.cluster.links.of(field.leader.id)):
         yield
 
 
 @nemesis
 def one_way(field: Field) -> Iterator[None]:
-    """A node, mostly the leader, hears the others but is not heard, or the reverse."""
+    """Drop all outgoing or all incoming peer traffic of one node, usually the leader."""
     node = field.leader_or_random()
     side = field.dice.randrange(2)
     with _cut(field, {one for one in field.cluster.links.of(node.id) if one[side] == node.id}):
@@ -53,7 +53,7 @@ def one_way(field: Field) -> Iterator[None]:
 
 @nemesis
 def bridge(field: Field) -> Iterator[None]:
-    """Two halves that only one node reaches, in both directions."""
+    """Split the cluster into two halves, with one node connected to both."""
     nodes = [node.id for node in field.cluster.nodes]
     field.dice.shuffle(nodes)
     half = len(nodes) // 2
@@ -63,10 +63,10 @@ def bridge(field: Field) -> Iterator[None]:
 
 @nemesis
 def majority_ring(field: Field) -> Iterator[None]:
-    """Every node sees a majority, but no two the same one.
+    """Let every node see a majority, but no two nodes the same one.
 
-    Five nodes sit in a ring and reach two neighbours each. Of three, where a majority is
-    one neighbour, each hears only the one before it.
+    Five nodes form a ring in which each reaches its two neighbours. With three nodes, each receives
+    only from its predecessor.
     """
     nodes = [node.id for node in field.cluster.nodes]
     field.dice.shuffle(nodes)
@@ -87,7 +87,7 @@ def majority_ring(field: Field) -> Iterator[None]:
 
 @nemesis
 def flapping(field: Field) -> Iterator[None]:
-    """The cables of a node, mostly the leader's, come and go several times a second."""
+    """Cut and restore the links of one node, usually the leader, several times per second."""
     node = field.leader_or_random()
     ended = threading.Event()
 
@@ -113,7 +113,7 @@ def flapping(field: Field) -> Iterator[None]:
 
 @nemesis
 def bad_links(field: Field) -> Iterator[None]:
-    """Packets are late, lost, doubled and out of order, around one node or everywhere."""
+    """Delay, drop, duplicate and reorder the packets of one node or of all nodes."""
     directions = set(field.cluster.links.directions)
     if field.dice.random() < 0.6:
         directions = field.cluster.links.of(field.leader_or_random().id)
@@ -143,21 +143,21 @@ def _down(field: Field, nodes: list[HurtNode]) -> Iterator[None]:
 
 @nemesis
 def kill_one(field: Field) -> Iterator[None]:
-    """kill -9 of the leader, or of any node."""
+    """Kill the leader or a random node (kill -9)."""
     with _down(field, [field.leader_or_random()]):
         yield
 
 
 @nemesis
 def kill_majority(field: Field) -> Iterator[None]:
-    """kill -9 of a majority at once."""
+    """Kill a majority at once (kill -9)."""
     with _down(field, field.dice.sample(field.cluster.nodes, field.cluster.majority)):
         yield
 
 
 @nemesis
 def kill_all(field: Field) -> Iterator[None]:
-    """kill -9 of every node at once."""
+    """Kill all nodes at once (kill -9)."""
     with _down(field, list(field.cluster.nodes)):
         field.pause(0.0, 0.2)
     yield
@@ -165,7 +165,7 @@ def kill_all(field: Field) -> Iterator[None]:
 
 @nemesis
 def restart_storm(field: Field) -> Iterator[None]:
-    """Nodes are killed and started again before they have come up."""
+    """Repeatedly kill and restart nodes before they finish starting."""
     field.strikes()
     for _ in range(field.dice.randint(4, 8)):
         node = field.leader_or_random()
@@ -177,10 +177,10 @@ def restart_storm(field: Field) -> Iterator[None]:
 
 @nemesis
 def clean_restart(field: Field) -> Iterator[None]:
-    """SIGTERM of a node, mostly the leader: it hands over, syncs, exits 0."""
+    """Send SIGTERM to a node, usually the leader; it transfers leadership, syncs and exits 0."""
     node = field.leader_or_random()
     node.resume()
-    # Before it serves it may not listen to signals yet, either.
+    # A node that is not serving yet may not have installed its signal handlers.
     if node.is_running and node.status() is not None:
         field.strikes()
         code = node.stop()
@@ -192,7 +192,7 @@ def clean_restart(field: Field) -> Iterator[None]:
 
 @nemesis
 def transfer_leadership(field: Field) -> Iterator[None]:
-    """The leader is told to hand over, to anybody or to a node of our choice."""
+    """Request a leadership transfer, with or without a target."""
     leader = field.leader
     words = (
         [field.dice.choice(field.cluster.others(leader)).id] if field.dice.random() < 0.5 else []
@@ -204,7 +204,7 @@ def transfer_leadership(field: Field) -> Iterator[None]:
 
 @nemesis
 def demoted_member(field: Field) -> Iterator[None]:
-    """A voter, now and then the leader, becomes a learner; the run promotes it again."""
+    """Demote a voter, sometimes the leader, to learner; the trial promotes it again."""
     leader = field.leader
     node = field.leader_or_random()
     field.strikes()
@@ -214,9 +214,9 @@ def demoted_member(field: Field) -> Iterator[None]:
 
 @nemesis
 def removed_member(field: Field) -> Iterator[None]:
-    """A member, now and then the leader, is removed, ends with 7 and loses its disk.
+    """Remove a member, sometimes the leader; it exits with code 7 and is wiped.
 
-    The run adds it again as a new node, which is filled by a snapshot.
+    The trial adds it again as a new node, which needs a snapshot.
     """
     if not field.everybody_counts():
         yield
@@ -231,10 +231,9 @@ def removed_member(field: Field) -> Iterator[None]:
 
 @nemesis
 def pause_leader(field: Field) -> Iterator[None]:
-    """SIGSTOP of the leader; reads wait in its sockets until it wakes.
+    """Pause the leader (SIGSTOP) and queue reads in its sockets.
 
-    When it wakes it must not answer them with what was true when it fell asleep. The
-    reads are in the history, so the checker judges them.
+    After resuming, it must not reply with stale data. The reads are part of the checked history.
     """
     leader = field.leader
     number = field.strikes_by_name.total()
@@ -247,7 +246,7 @@ def pause_leader(field: Field) -> Iterator[None]:
     try:
         yield
     finally:
-        # By now the others have elected and written, unless they are hurt as well.
+        # By now a new leader has accepted writes, unless another fault prevents it.
         asked += [late.ask(_PROBE_PATIENCE_S)] if late else []
         time.sleep(0.01)
         leader.resume()
@@ -260,7 +259,7 @@ def pause_leader(field: Field) -> Iterator[None]:
 
 @nemesis
 def pause_some(field: Field) -> Iterator[None]:
-    """SIGSTOP of a minority or of a majority, and back."""
+    """Pause a minority or a majority (SIGSTOP), then resume it."""
     count = field.dice.randint(1, field.cluster.majority)
     nodes = field.dice.sample(field.cluster.nodes, count)
     field.strikes()
@@ -273,10 +272,9 @@ def pause_some(field: Field) -> Iterator[None]:
 
 @nemesis
 def wall_clock_jump(field: Field) -> Iterator[None]:
-    """The wall clocks of some nodes jump by up to a day, either way.
+    """Make the wall clocks of some nodes jump by up to a day in either direction.
 
-    While the same leader leads, a key must age by the true time, as nearly as slewing
-    allows.
+    Under an unchanged leader, a key's TTL must follow real time, within the slew limit.
     """
     nodes = field.minority() if field.dice.random() < 0.5 else [field.leader]
     witness = _Lifetime(field.leader, f"ttl:{field.strikes_by_name.total()}")
@@ -291,11 +289,11 @@ def wall_clock_jump(field: Field) -> Iterator[None]:
 
 
 class _Lifetime:
-    """A key with a deadline on one leader, to be compared with the time that passes."""
+    """A key whose TTL on one leader is compared with elapsed real time."""
 
     TTL_MS = 60_000
-    # Log time may run so much faster or slower than the clock (ADR 0004), and it moves
-    # with the batches only, at least once a second.
+    # Log time may run faster or slower than the clock by this fraction (ADR 0004). It advances only
+    # with batches, at least once per second.
     SLEW = 0.1
     SLACK_MS = 1_500
 
@@ -319,7 +317,7 @@ class _Lifetime:
         return status["term"] if status and status["role"] == "leader" else None
 
     def check(self) -> bool:
-        """Compare, if the same leader still leads; tells whether it was compared."""
+        """Check the TTL if the leader is unchanged; return whether it was checked."""
         left_ms = self._ask("PTTL", self._key)
         passed_ms = (time.monotonic() - self._set_s) * 1000
         if self._term is None or self._ask_term() != self._term or not isinstance(left_ms, int):
@@ -335,7 +333,7 @@ class _Lifetime:
 
 @nemesis
 def suspended(field: Field) -> Iterator[None]:
-    """The boot clock of a node jumps ahead, as after the suspend of a machine."""
+    """Advance a node's boot clock, as after a system suspend."""
     node = field.leader_or_random()
     field.strikes()
     node.wishes.boot_offset_ms += field.dice.choice((200, 1_000, 30_000, 3_600_000))
@@ -346,7 +344,7 @@ _LOOP = "for _ = 1, tonumber(ARGV[1]) do end return redis.call(ARGV[2], KEYS[1])
 
 
 def _long_requests(dice: random.Random) -> list[tuple[str | int, ...]]:
-    """Return what takes up to a few seconds in a script, or on every node that applies it."""
+    """Return requests that take up to a few seconds, in a script or during apply."""
     if dice.random() < 0.5:
         name, command = dice.choice((("EVAL", "INCR"), ("EVAL_RO", "GET")))
         return [(name, _LOOP, 1, "long:count", dice.randint(20, 200) * 1_000_000, command)]
@@ -358,7 +356,7 @@ def _long_requests(dice: random.Random) -> list[tuple[str | int, ...]]:
 
 @nemesis
 def long_command(field: Field) -> Iterator[None]:
-    """A client asks the leader for something that takes longer than an election timeout."""
+    """Send the leader a command that takes longer than an election timeout."""
     leader, requests = field.leader, _long_requests(field.dice)
     outcome = "without an answer"
     field.strikes()
@@ -377,7 +375,7 @@ def long_command(field: Field) -> Iterator[None]:
 
 @nemesis
 def connection_flood(field: Field) -> Iterator[None]:
-    """Hundreds of connections to the ports of a node: idle, half a request, junk."""
+    """Open hundreds of connections to a node that idle, or send half a request or junk."""
     node = field.leader_or_random()
     pieces = (b"", b"*3\r\n$3\r\nSET\r\n$5\r\nhal", b"\x00\xff" * 600, b"GET " + b"x" * 500)
     opened: list[socket.socket] = []

@@ -41,7 +41,7 @@ def _unshare() -> list[str]:
 
 @cache
 def why_impossible() -> str:
-    """Return why there can be no such network here; empty if there can."""
+    """Return why the private network is unavailable here, or an empty string."""
     for tool in ("unshare", "nsenter", "ip"):
         if shutil.which(tool) is None:
             return f"{tool} is missing (packages util-linux and iproute2)"
@@ -56,9 +56,9 @@ def why_impossible() -> str:
 
 
 def enter() -> None:
-    """Run this script once more inside of private namespaces; returns there only.
+    """Re-execute this script in private namespaces; returns only inside them.
 
-    Does nothing where only the help is wanted.
+    Does nothing if only the help text is requested.
     """
     if os.environ.get(_INSIDE) or {"-h", "--help"} & set(sys.argv[1:]):
         return
@@ -82,11 +82,11 @@ def _address(node_id: str) -> str:
 
 
 class PacketLinks(Links):
-    """The cables between nodes, on which packets are dropped, held back and lost.
+    """Links between nodes that can drop and delay packets.
 
     Args:
-        count: Nodes 1..count.
-        directory: For the log of the shaper.
+        count: Number of nodes, which are numbered from 1.
+        directory: Where the shaper's log goes.
     """
 
     def __init__(self, count: int, directory: Path) -> None:
@@ -122,7 +122,7 @@ class PacketLinks(Links):
 
     @staticmethod
     def inside(number: int) -> list[str]:
-        """Return what to put before a command so that it runs on the network of a node."""
+        """Return the command prefix that runs a program in a node's network namespace."""
         return ["nsenter", f"--net=/run/netns/n{number}"]
 
     # --------------------------------------------------------------------- cuts
@@ -134,7 +134,7 @@ class PacketLinks(Links):
         self._cut.update(fresh)
 
     def mend(self, directions: Iterable[Direction] | None = None) -> None:
-        """Let packets through again; without an argument, everywhere."""
+        """Undo cuts; all of them by default."""
         gone = sorted(self._cut if directions is None else set(directions) & self._cut)
         self._ip(*(f"rule del {self._cut_rule(one)}" for one in gone))
         self._cut.difference_update(gone)
@@ -159,14 +159,14 @@ class PacketLinks(Links):
         loss: float = 0.0,
         duplicates: float = 0.0,
     ) -> None:
-        """Hold packets back, each by itself, so that jitter reorders; lose and double some.
+        """Delay, drop and duplicate packets; delays are per packet, so jitter reorders them.
 
         Args:
-            directions: The others stay as they are.
-            delay_ms: At least.
-            jitter_ms: At most so much more.
-            loss: Share of the packets.
-            duplicates: Share of the packets.
+            directions: The directions to change.
+            delay_ms: Minimum delay.
+            jitter_ms: Maximum additional delay.
+            loss: Share of packets to drop.
+            duplicates: Share of packets to duplicate.
         """
         directions = list(directions)
         self._tell({
@@ -180,16 +180,16 @@ class PacketLinks(Links):
         self._shaped.update(fresh)
 
     def unshape(self, directions: Iterable[Direction] | None = None) -> None:
-        """Let packets take the short way again, everywhere without an argument.
+        """Stop shaping packets; in all directions by default.
 
-        What is held back still arrives.
+        Packets that are already delayed still arrive.
         """
         gone = self._shaped & set(self._shaped if directions is None else directions)
         self._ip(*(f"rule del {self._shape_rule(one)}" for one in sorted(gone)))
         self._shaped -= gone
 
     def slow(self, directions: Iterable[Direction], delay_s: float) -> None:
-        """Let every packet in these directions arrive so much later; 0: no later than usual."""
+        """Add a fixed delay in these directions; 0 removes it."""
         if delay_s:
             self.shape(directions, delay_ms=delay_s * 1000)
         else:

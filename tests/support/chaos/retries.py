@@ -25,7 +25,7 @@ def _leader_and_term(cluster: Cluster) -> tuple[ClusterNode, int]:
 def ask_leader(
     cluster: Cluster, requests: Sequence[tuple[str | bytes, ...]], *, at_once: int = 100
 ) -> list[Any]:
-    """Return the replies to requests that may be repeated; only an election excuses an error."""
+    """Send repeatable requests and return the replies; errors are allowed only in an election."""
     replies: list[Any] = []
     leader, term = _leader_and_term(cluster)
     for _ in range(_ELECTIONS_MAX):
@@ -46,7 +46,7 @@ def ask_leader(
 
 
 def fill(cluster: Cluster, *, prefix: str, count: int, value_bytes: int) -> None:
-    """Write `count` keys through whoever leads."""
+    """Write `count` keys through the current leader."""
     value = b"v" * value_bytes
     writes = [("SET", f"{prefix}:{number}", b"%d:" % number + value) for number in range(count)]
     assert ask_leader(cluster, writes) == [b"OK"] * count

@@ -23,17 +23,17 @@ from tests.support.cluster.processes import Cluster
 
 
 class Script:
-    """One run of one script.
+    """One run of a chaos script.
 
     Args:
-        description: Docstring of the script; shown by --help.
-        default_duration_s: Of --duration.
+        description: The script's docstring, shown by --help.
+        default_duration_s: Default for --duration.
 
     Attributes:
-        parser: For further options.
+        parser: The argument parser; scripts may add options.
         arguments: Parsed options.
         random: Seeded by --seed.
-        directory: Of data and logs; goes away when all is well.
+        directory: Holds data and logs; deleted after a successful run.
         title: Name and seed.
     """
 
@@ -73,12 +73,12 @@ class Script:
 
     @contextlib.contextmanager
     def cluster(self, *overrides: str) -> Iterator[Cluster]:
-        """Give a cluster that is not started; ends its processes."""
+        """Yield an unstarted cluster, and end its processes afterwards."""
         with Cluster(self.directory, size=self.arguments.nodes, overrides=overrides) as cluster:
             yield cluster
 
     def main(self, run: Callable[[Script], str], arguments: Sequence[str] | None) -> int:
-        """Parse, run, print the summary that `run` returns; return the exit code."""
+        """Parse the options, call `run`, print its summary, and return the exit code."""
         self.arguments = self.parser.parse_args(arguments)
         if not 3 <= self.arguments.nodes <= 5:
             self.parser.error(f"--nodes must be 3 to 5, not {self.arguments.nodes}")
@@ -110,7 +110,7 @@ class Script:
 
 @contextlib.contextmanager
 def _ended_by_sigterm() -> Iterator[None]:
-    """Turn SIGTERM into an exception, so that what was started is ended."""
+    """Turn SIGTERM into an exception, so that child processes are cleaned up."""
 
     def leave(number: int, frame: object) -> None:
         raise SystemExit(128 + number)

@@ -22,7 +22,7 @@ import time
 _DEVICE = b"shaped0"
 _SET_DEVICE = 0x400454CA
 _PACKETS_WITHOUT_HEADER = 0x1001
-# Limit: what the links hold at once; more is lost, as in a full switch.
+# Limit: packets held at once; further ones are dropped, as by a full switch.
 _HELD_MAX = 20_000
 
 
@@ -51,7 +51,7 @@ def main() -> int:
         now_s = time.monotonic()
         if device in ready:
             for packet in _packets(device):
-                # The addresses of IPv4, at their fixed place.
+                # Source and destination address of the IPv4 header.
                 delay_ms, jitter_ms, loss, doubles = links.get(packet[12:20], (0.0, 0.0, 0.0, 0.0))
                 copies = 2 if doubles and dice.random() < doubles else 1
                 for _ in range(copies):
@@ -63,7 +63,7 @@ def main() -> int:
             try:
                 os.write(device, packet)
             except OSError as error:
-                # A full queue of the kernel loses packets, too.
+                # A full kernel queue also drops packets.
                 print(f"lost a packet of {len(packet)} bytes: {error}", file=sys.stderr)
 
 

@@ -25,7 +25,7 @@ from raftkv.lab.node import FaultyDisk, FaultyFile
 from raftkv.storage.disk import RealDisk, RealFile
 
 SECTOR_BYTES = 512
-# Never on the platter: the lock is no data, and the ballast belongs to the script.
+# Not tracked: the lock file holds no data, and the ballast belongs to the script.
 BALLAST = "ballast"
 _FOREIGN = ("lock", BALLAST)
 
@@ -41,16 +41,16 @@ class _Platter:
         self._inodes = directory / "inodes"
         self._tree = directory / "tree"
         self._lock = threading.Lock()
-        # By inode: what was written since its last sync; None: anything may have been.
+        # Writes since the last sync, by inode; None if they are unknown.
         self._dirty: dict[int, list[tuple[int, bytes | None]] | None] = {}
         if not self._tree.exists():
-            # A node that was killed here has begun, and has written nothing.
+            # Left by a node that was killed during this setup, before it wrote anything.
             shutil.rmtree(directory, ignore_errors=True)
             self._inodes.mkdir(parents=True)
             self._adopt()
 
     def _adopt(self) -> None:
-        """Take everything that is there for durable: the node starts with it."""
+        """Treat the files that the node starts with as durable."""
         making = self._tree.with_name("making")
         for path in self._data_dir.rglob("*"):
             target = making / path.relative_to(self._data_dir)
@@ -69,7 +69,7 @@ class _Platter:
         return self._inodes / str(number)
 
     def created(self, number: int) -> None:
-        """Begin a file: its number may have been another's before."""
+        """Register a new file, whose inode number may be reused."""
         with self._lock:
             self._inode(number).unlink(missing_ok=True)
             self._inode(number).touch()
@@ -80,26 +80,26 @@ class _Platter:
             self._dirty.setdefault(number, None)
 
     def changed(self, number: int, position: int, data: bytes | None) -> None:
-        """Note a write, or a cut at a position where `data` is None."""
+        """Record a write, or a truncation if `data` is None."""
         with self._lock:
             changes = self._dirty[number]
             if changes is not None:
                 changes.append((position, data))
 
     def take(self, number: int) -> list[tuple[int, bytes | None]] | None:
-        """Return what a sync that begins now will save."""
+        """Return the changes that a sync starting now will make durable."""
         with self._lock:
             changes = self._dirty[number]
             self._dirty[number] = []
             return changes
 
     def save(self, number: int, path: str, changes: list[tuple[int, bytes | None]] | None) -> None:
-        """Make durable what `take` gave."""
+        """Make the changes returned by `take` durable."""
         target = self._inode(number)
         if changes is None:
             temporary = target.with_suffix(".whole")
             shutil.copyfile(path, temporary)
-            # Into the same file: names are linked to it.
+            # Overwrite in place, because hard links point to this file.
             with temporary.open("rb") as source, target.open("wb") as saved:
                 shutil.copyfileobj(source, saved)
             temporary.unlink()
@@ -142,7 +142,7 @@ class _Platter:
 
 
 class PlatterFile(FaultyFile):
-    """One open file, whose writes are on the platter once they are synced."""
+    """An open file whose writes reach the platter when they are synced."""
 
     def __init__(self, file: RealFile, path: str, platter: _Platter, wishes: Wishes) -> None:
         super().__init__(file, path, wishes)
@@ -174,12 +174,12 @@ class PlatterFile(FaultyFile):
         self._platter.save(self._number, self._path_now(), changes)
 
     def _path_now(self) -> str:
-        """Return a path to the bytes, whatever the file is called by now."""
+        """Return a path to the file that is valid even after a rename."""
         return f"/proc/self/fd/{self._file._descriptor}"
 
 
 class PlatterDisk(FaultyDisk):
-    """A data directory that keeps a platter and does what is wished."""
+    """A data directory that tracks its synced state and injects the requested faults."""
 
     def __init__(self, directory: str, platter: Path, wishes: Wishes) -> None:
         super().__init__(directory, wishes)
@@ -205,13 +205,13 @@ class PlatterDisk(FaultyDisk):
 
 
 def plant(wishes_file: str, platter: str) -> None:
-    """Let the node that this process will run have such a disk, and the clock of the lab."""
+    """Install this disk and the lab's clock for the node that this process will run."""
     wishes = Wishes(Path(wishes_file))
     node.plant(wishes, lambda directory: PlatterDisk(directory, Path(platter), wishes))
 
 
 def clear_directory(directory: Path) -> None:
-    """Delete what is in a data directory; it may be a mount point, which stays."""
+    """Empty a data directory but keep the directory, which may be a mount point."""
     for path in directory.iterdir():
         if path.is_dir():
             shutil.rmtree(path)
@@ -220,12 +220,12 @@ def clear_directory(directory: Path) -> None:
 
 
 def cut_power(data_dir: Path, platter: Path, *, torn: random.Random | None) -> int:
-    """Give a killed node what the platter holds; returns how many unsynced bytes were lost.
+    """Reset a killed node's data to the synced state; return the number of bytes lost.
 
     Args:
-        data_dir: Of a node that does not run.
-        platter: Of the same.
-        torn: Decides which sectors of what was not synced are kept; None: none.
+        data_dir: Data directory of a stopped node.
+        platter: That node's platter directory.
+        torn: Chooses which unsynced sectors survive; with None, none do.
     """
     tree = platter / "tree"
     if not tree.exists():
@@ -238,7 +238,7 @@ def cut_power(data_dir: Path, platter: Path, *, torn: random.Random | None) -> i
             durable = path.read_bytes()
             volatile = durable
             now = data_dir / name
-            # A file that was put in its place since has nothing to do with its sectors.
+            # If the file has been replaced since, the new file's sectors do not belong to it.
             if now.is_file() and path.samefile(platter / "inodes" / str(now.stat().st_ino)):
                 volatile = now.read_bytes()
             files[name], lost = _after_power_cut(durable, volatile, torn)
@@ -255,14 +255,14 @@ def cut_power(data_dir: Path, platter: Path, *, torn: random.Random | None) -> i
 
 
 def forget_platter(platter: Path) -> None:
-    """Let the next start take for durable what it finds, as after a change by hand."""
+    """Make the next start treat the current files as durable, e.g. after a manual change."""
     shutil.rmtree(platter, ignore_errors=True)
 
 
 def _after_power_cut(
     durable: bytes, volatile: bytes, torn: random.Random | None
 ) -> tuple[bytes, int]:
-    """Return what is left of a file, and how many bytes of it are not what was written."""
+    """Return a file's contents after a power cut, and the number of bytes lost."""
     if durable == volatile:
         return durable, 0
     left = durable

@@ -30,7 +30,7 @@ svg {{ display: block; }} div {{ overflow-x: auto; }} p {{ max-width: 60em; }}
 
 
 class Blow(NamedTuple):
-    """One nemesis, from when it began to when it was healed, in microseconds."""
+    """One fault, from injection to recovery, in microseconds."""
 
     name: str
     began_us: int
@@ -41,16 +41,16 @@ def write(
     path: Path, *, title: str, summary: str, span_us: tuple[int, int], returned_us: Sequence[int],
     written_us: Sequence[int], blows: Sequence[Blow],
 ) -> None:  # fmt: skip
-    """Draw a run.
+    """Write the HTML page of a run.
 
     Args:
-        path: Of the page.
-        title: Which run it was.
-        summary: Its figures.
-        span_us: When the load began and ended.
-        returned_us: When each operation was acknowledged.
-        written_us: When each write was, ascending.
-        blows: What was done.
+        path: Output file.
+        title: Name of the run.
+        summary: The run's statistics.
+        span_us: Start and end of the load.
+        returned_us: Acknowledgement time of each operation.
+        written_us: Acknowledgement time of each write, ascending.
+        blows: The injected faults.
     """
     began_us, ended_us = span_us
     names = sorted({one.name for one in blows})

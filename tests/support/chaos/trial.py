@@ -44,24 +44,24 @@ from tests.support.cluster.wire import Wire
 from tests.support.linearizability.checker import CheckResult
 from tests.support.linearizability.history import Outcome
 
-# A healed cluster elects within a second or two; the machine may be busy.
+# A recovered cluster elects a leader within two seconds, but the machine may be busy.
 FLOW_LIMIT_S = 30.0
-# A disk that takes no time hides what may happen while a sync is in flight.
+# Instant syncs would hide bugs that occur while a sync is in flight.
 SYNC_DELAY_US = 500
 WRITERS_A_KEY_MIN = 5
-# So that the transfer of a snapshot takes several pieces and is caught in its middle.
+# Small chunks make a snapshot transfer long enough to interrupt.
 SMALL_CHUNKS = ("limits.snapshot_chunk_bytes=16384",)
 _BULK_VALUE_BYTES = 1000
 
 
 @dataclass
 class Figures:
-    """What a run is measured by.
+    """Statistics of a run.
 
     Attributes:
         gap_s: Longest time without an acknowledged write.
         progress: Share of the seconds of load with an acknowledged write.
-        writers_a_key: Median of the different clients that wrote to a full key.
+        writers_a_key: Median number of distinct clients that wrote to a fully used key.
     """
 
     seconds: float = 0.0
@@ -84,7 +84,7 @@ class Figures:
     verdict: str = ""
 
     def measure(self, load: Load) -> None:
-        """Take what the clients recorded."""
+        """Compute the statistics from the recorded history."""
         recorder = load.recorder
         counts = Counter(one.outcome for one in recorder.operations)
         self.operations = len(recorder.operations)
@@ -155,11 +155,11 @@ def add_options(script: Script, *, clients: int = 10, think_ms: float = 10.0) ->
 
 
 class Trial:
-    """One run.
+    """One run of nemeses against a cluster.
 
     Args:
-        script: Parsed.
-        names: Nemeses to choose from; every one comes up before one comes up again.
+        script: The script, with its options parsed.
+        names: Nemeses to choose from; all are used before any is repeated.
     """
 
     def __init__(self, script: Script, names: Sequence[str]) -> None:
@@ -172,12 +172,12 @@ class Trial:
         self.result: CheckResult | None = None
 
     def run(self) -> str:
-        """Run, judge, report; returns the summary.
+        """Run the trial, check it, write the report, and return the summary.
 
         Raises:
-            AssertionError: See the module.
+            AssertionError: The run failed; see the module docstring.
         """
-        # The history only grows: the collector would walk it again and again.
+        # The history only grows, so keep the garbage collector from rescanning it.
         gc.freeze()
         gc.set_threshold(200_000, 50, 1000)
         script = self._script
@@ -211,13 +211,13 @@ class Trial:
             node.wishes.sync_delay_us = SYNC_DELAY_US
 
     def _write_bulk(self, cluster: HurtCluster) -> None:
-        """Write values that cannot be compressed and stay, for snapshots of some size."""
+        """Write permanent, incompressible values to make snapshots larger."""
         count = self._script.arguments.bulk // _BULK_VALUE_BYTES
         draw = self._script.random.randbytes
         writes = [("SET", f"bulk:{number}", draw(_BULK_VALUE_BYTES)) for number in range(count)]
         assert ask_leader(cluster, writes, at_once=1) == [b"OK"] * count
 
-    # --------------------------------------------------------------------- hurting
+    # ------------------------------------------------------------- fault injection
 
     def _hurt(self, cluster: HurtCluster, load: Load, field: Field) -> None:
         started_s = time.monotonic()
@@ -242,7 +242,7 @@ class Trial:
 
     @contextlib.contextmanager
     def _struck(self, field: Field, prefix: str) -> Iterator[None]:
-        """Let the next nemesis hurt for as long as this lasts."""
+        """Keep the next nemesis active for the duration of this context."""
         name = self._next_name()
         field.say(f"{prefix}{name}")
         field.name = name
@@ -251,7 +251,7 @@ class Trial:
         try:
             with NEMESES[name](field):
                 if field.strikes_by_name[name] == strikes:
-                    # It could not: its turn comes again, after the others.
+                    # The fault could not be injected; retry it after the others.
                     self._bag.insert(0, name)
                 yield
         finally:
@@ -262,7 +262,7 @@ class Trial:
         return self._bag.pop()
 
     def _restore(self, cluster: HurtCluster, load: Load) -> None:
-        """Take every fault away, wait until writes are acknowledged and every node votes."""
+        """Remove all faults, and wait until writes are acknowledged and every node is a voter."""
         cluster.relieve()
         self._set_sync_delay(cluster)
         self._wait_for_flow(cluster, load)
@@ -296,9 +296,9 @@ class Trial:
 
         cluster.wait_until(complete, "every node votes again", FLOW_LIMIT_S)
         for node in cluster.nodes:
-            # Who votes now has not been removed, or has come back since; unless it was
-            # killed before it had ended, found once more that it was removed when it started
-            # again, and was added while it came to its end.
+            # A current voter was never removed, or has rejoined. The exception is a node that was
+            # killed before it exited, learned of its removal again on restart, and was added back
+            # while it was exiting.
             if " removed reason=" not in node.log_since_start():
                 node.expected_exits = tuple(
                     code for code in node.expected_exits if code != EXIT_REFUSED
@@ -309,7 +309,7 @@ class Trial:
 
     @staticmethod
     def _missing_voters(cluster: HurtCluster, leader: ClusterNode) -> int:
-        """Ask for the next step of every node that does not vote; returns how many there are."""
+        """Request the next membership step for every non-voter; return their number."""
         members = cluster.members(leader)
         missing = [node for node in cluster.nodes if not members.get(node.id)]
         with Wire(leader.client, timeout_s=5.0, connect_timeout_s=1.0) as wire:
@@ -321,7 +321,7 @@ class Trial:
             return len(missing)
 
     def _keep_running(self, cluster: HurtCluster) -> None:
-        """Start who is down; an end that nobody caused fails the run."""
+        """Restart stopped nodes; an unexpected exit fails the run."""
         for node in cluster.nodes:
             if node.is_running:
                 continue
@@ -337,10 +337,10 @@ class Trial:
                 )
             node.spawn()
 
-    # --------------------------------------------------------------------- the end
+    # ---------------------------------------------------------------- final checks
 
     def _agree(self, cluster: HurtCluster, load: Load) -> None:
-        """Heal, compare state hashes, read every key once more."""
+        """Remove all faults, compare state hashes, and read every key once more."""
         cluster.relieve()
 
         def agreed() -> bool:
@@ -366,7 +366,7 @@ class Trial:
         require_ok(self._script, self.result, str(self.figures))
 
     def _report(self, load: Load) -> None:
-        """Write figures, course and history; the timeline comes with the judgement."""
+        """Write the statistics, course and history; the checker writes the timeline."""
         directory = report_directory(self._script)
         directory.mkdir(parents=True, exist_ok=True)
         text = json.dumps(vars(self.figures), indent=2)
@@ -387,12 +387,12 @@ kept. 2: invalid options, or the namespaces cannot be created.
 
 
 def run_script(description: str | None, *names: str, nodes: int = 3) -> NoReturn:
-    """Be a script of these nemeses, on a network of its own, and exit.
+    """Run these nemeses as a script on a private network, then exit.
 
     Args:
-        description: What they do; its docstring.
-        names: Of the nemeses.
-        nodes: Size of the cluster, unless another one is asked for.
+        description: The script's docstring.
+        names: Names of the nemeses.
+        nodes: Default cluster size.
     """
     network.enter()
     script = Script(f"{(description or '').rstrip()}\n{_OF_EVERY_SCRIPT}", default_duration_s=60.0)

@@ -37,13 +37,13 @@ def add_report_option(parser: argparse.ArgumentParser) -> None:
 
 
 def report_directory(script: Script) -> Path:
-    """Return where the report goes; it goes away with the data of a run that succeeds."""
+    """Return the report directory, which is deleted with the data of a successful run."""
     directory: Path | None = script.arguments.report
     return directory or script.directory / "report"
 
 
 def read_everything(cluster: Cluster, load: Load) -> None:
-    """Record one more read of every key, of a cluster that nobody hurts."""
+    """Record a final read of every key; the cluster must be free of faults."""
     keys = list(load.keys.keys())
     called_us = now_us()
     replies = ask_leader(cluster, [("GET", key) for key in keys], at_once=_READ_AT_ONCE)
@@ -60,7 +60,7 @@ def history_of(script: Script, load: Load) -> History:
 def write_course(
     script: Script, load: Load, blows: Sequence[timeline_page.Blow], summary: str
 ) -> None:
-    """Write the history, and draw what was done and what was acknowledged meanwhile."""
+    """Write the history, and plot faults and acknowledged operations over time."""
     directory = report_directory(script)
     directory.mkdir(parents=True, exist_ok=True)
     recorder = load.recorder
@@ -75,10 +75,10 @@ def write_course(
 
 
 def judge(script: Script, load: Load) -> tuple[CheckResult, str]:
-    """Check the history; draw the smallest part that fails.
+    """Check the history for linearizability, and draw the smallest failing part.
 
     Returns:
-        The result and a line about it.
+        The result and a one-line summary.
     """
     started_s = time.monotonic()
     result = check(history_of(script, load))
@@ -90,7 +90,7 @@ def judge(script: Script, load: Load) -> tuple[CheckResult, str]:
 
 
 def require_ok(script: Script, result: CheckResult, summary: str) -> None:
-    """Fail a run whose history is illegal or was not decided."""
+    """Fail if the history is not linearizable or could not be decided."""
     if not result.is_ok:
         raise AssertionError(
             f"the history is {result.verdict}: {' '.join(str(result).splitlines()[1:])} "
@@ -99,12 +99,12 @@ def require_ok(script: Script, result: CheckResult, summary: str) -> None:
 
 
 class Witnesses:
-    """A few recording clients beside the load of a script, as a context manager.
+    """A few recording clients that run alongside a script's own load, as a context manager.
 
     Args:
-        script: Parsed, with `--report`.
-        cluster: Started.
-        clients: How many.
+        script: The parsed script; must have the `--report` option.
+        cluster: A started cluster.
+        clients: Number of clients.
     """
 
     def __init__(self, script: Script, cluster: Cluster, *, clients: int = 5) -> None:
@@ -133,7 +133,7 @@ class Witnesses:
 
     @contextlib.contextmanager
     def watching(self, name: str) -> Iterator[None]:
-        """Show in the course what the script does meanwhile; fail with what a client met."""
+        """Mark the enclosed action in the report, and fail if a client has hit an error."""
         began_us = now_us()
         try:
             yield
@@ -142,10 +142,10 @@ class Witnesses:
         self._load.check()
 
     def judge(self) -> str:
-        """Read everything once more, write the report, judge.
+        """Read every key once more, write the report, and check the history.
 
         Raises:
-            AssertionError: The history is not linearizable, or was not decided.
+            AssertionError: The history is not linearizable, or could not be decided.
         """
         read_everything(self._cluster, self._load)
         result, verdict = judge(self._script, self._load)

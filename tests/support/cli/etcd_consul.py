@@ -18,7 +18,7 @@ def text(data: bytes) -> str:
 
 
 def of_etcd(keys: dict[bytes, bytes], **rest: Any) -> dict[str, Any]:
-    """Return an answer of etcd, which leaves out what is empty."""
+    """Return an etcd response; like etcd, it omits empty fields."""
     found = [
         {"key": text(key), "create_revision": 2, "mod_revision": 2, "version": 1}
         | ({"value": text(value)} if value else {})

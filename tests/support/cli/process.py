@@ -12,7 +12,7 @@ WAIT_S = 60.0
 
 
 def raftkv(*arguments: str, nodes: str = "", timeout_s: float = WAIT_S) -> tuple[int, str, str]:
-    """Run one command to its end; return exit code, output and errors."""
+    """Run one command; return its exit code, stdout and stderr."""
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     if nodes:
         environment["RAFTKV_NODES"] = nodes

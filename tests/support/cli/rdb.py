@@ -11,7 +11,7 @@ def text(data: bytes) -> bytes:
     return b"\x80" + len(data).to_bytes(4, "big") + data
 
 
-# A hash of which a field dies, by the version that writes it: f dies at `DEADLINE_MS`, g does not.
+# A hash with an expiring field, by RDB version: f expires at `DEADLINE_MS`, g never does.
 DEADLINE_MS = 1 << 45
 _TIME = DEADLINE_MS.to_bytes(8, "little")
 _PACKED = pack_items([b"f", b"v", DEADLINE_MS, b"g", b"w", 0])
@@ -24,9 +24,9 @@ MORTAL_FIELDS = {
     "Valkey 9": b"\x16\x02\x01f\x01v" + _TIME + b"\x01g\x01w" + b"\xff" * 8,
 }
 MORTAL_FIELD = MORTAL_FIELDS["Redis 7.4"]
-# A value of a module.
+# A module value.
 OF_A_MODULE = b"\x07\x81" + b"\x11" * 8 + b"\x02\x07\x05\x02hi\x04" + bytes(8) + b"\x03abcd\0"
-# A note of the server, and what modules and functions have besides keys.
+# An auxiliary field, and the non-key records of modules and functions.
 NOTE = b"\xfa\x09redis-ver\x057.0.0"
 MODULE_DATA = b"\xf7\x81" + b"\x11" * 8 + b"\x02\x01\x02\x07\0"
 LIBRARY = b"#!lua name=lib\nredis.register_function('one', function() return 1 end)"
@@ -34,7 +34,7 @@ FUNCTION = b"\xf5" + text(LIBRARY)
 
 
 def entry(key: bytes, value: bytes, expires_at_ms: int = 0) -> bytes:
-    """Return a key; `value` begins with the code of its encoding."""
+    """Return the record of a key; `value` begins with its type byte."""
     deadline = b"\xfc" + expires_at_ms.to_bytes(8, "little") if expires_at_ms else b""
     return deadline + value[:1] + text(key) + value[1:]
 

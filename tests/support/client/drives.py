@@ -11,7 +11,7 @@ from raftkv import AsyncClient, Client
 
 
 class BlockingAsync:
-    """Lets a test call an asynchronous object, and what it makes, as if it were blocking."""
+    """Wraps an asynchronous object, and the objects that it returns, in a blocking interface."""
 
     def __init__(self, target: Any, runner: asyncio.Runner) -> None:
         self.target = target

@@ -49,12 +49,12 @@ def encode(value: Reply) -> bytes:
 
 
 class FakeNode:
-    """One port.
+    """A fake node on one port.
 
     Attributes:
-        acts: What to do with the next data commands, one each: `drop before`,
-            `drop after`, `hang`, or the text of an error reply. Empty: as usual.
-        connections: How many were accepted so far.
+        acts: One action for each of the next data commands: `drop before`, `drop after`, `hang`, or
+            the text of an error reply. If empty, commands run normally.
+        connections: Number of connections accepted so far.
     """
 
     def __init__(self, cluster: FakeCluster, position: int) -> None:
@@ -96,7 +96,7 @@ class FakeNode:
         self._threads.clear()
 
     def drop_connections(self) -> None:
-        """Close what is connected, as a leader does that steps down."""
+        """Close all connections, like a leader that steps down."""
         for connection in list(self._sockets):
             with contextlib.suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
@@ -164,14 +164,14 @@ class FakeNode:
 
 
 class FakeSessions:
-    """What the cluster remembers of numbered writes.
+    """The cluster's sessions for exactly-once writes.
 
     Attributes:
         open: Lowest unfinished number and results, by session.
-        asked: Every request about sessions, in order.
-        is_known: False for a server that has none.
-        refusal: Of every new session.
-        once_refusal: Of every numbered write that no act concerns.
+        asked: All session requests, in order.
+        is_known: False simulates a server without sessions.
+        refusal: Error for every new session.
+        once_refusal: Error for every numbered write that has no scripted action.
     """
 
     def __init__(self, cluster: FakeCluster) -> None:
@@ -184,7 +184,7 @@ class FakeSessions:
         self._last = 0
 
     def answer(self, node: str, request: list[bytes]) -> Reply:
-        """Answer what is about sessions, or NotImplemented."""
+        """Reply to a session command; return NotImplemented for other commands."""
         words = [word.upper() for word in request[:3]]
         if words[0] != b"KV" or words[1] not in (b"SESSION", b"ONCE", b"OUTCOME"):
             return NotImplemented
@@ -262,7 +262,7 @@ class FakeCluster:
         return [request[0].upper() for _, request in self.executed]
 
     def local(self, node: FakeNode, name: bytes, request: list[bytes]) -> Reply:
-        """Answer what every node answers by itself, or NotImplemented."""
+        """Reply to a node-local command; return NotImplemented for other commands."""
         if name in self.canned:
             return self.canned[name]
         second = request[1].upper() if len(request) > 1 else b""
@@ -309,7 +309,7 @@ class FakeCluster:
         }
 
     def execute_here(self, node: str, request: list[bytes]) -> Reply:
-        """Execute a data command on a node, and note that."""
+        """Execute a data command on a node, and record it."""
         self.executed.append((node, tuple(request)))
         try:
             return self.execute(request[0].upper(), request[1:])
@@ -332,7 +332,7 @@ class FakeCluster:
         return self.do_del(key) if self.meets(key, list(condition)) else 0
 
     def meets(self, key: bytes, condition: list[bytes]) -> bool:
-        """Whether IFEQ and IFNE, with their values, allow something."""
+        """Whether the IFEQ and IFNE conditions hold."""
         equal = not condition or self.keys.get(key) == condition[1]
         return equal == (b"IFNE" not in condition)
 
@@ -482,7 +482,7 @@ class FakeCluster:
         return replies
 
     def range_of(self, start: bytes, end: bytes, *words: bytes) -> Reply:
-        """One page of keys; REV is believed."""
+        """Return one page of keys; REV is not validated."""
         if start == b"PREFIX":
             start, end = end, end + b"\xff"
         flags = {b"KEYSONLY", b"COUNT"}
@@ -501,7 +501,7 @@ class FakeCluster:
         return [b"revision", revision, b"more", 1, b"next", following, b"items", items]
 
     def revision_of(self, key: bytes) -> int:
-        """Another number whenever another value was written."""
+        """Return a revision that changes whenever the value does."""
         value = self.keys.get(key)
         if value is None:
             return 0

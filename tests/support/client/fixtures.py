@@ -13,7 +13,7 @@ from tests.support.client import drives
 
 @pytest.fixture(params=["sync", "async"])
 def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., Any]]:
-    """Make a client of either kind; it is closed at the end."""
+    """Create a blocking or asyncio client that is closed after the test."""
     closers: list[Callable[[], object]] = []
     if request.param == "sync":
         yield drives.open_sync(closers)

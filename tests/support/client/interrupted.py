@@ -21,11 +21,11 @@ EVERY_S = 0.003
 
 
 class Interrupted(Exception):
-    """What the handler raises."""
+    """Raised by the signal handler."""
 
 
 def interrupting(handler: Callable[[], None], step: Callable[[], None], until_s: float) -> None:
-    """Do a step, and repeat it until a time, while a signal calls the handler again and again."""
+    """Run a step at least once and until a deadline, while a signal keeps calling the handler."""
     is_armed = True
     signal.signal(signal.SIGALRM, lambda *_: is_armed and handler())
     try:
@@ -34,13 +34,13 @@ def interrupting(handler: Callable[[], None], step: Callable[[], None], until_s:
         while time.monotonic() < until_s:
             step()
     finally:
-        # Before any call, so that a late signal cannot raise outside of the step.
+        # Disarm before any call, so that a late signal cannot raise outside the step.
         is_armed = False
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 
 class Work:
-    """What the main thread does, step by step; each may be interrupted."""
+    """The main thread's steps, each of which may be interrupted."""
 
     def __init__(self, client: Client[bytes]) -> None:
         self.client = client
@@ -70,7 +70,7 @@ class Work:
         assert pipeline.execute()[1::2] == words
 
     def lock(self) -> None:
-        # Each its own: a handler may raise before a `with` can even begin to end.
+        # One lock per turn: the handler may raise before `__exit__` starts.
         with self.client.lock(f"l{self.turn}", wait_s=5):
             pass
 
@@ -79,7 +79,7 @@ class Work:
             pass
 
     def follow(self) -> None:
-        # What was returned to nobody, because a handler raised on the way, counts as seen.
+        # An event counts as seen even if the handler raised before the caller received it.
         is_whole = self.watch.revision <= self.seen
         change = self.watch.next_change(timeout_s=0.01)
         if change is not None:
@@ -108,7 +108,7 @@ def main(address: str, kind: str, seconds: float) -> None:
 
         def call() -> None:
             nonlocal depth
-            if depth < 3:  # A handler may be interrupted itself.
+            if depth < 3:  # The handler itself may be interrupted.
                 depth += 1
                 inner.append(client.incr("inner"))
                 depth -= 1
@@ -128,7 +128,7 @@ def main(address: str, kind: str, seconds: float) -> None:
                 except Interrupted:
                     interruptions += 1
                 except RaftKvError as error:
-                    # Another turn's lock may not be free yet; nothing else may go wrong.
+                    # Another turn's lock may still be held; no other error is allowed.
                     errors += 1
                     if type(error).__name__ not in ("LockTimeoutError", "LeaseLostError"):
                         raise

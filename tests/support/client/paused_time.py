@@ -30,7 +30,7 @@ class PausedTime:
         return self._now_s
 
     def install(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Make this the clock of both clients, and let every answer come in time."""
+        """Install this clock in both clients, so that no reply times out."""
         monkeypatch.setattr("raftkv.client.retry_policy.CONNECT_S_MAX", WAIT_S)
         for shell, sleep in (("_sync", self._sleep), ("_async", self._sleep_async)):
             monkeypatch.setattr(f"raftkv.client.{shell}.client.time", self)

@@ -29,7 +29,7 @@ TABLE = standard_commands()
 
 
 def reply_of(result: Any) -> Any:
-    """Return a result as a client in RESP3 gets it."""
+    """Convert a result to the reply that a RESP3 client receives."""
     if isinstance(result, ErrorReply):
         return CommandError(result.message)
     if isinstance(result, NoList):
@@ -43,13 +43,13 @@ def reply_of(result: Any) -> Any:
 
 
 class World:
-    """A store, the time, and who talks to it.
+    """A store, a simulated clock, and the conversations that use them.
 
     Attributes:
-        store: What all requests are executed on.
-        now_s: The time of everybody, and lease time.
-        lose: Says of a request: "" for all is well, "request" or "reply" for what is lost,
-            "unreachable" for one that the client knows was not sent.
+        store: Executes all requests.
+        now_s: The shared clock, which is also lease time.
+        lose: Chooses a request's fate: "" for no loss, "request" or "reply" to lose that, or
+            "unreachable" if the client knows that it was not sent.
     """
 
     def __init__(self, seed: int = 0) -> None:
@@ -91,7 +91,7 @@ class World:
         return reply_of(result)
 
     def start(self, steps: Steps[T], ended: Callable[[T], None], *, failed: Any = None) -> None:
-        """Begin a conversation that takes its turns in `run`."""
+        """Start a conversation, which `run` advances."""
 
         def step(answer: object, failure: RaftKvError | None) -> None:
             try:
@@ -116,11 +116,11 @@ class World:
         self.after(0, lambda: step(None, None))
 
     def after(self, seconds: float, action: Callable[[], None]) -> None:
-        """Do something later."""
+        """Schedule an action after a delay."""
         heapq.heappush(self._waiting, (self.now_s + max(0.0, seconds), next(self._order), action))
 
     def run(self, seconds: float | None = None) -> None:
-        """Let time go by, until nobody waits for anything."""
+        """Advance time until nothing is waiting."""
         end_s = self.now_s + (10**6 if seconds is None else seconds)
         while self._waiting and self._waiting[0][0] <= end_s:
             self.now_s, _, action = heapq.heappop(self._waiting)
@@ -129,7 +129,7 @@ class World:
             self.now_s = end_s
 
     def drive(self, steps: Steps[T]) -> T:
-        """Carry out one conversation."""
+        """Run one conversation to its end."""
         ended: list[T] = []
         failures: list[RaftKvError] = []
         self.start(steps, ended.append, failed=failures.append)
