@@ -102,7 +102,7 @@ below it are freed. `fenced` means that the write never was and never will be ex
 * A session lives for its TTL (default one minute; one second to one day) after the last `ONCE`,
   `OUTCOME` or `KEEPALIVE`, in [lease time](../concepts/guarantees.md#time).
 * A session holds 8192 numbers from `lowest` on, and 4 MiB of results. Up to 10,000 sessions share
-  256 MiB. Beyond that, new numbers and sessions are [refused](errors.md#reasons-of-notapplied).
+  256 MiB. Beyond that, new numbers and sessions are [refused](errors.md#reasons-for-notapplied).
 * A write whose result exceeds 1 MiB is undone.
 
 ## Blocking pops

@@ -37,7 +37,7 @@ def test_every_failure_has_its_row(failure: seams.Failure) -> None:
     if failure is seams.NO_LEADER:
         assert "| `CLUSTERDOWN` |" in ERRORS
         return
-    title = "Reasons of NOTAPPLIED" if failure.definite else "Reasons of UNKNOWN"
+    title = "Reasons for NOTAPPLIED" if failure.definite else "Reasons for UNKNOWN"
     assert f"| `{failure.reason}` |" in _section(title)
 
 
@@ -45,10 +45,10 @@ def test_every_reason_in_the_code_has_its_row() -> None:
     for module in (memory_budget, dispatch, forwarding, reply_queue, request_pipeline):
         source = Path(module.__file__).read_text()
         for kind, reason in re.findall(r'"(NOTAPPLIED|UNKNOWN) ([a-z ]+)"', source):
-            assert f"| `{reason}` |" in _section(f"Reasons of {kind}"), reason
+            assert f"| `{reason}` |" in _section(f"Reasons for {kind}"), reason
         for reason in re.findall(r'_lose\(number, "([^"]+)"\)', source):
-            assert f"| `{reason}` |" in _section("Reasons of NOTAPPLIED")
-            assert f"| `{reason}` |" in _section("Reasons of UNKNOWN")
+            assert f"| `{reason}` |" in _section("Reasons for NOTAPPLIED")
+            assert f"| `{reason}` |" in _section("Reasons for UNKNOWN")
 
 
 def test_every_error_of_the_protocol_is_named() -> None:
