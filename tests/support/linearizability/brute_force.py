@@ -17,12 +17,12 @@ from tests.support.linearizability.reference import Store
 
 
 def is_linearizable(operations: Sequence[Operation]) -> bool:
-    """Tell whether some order explains every result; no key may have a deadline."""
+    """Return whether some order explains every result. No key may have a deadline."""
     return _search(_counted(operations), Store())
 
 
 def is_linearizable_on_grid(operations: Sequence[Operation], grid_us: int, end_us: int) -> bool:
-    """Tell whether some order and some moments, multiples of `grid_us`, explain every result."""
+    """Return whether some order, at multiples of `grid_us`, explains every result."""
     return _search(_counted(operations), Store(), grid_us=grid_us, end_us=end_us)
 
 

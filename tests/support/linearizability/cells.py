@@ -13,15 +13,15 @@ from typing import Any, NamedTuple, TypeAlias
 from tests.support.linearizability.history import Value
 
 FOREVER = 2**62
-# Later than everything, so that a key without a deadline is never due.
+# Later than any time, so a key without a deadline never expires.
 NEVER = FOREVER + 1
 
-# A string, or the name of another type and its elements, in an order of their own.
+# A string, or the name of another type and its elements in canonical order.
 Content: TypeAlias = str | tuple[str, tuple[Any, ...]]
 
 
 class Cell(NamedTuple):
-    """A key that is there. Its deadline lies in a range of the history's clock."""
+    """An existing key, with the range of its deadline on the history's clock."""
 
     value: Content
     first_deadline_us: int = NEVER
@@ -29,12 +29,11 @@ class Cell(NamedTuple):
 
     @property
     def has_deadline(self) -> bool:
-        """Whether it can expire."""
         return self.first_deadline_us != NEVER
 
 
 class Window(NamedTuple):
-    """Between which times an operation takes effect, and how far expiry may be off."""
+    """The interval in which an operation takes effect, and the tolerances of expiry."""
 
     first_us: int
     last_us: int
@@ -46,7 +45,7 @@ class Window(NamedTuple):
     lease_late_us: int = 0
 
     def lease_deadline(self, value: Content, ttl_ms: int) -> Cell:
-        """Return a cell that is to live as long as a lease that was renewed here."""
+        """Return a cell that expires with a lease renewed in this window."""
         return Cell(
             value,
             self.first_us + ttl_ms * 1000 - self.lease_early_us,
@@ -54,7 +53,7 @@ class Window(NamedTuple):
         )
 
     def deadline(self, value: Content, ttl_ms: int) -> Cell:
-        """Return a cell that is to live so long from here."""
+        """Return a cell that expires `ttl_ms` after this window."""
         return Cell(
             value,
             self.first_us + ttl_ms * 1000 - self.early_us,
@@ -62,7 +61,7 @@ class Window(NamedTuple):
         )
 
     def until(self, value: Content, deadline_us: int) -> Cell:
-        """Return a cell that is to live until the store's clock shows a time."""
+        """Return a cell that expires at `deadline_us` on the store's clock."""
         return Cell(
             value,
             deadline_us - self.most_ahead_us - self.early_us,
@@ -71,18 +70,18 @@ class Window(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """Any choice of some elements is a right result.
+    """A result for which any selection of `elements` is valid.
 
     Attributes:
-        count: So many different ones, or all if there are fewer; when negative so many
-            of which some may be the same.
+        count: Number of distinct elements, or all if there are fewer. If negative, exactly `-count`
+            elements, which may repeat.
     """
 
     elements: tuple[Value, ...]
     count: int
 
     def fits(self, told: Value) -> bool:
-        """Whether a result is one of them; the order says nothing."""
+        """Return whether `told` is a valid selection, in any order."""
         if not isinstance(told, tuple) or not all(one in self.elements for one in told):
             return False
         if self.count < 0:
@@ -93,7 +92,7 @@ class Sample(NamedTuple):
 Result: TypeAlias = Value | range | Sample
 Effect: TypeAlias = tuple[Cell | None, Result]
 Rule: TypeAlias = Callable[[Cell | None, Sequence[Value], Window], Effect | list[Effect]]
-# On several keys: changes the cells, and returns the result.
+# A rule on several keys: modifies the cells and returns the result.
 AcrossRule: TypeAlias = Callable[[dict[str, Cell], str, Sequence[Any]], Value]
 
 
@@ -101,10 +100,10 @@ class Kind(NamedTuple):
     """One kind of operation.
 
     Attributes:
-        rule: On one key.
-        idle_results: They show that nothing was changed; None as a whole: every result.
-        across: Instead of `rule`, on several keys, which its first argument names: one
-            key, or a tuple of them. Only as the step of a transaction.
+        rule: Rule for a single key.
+        idle_results: Results that prove nothing changed; None if the kind never writes.
+        across: Rule for several keys, used instead of `rule` and only in a transaction. The first
+            argument names the other key or keys.
     """
 
     rule: Rule | None
@@ -115,11 +114,11 @@ class Kind(NamedTuple):
 
 
 class ImpossibleError(Exception):
-    """The command would have been an error here, so it cannot have had an effect."""
+    """The command would have failed in this state, so it cannot have taken effect."""
 
 
 def elements_of(cell: Cell | None, type_name: str) -> tuple[Any, ...]:
-    """Return what a collection holds; nothing where there is no key."""
+    """Return the elements of a collection; empty for a missing key."""
     if cell is None:
         return ()
     if not isinstance(cell.value, tuple) or cell.value[0] != type_name:
@@ -128,14 +127,14 @@ def elements_of(cell: Cell | None, type_name: str) -> tuple[Any, ...]:
 
 
 def with_elements(cell: Cell | None, type_name: str, elements: Sequence[Any]) -> Cell | None:
-    """Return the cell of a collection behind a change: its deadline stays, unless it is empty."""
+    """Return the cell with new elements and the same deadline; None if it is empty."""
     if not elements:
         return None
     return (cell or Cell(""))._replace(value=(type_name, tuple(elements)))
 
 
 def put(cells: dict[str, Cell], key: str, cell: Cell | None) -> None:
-    """Give a key its cell, or take it away."""
+    """Set a key's cell, or remove the key if `cell` is None."""
     if cell is None:
         cells.pop(key, None)
     else:
@@ -143,7 +142,7 @@ def put(cells: dict[str, Cell], key: str, cell: Cell | None) -> None:
 
 
 def number_of(value: Value) -> int:
-    """Return a number that may be written as text."""
+    """Convert an integer or its text to an integer."""
     if isinstance(value, tuple) or value is None:
         raise ImpossibleError
     try:
@@ -153,6 +152,6 @@ def number_of(value: Value) -> int:
 
 
 def added_halves(text: str, amount: str) -> str:
-    """Add multiples of a half: they are exact, and nobody disputes how they are written."""
+    """Add multiples of 0.5, whose sum is exact and has an unambiguous text form."""
     halves = round(2 * float(text)) + round(2 * float(amount))
     return str(halves // 2) if halves % 2 == 0 else repr(halves / 2)

@@ -23,7 +23,6 @@ _UNREADABLE = 2
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Read, judge, draw; return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.support.linearizability.check",
         description=__doc__,

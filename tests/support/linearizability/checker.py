@@ -37,15 +37,15 @@ from tests.support.linearizability.history import History, Operation, Outcome
 from tests.support.linearizability.models import ANYTIME, FOREVER, MODELS, Model, State, Window
 
 PART_SECONDS_MAX = 10.0
-# About 300 bytes each: what 10 seconds can visit, and what a small machine can hold.
+# At about 300 bytes each, this fits a small machine and takes about 10 seconds to visit.
 PART_CONFIGURATIONS_MAX = 3_000_000
 _CLOCK_EVERY = 256
-# A failure is told even if it cannot be made small: this bounds the trying.
+# Time limit for minimizing a failure, which is reported either way.
 _SHRINK_SECONDS_MAX = 5.0
 
 
 class Verdict(StrEnum):
-    """What the checker knows. Only `ok` is a success."""
+    """Outcome of a check. Only `ok` is a success."""
 
     OK = "ok"
     ILLEGAL = "illegal"
@@ -54,18 +54,16 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartResult:
-    """The judgement of operations that no key joins with others.
+    """Result for one part: operations that share no key with the rest.
 
     Attributes:
-        keys: Of the part.
-        operations: In the order of the calls, without the refused ones.
-        verdict: Of the part.
-        order: The whole linearization if `ok`; else the longest that was found, which
-            explains every result before `offender`.
-        states: After each operation of `order`, as text; several if time decides.
-        offender: The first operation by its return that nothing explains.
-        configurations: How many the search visited; the measure of its work.
-        elapsed_s: Of processor time.
+        operations: In call order, without refused operations.
+        order: The linearization if `ok`. Otherwise the longest order found, which explains every
+            result before `offender`.
+        states: Possible states after each operation of `order`, as text.
+        offender: The earliest-returning operation that no order explains.
+        configurations: Number of configurations that the search visited.
+        elapsed_s: CPU time used.
     """
 
     keys: tuple[str, ...]
@@ -80,12 +78,12 @@ class PartResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckResult:
-    """The judgement of a whole history.
+    """Result for a whole history.
 
     Attributes:
-        verdict: `illegal` if a part is, else `unknown` if one is.
-        parts: All of them; the failing one of `failing` as it was, uncut.
-        failing: The smallest part that is not ok, cut and shrunk if illegal.
+        verdict: `illegal` if any part is illegal, else `unknown` if any is unknown.
+        parts: All parts, not minimized.
+        failing: The smallest part that is not ok, minimized if illegal.
     """
 
     verdict: Verdict
@@ -94,7 +92,6 @@ class CheckResult:
 
     @property
     def is_ok(self) -> bool:
-        """Whether linearizability was shown."""
         return self.verdict is Verdict.OK
 
     def __str__(self) -> str:
@@ -115,7 +112,7 @@ class CheckResult:
 
 
 def explain(part: PartResult) -> str:
-    """Say in a sentence or two what is wrong with a part."""
+    """Describe a part's verdict in a sentence or two."""
     keys = ", ".join(part.keys)
     if part.verdict is Verdict.OK:
         return f"{keys}: one order explains all {len(part.order)} operations."
@@ -138,12 +135,12 @@ def _short(text: str) -> str:
 
 @dataclass(slots=True)
 class Budget:
-    """How much a search may take, in time and in memory.
+    """Time and memory limits of a search.
 
     Args:
-        seconds: By the clock.
-        configurations: Visited at most.
-        clock: In seconds, monotone. That of the processor: a busy machine decides as much.
+        seconds: Time limit, measured by `clock`.
+        configurations: Maximum number of configurations to visit.
+        clock: Monotonic, in seconds. CPU time by default, so load does not affect the verdict.
     """
 
     seconds: float = PART_SECONDS_MAX
@@ -157,11 +154,10 @@ class Budget:
 
     @property
     def elapsed_s(self) -> float:
-        """How long ago the budget was made."""
         return self.clock() - self._started_s
 
     def visit(self) -> bool:
-        """Count one configuration; tell whether it may be visited."""
+        """Count one configuration and return whether the budget allows it."""
         self.visited += 1
         if self.visited > self.configurations:
             return False
@@ -176,17 +172,17 @@ def check(
     configurations_a_part: int = PART_CONFIGURATIONS_MAX,
     clock: Callable[[], float] = time.process_time,
 ) -> CheckResult:
-    """Judge a history.
+    """Check a history for linearizability.
 
     Args:
-        history: Whole; the model may join operations from anywhere in it.
-        model: Instead of the one which the history names.
-        seconds_a_part: Then the part is unknown.
-        configurations_a_part: Likewise.
-        clock: For the time limit; see `Budget`.
+        history: The complete history.
+        model: Overrides the model that the history names.
+        seconds_a_part: Time limit per part, after which its verdict is unknown.
+        configurations_a_part: Likewise, a limit on visited configurations.
+        clock: Clock for the time limit; see `Budget`.
 
     Raises:
-        HistoryError: The model does not know an operation.
+        HistoryError: The model does not support an operation.
     """
     if model is None:
         model = dataclasses.replace(
@@ -213,7 +209,7 @@ def check(
 
 
 def _size(part: PartResult) -> int:
-    """Count what happened until the offence: the part that will be told."""
+    """Count the operations called until the offender returned; only these are reported."""
     if part.offender is None or part.offender.returned_us is None:
         return len(part.operations)
     return sum(one.called_us <= part.offender.returned_us for one in part.operations)
@@ -222,7 +218,7 @@ def _size(part: PartResult) -> int:
 def _check_part(model: Model, operations: Sequence[Operation], budget: Budget) -> PartResult:
     search = _Search(model, operations, budget)
     verdict = search.run()
-    # A search that holds every state against later reads ends long before the offence.
+    # Pruning by later reads ends the search long before the real offender.
     if verdict is Verdict.ILLEGAL and search.beacons:
         search = _first_offence(model, operations, budget) or search
     offender = search.offender if verdict is Verdict.ILLEGAL else None
@@ -250,11 +246,10 @@ def _part_result(
 
 
 def _first_offence(model: Model, operations: Sequence[Operation], budget: Budget) -> _Search | None:
-    """Find by bisection the first return that makes the history illegal.
+    """Bisect for the first return that makes the history illegal.
 
-    A history that is linearizable is so until any moment; so bisection may be used.
-    Returns the search that ended just before it, with the offender; None if the budget
-    is spent.
+    This works because every prefix of a linearizable history is linearizable. Returns the search
+    that ends just before that return, with the offender, or None if the budget runs out.
     """
     returns = sorted({_return_us(one) for one in operations} - {FOREVER})
     verdicts: dict[int, Verdict] = {}
@@ -277,10 +272,10 @@ def _first_offence(model: Model, operations: Sequence[Operation], budget: Budget
 
 
 def _shrink(model: Model, part: PartResult, budget: Budget) -> PartResult:
-    """Return the part until its offence, without the results that do not matter.
+    """Cut the part after its offender and drop irrelevant reads.
 
-    A read that is left out, or a part that is cut, makes a history easier to explain;
-    so what stays illegal proves that the whole is. To leave out a write would not.
+    Both make a history easier to explain, so an illegal remainder proves that the whole is illegal.
+    That would not hold for dropping a write.
     """
     if part.offender is None:
         return part
@@ -313,41 +308,40 @@ def _shrink(model: Model, part: PartResult, budget: Budget) -> PartResult:
 
 
 def _return_us(operation: Operation) -> int:
-    """Return when an operation ended for the search: an unknown one never does."""
+    """Return an operation's return time, or `FOREVER` if its outcome is unknown."""
     if operation.outcome is Outcome.UNKNOWN or operation.returned_us is None:
         return FOREVER
     return operation.returned_us
 
 
 class _Frame(NamedTuple):
-    """One configuration on the way, with what is still to be tried from it."""
+    """A configuration on the search stack, with its untried choices."""
 
     taken: int
     number: int
     limit_us: int
     choices: list[int]
     unseen: list[int]
-    # Of the path before the operations that led here.
+    # Length of the path before the operations that led here.
     length: int
 
 
 class _Search:
-    """One search for an order.
+    """One search for a linearization.
 
-    Operations are bits of an integer, in the order of their calls. Sets of states are
-    numbered, so that a configuration is two integers.
+    Operations are bits of an integer, in call order. Sets of states are numbered, so a
+    configuration is two integers.
 
     Args:
-        model: Of the operations.
-        operations: Of one part, none of them refused.
-        budget: Shared with other searches, or not.
-        cut_us: What returned later is optional; its result still must fit.
+        operations: The operations of one part, without refused ones.
+        budget: May be shared with other searches.
+        cut_us: Operations that return later are optional, but their results must still fit.
 
     Attributes:
-        operations: Those which can matter, in the order of the calls.
+        operations: The relevant operations, in call order.
         order: Positions in `operations`: the linearization, or the longest prefix.
-        offender: The operation that bounds this prefix; None if all is explained.
-        beacons: Positions of the reads which every state before them is held against.
+        offender: The operation that ends this prefix; None if everything is explained.
+        beacons: Positions of the reads that are used to prune earlier states.
     """
 
     def __init__(
@@ -359,7 +353,7 @@ class _Search:
         cut_us: int = FOREVER,
     ) -> None:
         self.operations = sorted(
-            # Nobody knows what an unknown read saw, and it changed nothing.
+            # A read of unknown outcome has no result and no effect.
             (one for one in operations if one.outcome is Outcome.OK or not model.is_pure_read(one)),
             key=lambda one: (one.called_us, _return_us(one)),
         )
@@ -392,14 +386,14 @@ class _Search:
         self._numbers: dict[frozenset[State], int] = {}
         self._steps: dict[tuple[int, int, Window], int] = {}
         self._hopeful: dict[tuple[int, int], int] = {}
-        # By number of states, then by required operations taken: the sets of optional
-        # ones taken, none of which contains another.
+        # Maps state number, then required operations taken, to the minimal sets of optional
+        # operations taken.
         self._seen: list[dict[int, tuple[int, ...]]] = []
         self._path: list[int] = []
         self._best_us = -1
 
     def _elders(self) -> list[int]:
-        """Return by position the bit of the unknown operation alike that was called before."""
+        """Return, per position, the bit of the previous identical unknown operation."""
         last: dict[object, int] = {}
         elders = [0] * len(self.operations)
         for position, one in enumerate(self.operations):
@@ -410,7 +404,7 @@ class _Search:
         return elders
 
     def _find_beacons(self) -> list[int]:
-        """Return the positions of the beacons among what must be explained."""
+        """Return the positions of the beacons among the required operations."""
         places = {id(one): position for position, one in enumerate(self.operations)}
         positions = [places[id(one)] for one in self._model.beacons(self.operations)]
         return [position for position in positions if self._required >> position & 1]
@@ -439,14 +433,14 @@ class _Search:
         return after
 
     def _keep_hopeful(self, number: int, taken: int) -> int:
-        """Drop the states that a read to come proves wrong; the shortest tells most."""
+        """Drop states that a later read rules out; the shortest read prunes most."""
         for read in self.beacons:
             if not taken >> read & 1:
                 return self._leading_to(self._leading_to(number, read), self.beacons[-1])
         return number
 
     def _leading_to(self, number: int, read: int) -> int:
-        """Return the number of the states which can come before a read."""
+        """Return the number of the subset of states that can precede a read."""
         hopeful = self._hopeful.get((number, read))
         if hopeful is None:
             beacon = self.operations[read]
@@ -458,10 +452,10 @@ class _Search:
         return hopeful
 
     def _window(self, taken: int, limit_us: int) -> Window:
-        """Return between which times the operation taken last takes effect.
+        """Return the interval in which the last operation taken takes effect.
 
-        Not before the last call among those taken; not after the first return among
-        those that were to come, itself included.
+        It runs from the latest call among the taken operations to the earliest return among the
+        remaining ones, including this one.
         """
         if self._is_timeless:
             return ANYTIME
@@ -486,7 +480,7 @@ class _Search:
     # ------------------------------------------------------------------------ search
 
     def run(self) -> Verdict:
-        """Search to the end, or to the end of the budget."""
+        """Search until there is a verdict or the budget runs out."""
         self._number(frozenset())
         first = self._number(frozenset({self._model.initial()}))
         stack: list[_Frame] = []
@@ -502,7 +496,7 @@ class _Search:
             unseen = [one for one in choices if self._unseen >> one & 1]
             if self._is_dominated(taken, number):
                 choices = []
-            # All unseen values are alike, so one of them stands for all.
+            # Unseen values are interchangeable, so trying one is enough.
             choices = [one for one in choices if not self._unseen >> one & 1] + unseen[:1]
             choices.sort(key=self._returns.__getitem__, reverse=True)
             stack.append(_Frame(taken, number, limit_us, choices, unseen, length))
@@ -510,9 +504,9 @@ class _Search:
         return Verdict.ILLEGAL
 
     def _next(self, stack: list[_Frame]) -> tuple[int, int, int] | None:
-        """Take the next choice that fits, going back as far as needed.
+        """Take the next valid choice, backtracking as needed.
 
-        Returns what is taken then, the number of the states, and how long the path was.
+        Returns the operations taken, the state number and the previous path length.
         """
         while stack:
             frame = stack[-1]
@@ -524,7 +518,7 @@ class _Search:
                 bit = 1 << position
                 taken = frame.taken | bit
                 after = self._step(frame.number, position, self._window(taken, frame.limit_us))
-                # An optional operation that changes nothing is not worth its place.
+                # Skip an optional operation that changes nothing.
                 if after == frame.number and not self._required & bit:
                     continue
                 after = self._keep_hopeful(after, taken)
@@ -540,7 +534,7 @@ class _Search:
         return None
 
     def _candidates(self, taken: int) -> tuple[list[int], int]:
-        """Return what no other operation precedes, and the first return among the rest."""
+        """Return the operations that may come next, and the earliest remaining return time."""
         limit_us = FOREVER
         found = []
         rest = self._all & ~taken
@@ -555,7 +549,7 @@ class _Search:
         return found, limit_us
 
     def _take_observations(self, taken: int, number: int) -> tuple[int, list[int], int]:
-        """Take every result that shows no change and fits; return the rest as `_candidates`."""
+        """Take all fitting operations that change nothing; return the remaining candidates."""
         while True:
             found, limit_us = self._candidates(taken)
             latest_us = self._calls[taken.bit_length() - 1] if taken else -1
@@ -573,7 +567,7 @@ class _Search:
                 return taken, found, limit_us
 
     def _is_dominated(self, taken: int, number: int) -> bool:
-        """Tell whether the same was reached with no more optional operations; remember it."""
+        """Return whether a subset of these optional operations got here; if not, record it."""
         seen = self._seen[number]
         required = taken & self._required
         optional = taken ^ required
@@ -585,7 +579,7 @@ class _Search:
         return False
 
     def _note_progress(self, limit_us: int, taken: int) -> None:
-        """Keep the order that explains the most: all that returned before `limit_us`."""
+        """Keep the best order so far, which explains all that returned before `limit_us`."""
         if limit_us > self._best_us or (
             limit_us == self._best_us and len(self._path) > len(self.order)
         ):

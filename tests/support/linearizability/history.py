@@ -26,7 +26,7 @@ FORMAT = 1
 
 
 class Outcome(StrEnum):
-    """What the client knows of the fate of an operation."""
+    """What the client knows about an operation's effect."""
 
     OK = "ok"
     REFUSED = "refused"
@@ -34,7 +34,7 @@ class Outcome(StrEnum):
 
 
 class HistoryError(ValueError):
-    """A history that cannot be: a file that does not parse, or a result before its call."""
+    """An invalid history, such as an unparsable file or a return before its call."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,14 +42,12 @@ class Operation:
     """One request of one client.
 
     Attributes:
-        client: Who asked; one lane of the timeline.
-        kind: Name that the model knows, such as `get`.
+        client: Client name; one lane of the timeline.
+        kind: The model's name for the operation, such as `get`.
         keys: Every key that it may read or write.
-        arguments: Besides the keys; for a transaction its steps.
-        called_us: When the client began to ask.
-        returned_us: When it was answered or gave up; None if it never was.
-        outcome: See the module.
-        result: What it was told; only with the outcome `ok`.
+        arguments: Arguments other than keys; for a transaction, its steps.
+        returned_us: When the client got a reply or gave up; None if neither happened.
+        result: The reply; set only if the outcome is `ok`.
     """
 
     client: str
@@ -73,7 +71,7 @@ class Operation:
         return f"{self.client}: {self.label()}"
 
     def label(self, *, with_keys: bool = True) -> str:
-        """Return the operation as one would say it: `set x 5 → OK`."""
+        """Format the operation, as in `set x 5 → OK`."""
         if self.kind == "transaction":
             words = ["; ".join(_step_text(step) for step in self.arguments)]
         else:
@@ -91,7 +89,7 @@ def _step_text(step: Value) -> str:
 
 
 def value_text(value: Value) -> str:
-    """Return a value for people; a string that looks like one is not quoted."""
+    """Format a value for display, quoting strings only where needed."""
     if isinstance(value, tuple):
         return "[" + ", ".join(value_text(one) for one in value) + "]"
     if value is None:
@@ -102,10 +100,9 @@ def value_text(value: Value) -> str:
 
 
 def value_of(reply: Any) -> Value:
-    """Return what a client library replied as a value of a history.
+    """Convert a client library's reply to a history value.
 
-    Bytes become the string with the same code points, which keeps different bytes
-    different and ASCII readable.
+    Bytes are decoded as Latin-1, which is lossless and keeps ASCII readable.
     """
     if isinstance(reply, bytes | bytearray | memoryview):
         return bytes(reply).decode("latin-1")
@@ -120,21 +117,21 @@ def value_of(reply: Any) -> Value:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class History:
-    """Operations in any order, and how to judge them.
+    """Operations in any order, and the parameters for checking them.
 
     Attributes:
-        operations: All of them, the refused ones too.
+        operations: All operations, including refused ones.
         model: Name in `models.MODELS`.
-        comment: What the history shows.
-        early_us: How much sooner than its TTL says, by the clock of the history, a
-            key may expire: error of the leaders' clocks, and jumps at elections.
-        late_us: How much later: the same, and the time that passes until a batch
-            brings the log time forward.
-        least_ahead_us: How far the store's clock, by which deadlines are given as
-            times, is ahead of the history's at the least; negative if behind.
-        most_ahead_us: How far at the most.
-        lease_early_us: As `early_us`, for leases.
-        lease_late_us: As `late_us`, for leases, whose time stands still between leaders.
+        comment: Description of the history.
+        early_us: How early a key may expire on the history's clock, due to leader clock error and
+            jumps at elections.
+        late_us: How late a key may expire, for the same reasons and because log time advances only
+            with a batch.
+        least_ahead_us: Minimum lead of the store's clock over the history's; negative if it lags.
+            Absolute deadlines use the store's clock.
+        most_ahead_us: Maximum lead of the store's clock.
+        lease_early_us: Like `early_us`, for leases.
+        lease_late_us: Like `late_us`, for leases. Lease time pauses between leaders.
     """
 
     operations: tuple[Operation, ...]
@@ -148,7 +145,7 @@ class History:
     lease_late_us: int = 0
 
     def count(self, outcome: Outcome) -> int:
-        """Return how many operations ended so."""
+        """Count the operations with this outcome."""
         return sum(operation.outcome is outcome for operation in self.operations)
 
     def save(self, path: Path) -> None:
@@ -171,10 +168,10 @@ class History:
 
     @classmethod
     def load(cls, path: Path) -> History:
-        """Read what `save` wrote.
+        """Read a file written by `save`.
 
         Raises:
-            HistoryError: The file is none; the message names the line.
+            HistoryError: The file is invalid; the message names the line.
         """
         lines = path.read_text(encoding="utf-8").split("\n")
         number = 1
@@ -222,12 +219,12 @@ def _decode(line: dict[str, Any]) -> Operation:
 class Recorder:
     """Collects a history while clients run.
 
-    A client calls `begin` before it sends and one of the others once it knows. What
-    was begun and never ended counts as unknown. One recorder may serve several
-    threads: an operation belongs to one client, and `begin` appends in one step.
+    A client calls `begin` before sending and `end` once it knows the outcome. An operation that
+    never ends counts as unknown. Threads may share a recorder, because each operation belongs to
+    one client and `begin` appends atomically.
 
-    Times that are equal count as concurrent. A simulator knows the order of its events
-    also within one microsecond; it should hand in times that show it.
+    Equal times count as concurrent. A simulator knows the order of events within a microsecond, and
+    should pass distinct times.
     """
 
     _begun: list[Operation] = field(default_factory=list)
@@ -236,7 +233,7 @@ class Recorder:
     def begin(
         self, client: str, kind: str, keys: Iterable[str], arguments: Iterable[Value], now_us: int
     ) -> Operation:
-        """Note a call and return it; hand it to `end`."""
+        """Record a call and return the operation to pass to `end`."""
         operation = Operation(
             client=client,
             kind=kind,
@@ -252,7 +249,7 @@ class Recorder:
     def end(
         self, operation: Operation, outcome: Outcome, now_us: int, result: Value = None
     ) -> None:
-        """Note how a call ended; an operation ends once."""
+        """Record the outcome of an operation; allowed only once."""
         if id(operation) in self._ended:
             raise HistoryError(f"{operation}: it has ended before")
         self._ended[id(operation)] = Operation(
@@ -267,5 +264,5 @@ class Recorder:
         )
 
     def operations(self) -> tuple[Operation, ...]:
-        """Return everything noted so far, in the order of the calls."""
+        """Return all recorded operations in call order."""
         return tuple(self._ended.get(id(begun), begun) for begun in list(self._begun))

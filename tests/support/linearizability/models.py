@@ -105,7 +105,7 @@ _MAY_EXPIRE = frozenset(
     | {"hpexpire", "hpexpirenx", "hpexpirexx", "hgetex", "hsetex"}
 )
 _MAY_HAVE_TTL = frozenset({"set", "setnx", "setxx", "getset"})
-# Where a value is only ever overwritten, or told to the letter.
+# Kinds that only overwrite a value or return it exactly.
 _EXACT = frozenset({"get", "set", "getset", "getdel"})
 _APPEND_ONLY = frozenset({"append", "get", "strlen", "exists"})
 
@@ -115,17 +115,13 @@ _APPEND_ONLY = frozenset({"append", "get", "strlen", "exists"})
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """The store as far as some kinds of operation show it.
+    """A model of the store, restricted to some kinds of operation.
+
+    `History` describes the time tolerances.
 
     Args:
-        name: As a history names it.
-        kinds: What operations may occur.
-        early_us: See `History`.
-        late_us: See `History`.
-        least_ahead_us: See `History`.
-        most_ahead_us: See `History`.
-        lease_early_us: See `History`.
-        lease_late_us: See `History`.
+        name: The name that histories use for this model.
+        kinds: The allowed kinds of operation.
     """
 
     name: str
@@ -138,18 +134,18 @@ class Model:
     lease_late_us: int = 0
 
     def initial(self) -> State:
-        """Return the state before the first operation: no key."""
+        """Return the empty state."""
         return ()
 
     def step(
         self, state: State, operation: Operation, window: Window = ANYTIME
     ) -> frozenset[State]:
-        """Return the states that may follow; none if the result is impossible here.
+        """Return the possible next states; none if the result is impossible.
 
         Args:
-            state: Just before.
-            operation: Takes effect wholly. Of unknown outcome: with any result.
-            window: When, at the earliest and at the latest.
+            state: State before the operation.
+            operation: Applied atomically. If its outcome is unknown, any result fits.
+            window: Interval in which it takes effect.
         """
         window = window._replace(
             early_us=self.early_us,
@@ -173,7 +169,7 @@ class Model:
     def _aged(
         self, cells: dict[str, Cell], keys: tuple[str, ...], window: Window
     ) -> Iterator[dict[str, Cell]]:
-        """Yield what time may have left of the keys that an operation touches."""
+        """Yield each possible state of `keys` after expiry."""
         choices: list[tuple[Cell | None, ...]] = []
         for key in keys:
             cell = cells.get(key)
@@ -183,7 +179,7 @@ class Model:
                 choices.append((cell, None))
             else:
                 choices.append((None,))
-            # Of a hash, fields may be over, too.
+            # Hash fields may have expired too.
             held = (one for whole in choices.pop() for one in surviving(whole, window))
             choices.append(tuple(dict.fromkeys(held)))
         for choice in itertools.product(*choices):
@@ -212,13 +208,13 @@ class Model:
         return given_up + [(after, _told_result(results, told)) for after, results in ongoing]
 
     def partition(self, operations: Iterable[Operation]) -> list[list[Operation]]:
-        """Return the operations that may have taken effect, apart where no key joins them.
+        """Split the operations that may have taken effect into parts with disjoint keys.
 
-        Linearizability is local: a history is linearizable exactly if its parts on
-        disjoint sets of keys are. An operation on several keys joins their parts.
+        Linearizability is local: a history is linearizable if and only if these parts are. An
+        operation on several keys merges their parts.
 
         Raises:
-            HistoryError: An operation is none of this model.
+            HistoryError: The model does not support an operation.
         """
         leaders: dict[str, str] = {}
 
@@ -252,10 +248,10 @@ class Model:
                 raise HistoryError(f"{operation}: a step is (kind, key, argument...)")
             _validate_step(operation, str(step[0]), step[2:])
 
-    # ------------------------------------------------- what lets the checker look less
+    # ---- ---------------------------------------------------------------- search reductions
 
     def is_observation(self, operation: Operation) -> bool:
-        """Tell whether an operation with this result left everything as it was."""
+        """Return whether the operation's result proves that it changed nothing."""
         if operation.outcome is not Outcome.OK:
             return False
         if operation.kind != "transaction":
@@ -269,11 +265,11 @@ class Model:
         )
 
     def is_pure_read(self, operation: Operation) -> bool:
-        """Tell whether an operation changes nothing whatever its result is."""
+        """Return whether the operation is read-only, regardless of its result."""
         return all(_KINDS[kind].idle_results is None for kind in _kinds_of(operation))
 
     def is_timeless(self, operations: Iterable[Operation]) -> bool:
-        """Tell whether no key of a part can expire, so that times decide the order only."""
+        """Return whether no key of a part can expire, so that times only constrain the order."""
         return not any(
             kind in _MAY_EXPIRE
             or (kind in _MAY_HAVE_TTL and len(arguments) > 1)
@@ -283,11 +279,10 @@ class Model:
         )
 
     def beacons(self, operations: Sequence[Operation]) -> list[Operation]:
-        """Return the reads which every state before them can be held against.
+        """Return the reads that can prune earlier states, shortest first.
 
-        Where nothing but appends change a key, each state is the beginning of every
-        later one; so what is read at last shows the order of the writes from the first.
-        The one that read least comes first.
+        If only appends change a key, each state is a prefix of all later ones, so a late read
+        reveals the order of the writes.
         """
         if not all(one.kind in _APPEND_ONLY for one in operations):
             return []
@@ -295,15 +290,15 @@ class Model:
         return sorted(reads, key=lambda one: _length(one.result))
 
     def can_lead_to(self, state: State, beacon: Operation) -> bool:
-        """Tell whether a state can come before a beacon."""
+        """Return whether `state` can precede `beacon`."""
         value = string_of(state[0][1]) if state else ""
         return isinstance(beacon.result, str | None) and (beacon.result or "").startswith(value)
 
     def unseen(self, operations: Sequence[Operation]) -> list[bool]:
-        """Tell by operation whether it does nothing but write a value that no result shows.
+        """Return, per operation, whether it only writes a value that no result contains.
 
-        Between such a write and the next one nothing else can have been, if every other
-        operation either writes blindly or tells the value it found.
+        Nothing can lie between such a write and the next one, provided that every other operation
+        is a blind write or returns the value it found.
         """
         if not all(one.kind in _EXACT for one in operations) or not self.is_timeless(operations):
             return [False] * len(operations)
@@ -311,18 +306,18 @@ class Model:
         return [one.kind == "set" and str(one.arguments[0]) not in seen for one in operations]
 
     def is_blind(self, operation: Operation) -> bool:
-        """Tell whether an operation leaves nothing of the state before it."""
+        """Return whether the operation overwrites the state without reading it."""
         return operation.kind == "set"
 
     def describe(self, state: State) -> str:
-        """Return a state for people."""
+        """Format a state for display."""
         return ", ".join(_cell_text(key, cell) for key, cell in state) or "nothing"
 
 
 def _apply(
     cells: dict[str, Cell], kind: str, key: str, arguments: Sequence[Value], window: Window
 ) -> list[_Ending]:
-    """Let a command take effect: what may be behind it. May change `cells`."""
+    """Apply a command and return its possible outcomes. May modify `cells`."""
     known = _KINDS[kind]
     if known.rule is None:
         assert known.across is not None
@@ -340,7 +335,7 @@ def _apply(
 
 
 def _told_result(results: tuple[Result, ...], told: Value) -> Value:
-    """Return the results of a transaction; where any of many would do, what the client was told."""
+    """Return a transaction's results, preferring the client's where several are valid."""
     if isinstance(told, tuple) and len(told) == len(results):
         pairs = zip(results, told, strict=True)
         return tuple(one if _fits(result, one) else _plain(result) for result, one in pairs)

@@ -16,19 +16,19 @@ from typing import Any
 from tests.support.linearizability import reference_collections
 from tests.support.linearizability.history import Operation, Outcome, Value
 
-# Never the end of anything; the moment of an effect that does not come.
+# Effect time of an operation that never takes effect.
 _NEVER_US = 1 << 60
 
 
 class Store:
-    """A dictionary with deadlines, driven by the same kinds as the models."""
+    """A dict with deadlines that supports the same kinds of operation as the models."""
 
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}
         self.deadlines_us: dict[str, int] = {}
 
     def run(self, operation: Operation, now_us: int = 0) -> Value:
-        """Apply one operation and return its result; chance decides as the operation was told."""
+        """Apply an operation and return its result; random choices follow its recorded result."""
         if operation.kind == "transaction":
             return self._run_transaction(operation, now_us)
         key, arguments = operation.keys[0], list(operation.arguments)
@@ -45,7 +45,7 @@ class Store:
         return self._one(operation.kind, key, arguments, now_us)
 
     def choices(self, operation: Operation) -> list[Value]:
-        """Return what an operation may be told, as far as chance decides it; else a None."""
+        """Return the results to try: each member for an unknown SPOP, else the recorded one."""
         if operation.kind == "spop" and operation.outcome is Outcome.UNKNOWN:
             return sorted(self.values.get(operation.keys[0], ())) or [None]
         return [operation.result]
@@ -150,16 +150,16 @@ class Store:
 
 @dataclass(slots=True)
 class Workload:
-    """What the clients do.
+    """Parameters of a generated history.
 
     Attributes:
-        kinds: Drawn from evenly; name one twice to have it more often.
-        keys: How many.
-        clients: Each has one operation in flight.
-        operations: In all.
-        unknowns: How many of them end unknown, at most.
-        refused_chance: Of every operation.
-        stay_chance: That a client begins its next operation in the very moment.
+        kinds: Chosen uniformly; repeat a kind to make it more frequent.
+        keys: Number of keys.
+        clients: Number of clients, each with one operation in flight.
+        operations: Total number of operations.
+        unknowns: Maximum number of unknown outcomes.
+        refused_chance: Probability that an operation is refused.
+        stay_chance: Probability that a client starts its next operation immediately.
     """
 
     kinds: tuple[str, ...] = ("get", "set")
@@ -180,12 +180,12 @@ class _Planned:
 
 @dataclass(slots=True)
 class Faults:
-    """What the store does wrong, each by the position of the operation it befalls.
+    """Faults to inject into the store, by operation position.
 
     Attributes:
-        lost: Acknowledged and not applied.
+        lost: Acknowledged but not applied.
         doubled: Applied twice, the second time at the end of the interval.
-        stale: Reads the state of so many microseconds ago.
+        stale: Reads a state that is this many microseconds old.
     """
 
     lost: frozenset[int] = frozenset()
@@ -196,7 +196,7 @@ class Faults:
 def generate(
     seed: int, workload: Workload | None = None, faults: Faults | None = None
 ) -> tuple[Operation, ...]:
-    """Return a history; linearizable without faults. The same seed gives the same one."""
+    """Generate a history from a seed. Without faults it is linearizable."""
     workload = workload or Workload()
     source = random.Random(seed)
     planned = _plan(source, workload)
@@ -265,7 +265,7 @@ def _draw_command(
 
 
 def _play(planned: list[_Planned], faults: Faults) -> tuple[Operation, ...]:
-    """Let the store run through the moments, in order."""
+    """Apply the planned operations in the order of their effect times."""
     moments = [
         (one.effect_us, position, one, False)
         for position, one in enumerate(planned)

@@ -29,16 +29,16 @@ KINDS = frozenset(
 
 
 def run(kind: str, old: Any, arguments: list[Any], told: Value) -> tuple[Any, Value]:
-    """Apply one operation on one key.
+    """Apply one operation to one key.
 
     Args:
         kind: One of `KINDS`.
-        old: What the key holds; None where there is no key.
-        arguments: As of the operation.
-        told: What chance is to decide, if it can.
+        old: Current value; None if the key is missing.
+        arguments: The operation's arguments.
+        told: Preferred result of a random choice.
 
     Returns:
-        What the key holds then, None if nothing, and the result.
+        The new value (None if the key is gone) and the result.
     """
     if kind.startswith("h"):
         new, result = _on_hash(kind, dict(old or {}), arguments)
@@ -54,7 +54,7 @@ def run(kind: str, old: Any, arguments: list[Any], told: Value) -> tuple[Any, Va
 
 
 def draw(source: random.Random, kind: str, unique: str) -> tuple[Value, ...]:
-    """Make up the arguments of an operation; `unique` is a value that no other one has."""
+    """Generate random arguments; `unique` is a value that no other operation uses."""
     match kind:
         case "hset":
             return ((source.choice("ab"), unique),)

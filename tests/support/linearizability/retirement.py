@@ -26,12 +26,12 @@ class _Use:
 
 @dataclass(slots=True)
 class KeyRetirement:
-    """Hands out the key that a slot stands for just now.
+    """Maps each slot to its current key.
 
     Args:
-        prefix: Of every key; `k` gives `k:0:0`, the slot and the generation.
-        operations_max: After so many begun operations a key is retired.
-        unknowns_max: After so many of unknown outcome, too.
+        prefix: Key prefix; `k` gives `k:0:0`, with slot and generation.
+        operations_max: Retire a key after this many operations have begun.
+        unknowns_max: Retire a key after this many unknown outcomes.
     """
 
     prefix: str
@@ -50,7 +50,7 @@ class KeyRetirement:
         return key
 
     def end(self, key: str, outcome: Outcome) -> None:
-        """Count how an operation ended; the key may be retired already."""
+        """Count an operation's outcome; the key may already be retired."""
         if outcome is Outcome.UNKNOWN:
             use = self._uses[key]
             use.unknowns += 1
@@ -62,7 +62,7 @@ class KeyRetirement:
         return f"{self.prefix}:{slot}:{self._generations.get(slot, 0)}"
 
     def keys(self) -> tuple[str, ...]:
-        """Return every key that was ever begun, for the reads at the end of a run."""
+        """Return every key ever used, for the final reads of a run."""
         return tuple(self._uses)
 
     def _retire(self, use: _Use, key: str) -> None:

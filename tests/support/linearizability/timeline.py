@@ -123,7 +123,7 @@ tr.bad td { background: var(--bad); }
 @media print { .scroll { overflow: visible; } }
 """
 
-# The offence is mostly at the far end of the picture.
+# Scroll to the offender, which is usually at the far right.
 _SCRIPT = """
 const bad = document.querySelector(".operation.bad");
 if (bad && !location.hash) {
@@ -161,8 +161,8 @@ class Timeline:
     """The drawing of one part.
 
     Args:
-        part: Judged.
-        comment: What the history is, in a line.
+        part: The checker's result for the part.
+        comment: One-line description of the history.
     """
 
     def __init__(self, part: PartResult, *, comment: str = "") -> None:
@@ -180,7 +180,7 @@ class Timeline:
         self._lanes = self._lay_out()
         self._place_dots()
 
-    # ------------------------------------------------------------------------ places
+    # ---- ------------------------------------------------------------------------ layout
 
     def _label(self, operation: Operation) -> str:
         text = operation.label(with_keys=self._with_keys)
@@ -193,7 +193,7 @@ class Timeline:
         return len(self._label(operation)) * 7.3 + _PADDING_PX
 
     def _stretch(self) -> dict[int, float]:
-        """Give every time a place, so that a label fits between each call and return."""
+        """Map times to x positions, so that a label fits between each call and return."""
         returns: dict[int, list[Operation]] = {}
         times = set()
         for bar in self._bars:
@@ -211,14 +211,14 @@ class Timeline:
                 wide_px = 26 * math.sqrt(gaps_us[position - 1] / mean_us)
                 at_px += min(max(wide_px, _GAP_PX_MIN), _GAP_PX_MAX)
             for operation in returns.get(time_us, ()):
-                # A call in the same microsecond has its place already, or gets this one.
+                # A call in the same microsecond is already placed, or gets this position.
                 called_px = places_px.get(operation.called_us, at_px)
                 at_px = max(at_px, called_px + self._label_px(operation))
             places_px[time_us] = at_px
         return places_px
 
     def _lay_out(self) -> list[_Lane]:
-        """Give every client a lane, and rows in it for what overlaps."""
+        """Give each client a lane, with extra rows for overlapping operations."""
         lanes = []
         top_px = float(_AXIS_PX)
         for client in sorted({bar.operation.client for bar in self._bars}):
@@ -245,14 +245,14 @@ class Timeline:
         if bar.operation.returned_us is None:
             self._width_px = max(self._width_px, wide_px + _TAIL_PX)
             return wide_px
-        # Only a bar without width, called and returned in one microsecond, is made wider.
+        # Widen only zero-width bars, whose call and return share a microsecond.
         end_px = self._places_px[bar.operation.returned_us]
         return end_px if end_px > bar.first_px else wide_px
 
     def _place_dots(self) -> None:
         """Put each dot into its bar, after the one before it, with room for a state."""
-        # By dot, how far to the right it may lie so that all later ones still find
-        # their bars: with the usual distance between them, and with none.
+        # Per dot, the rightmost position that keeps all later dots inside their bars: with normal
+        # spacing, and with none.
         roomy_px = tight_px = math.inf
         limits_px: list[tuple[float, float]] = []
         for bar in reversed(self._ordered):
@@ -270,7 +270,6 @@ class Timeline:
     # ----------------------------------------------------------------------- drawing
 
     def html(self) -> str:
-        """Return the whole file."""
         part = self._part
         keys = ", ".join(part.keys)
         comment = f"<p>{escape(self._comment)}</p>" if self._comment else ""
@@ -421,7 +420,7 @@ The axis keeps the order of all calls and returns; distances are stretched to be
             )
 
     def _draw_states(self) -> Iterator[str]:
-        """Draw what the keys hold, from each change to the next."""
+        """Draw the keys' values, one segment per change."""
         top_px = self._bottom_px + 6
         first = 0
         states = self._part.states
@@ -446,7 +445,7 @@ The axis keeps the order of all calls and returns; distances are stretched to be
             first = end
 
     def _bare(self, state: str) -> str:
-        """Leave the key away where there is only one."""
+        """Omit the key name if there is only one key."""
         return state if self._with_keys else state.removeprefix(f"{self._part.keys[0]}=")
 
     def _last_px(self, from_px: float) -> float:
@@ -519,12 +518,12 @@ def _style_of(operation: Operation) -> str:
 
 
 def write(path: Path, parts: Sequence[PartResult], *, comment: str = "") -> PartResult:
-    """Draw the part that is worth a look into a file, and return it.
+    """Draw the first failing part, or else the largest, and return it.
 
     Args:
-        path: Written anew.
-        parts: At least one; the first that is not ok is drawn, else the largest.
-        comment: What the history is.
+        path: Output file; overwritten.
+        parts: At least one part.
+        comment: Description of the history.
     """
     failing = [part for part in parts if part.verdict is not Verdict.OK]
     part = failing[0] if failing else max(parts, key=lambda one: len(one.operations))

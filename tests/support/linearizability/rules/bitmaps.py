@@ -33,7 +33,7 @@ def _text(bits: str) -> str:
 
 
 def _with_bits(cell: Cell | None, position: int, piece: str) -> Cell:
-    """Write some bits, behind as many zeros as are needed."""
+    """Write bits at `position`, padding with zeros as needed."""
     end = position + len(piece)
     bits = _bits(cell)
     bits = bits.ljust(-(-max(end, len(bits)) // 8) * 8, "0")
@@ -50,7 +50,7 @@ def _bit(bits: str, position: int) -> int:
 
 
 def _part(bits: str, first: int, last: int, unit: str) -> tuple[int, str]:
-    """Return where a range begins and what is in it; a range is in bytes or in bits."""
+    """Return the first bit position and the bits of a range given in bytes or bits."""
     width = 1 if unit == "bit" else 8
     size = len(bits) // width
     first = max(0, first + size) if first < 0 else first
@@ -69,7 +69,7 @@ def _position(bits: str, bit: int, first: int, last: int | None, unit: str) -> i
     found = piece.find(str(bit))
     if found >= 0:
         return start + found
-    # Without an end that was asked for, zeros follow.
+    # Without an explicit end, the string counts as padded with zeros.
     return start + len(piece) if piece and not bit and last is None else -1
 
 
@@ -80,7 +80,7 @@ def _number(bits: str, signed: int, width: int, position: int) -> int:
 
 
 def _fitted(number: int, signed: int, width: int, overflow: str) -> int | None:
-    """Return a number as far as it fits into a field; None where it must not be written."""
+    """Apply the overflow mode to a number; None if it must not be written."""
     least = -(2 ** (width - 1)) if signed else 0
     most = least + 2**width - 1
     if least <= number <= most:
@@ -93,10 +93,10 @@ def _fitted(number: int, signed: int, width: int, overflow: str) -> int | None:
 
 
 def _fields(cell: Cell | None, fields: Sequence[Any], _: Window) -> Effect:
-    """Carry out each (verb, signed, width, position, number, overflow) of BITFIELD."""
+    """Execute each (verb, signed, width, position, number, overflow) of BITFIELD."""
     ends = [position + width for verb, _, width, position, _, _ in fields if verb != "get"]
     if ends:
-        # The string grows for all of them, before the first.
+        # The string grows to fit all writes before the first one runs.
         cell = _with_bits(cell, max(ends), "")
     results: list[Value] = []
     for verb, signed, width, position, number, overflow in fields:

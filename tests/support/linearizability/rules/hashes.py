@@ -41,7 +41,7 @@ _MANY = 8
 
 
 def surviving(cell: Cell | None, window: Window) -> Iterator[Cell | None]:
-    """Yield what time may have left of the fields of a hash; any other cell as it is."""
+    """Yield each possible state of a hash after field expiry; other cells are unchanged."""
     if cell is None or not isinstance(cell.value, tuple) or cell.value[0] != _HASH:
         yield cell
         return
@@ -71,7 +71,7 @@ def _changed(
     ended: Iterable[str] = (),
     begun: dict[str, tuple[int, int]] | None = None,
 ) -> Cell | None:
-    """Return the cell with other fields, of which some lose or get a deadline."""
+    """Return the cell with new fields; `ended` lose their deadline and `begun` get one."""
     gone = set(ended)
     times = {field: one for field, one in _times(cell).items() if field not in gone}
     times |= begun or {}
@@ -122,7 +122,7 @@ def _deadline(window: Window, ttl_ms: int) -> tuple[int, int]:
 
 
 def _expire_if(*, present: bool | None) -> Rule:
-    """Return the rule of a field's new deadline: only if it has one, or none, or always."""
+    """Return a rule that sets a field's deadline if having one matches `present`."""
 
     def rule(cell: Cell | None, arguments: Sequence[Any], window: Window) -> Effect:
         field, ttl_ms = arguments
@@ -149,13 +149,13 @@ def _persist(cell: Cell | None, arguments: Sequence[Any], _: Window) -> Effect:
 
 
 def _time_of(cell: Cell | None, field: str) -> Cell | None:
-    """Return the field as if it were a key."""
+    """Return the field as a cell of its own."""
     fields = _fields(cell)
     return Cell(fields[field], *_times(cell).get(field, ())) if field in fields else None
 
 
 def _time_rule(rule: Rule, *, in_seconds: bool = False) -> Rule:
-    """Return the rule of a field's time, of that of a key's in ms."""
+    """Adapt a millisecond TTL or deadline rule for keys to hash fields."""
 
     def told(cell: Cell | None, arguments: Sequence[Any], window: Window) -> Effect:
         effect = rule(_time_of(cell, arguments[0]), (), window)

@@ -16,7 +16,7 @@ _NO_ID = 0
 
 
 def _held(cell: Cell | None) -> tuple[str, int]:
-    """Return value and lease of a key."""
+    """Return a key's value and lease id."""
     if cell is None or not isinstance(cell.value, tuple) or cell.value[0] != "leased":
         raise ImpossibleError
     value, lease_id = cell.value[1]
@@ -40,7 +40,7 @@ def _get(cell: Cell | None, _: Sequence[Value], __: Window) -> Effect:
 
 
 def _put(cell: Cell | None, arguments: Sequence[Value], _: Window) -> Effect:
-    """A plain SET, which takes the key from its lease."""
+    """A plain SET, which detaches the key from its lease."""
     return Cell(("leased", (arguments[0], _NO_ID))), "OK"
 
 

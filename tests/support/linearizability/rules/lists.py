@@ -39,7 +39,7 @@ def _pushed(elements: Sequence[str], end: str, added: Sequence[str]) -> tuple[st
 
 
 def _split(elements: tuple[str, ...], end: str, count: int) -> tuple[tuple[str, ...], Any]:
-    """Return what is taken from an end, the outermost first, and the rest."""
+    """Return the elements popped from one end, outermost first, and the rest."""
     if end == "left":
         return elements[:count], elements[count:]
     kept = max(0, len(elements) - count)
@@ -131,7 +131,7 @@ def _move(cells: dict[str, Cell], source: str, arguments: Sequence[Any]) -> Valu
         return None
     taken, rest = _split(_list(cells[source]), source_end, 1)
     there = cells.get(target)
-    # A list that is rotated is never empty, and so keeps its deadline.
+    # A rotated list never becomes empty, so it keeps its deadline.
     onto = rest if source == target else _list(there)
     put(cells, source, _changed(cells[source], rest))
     put(cells, target, _changed(there, _pushed(onto, target_end, taken)))

@@ -46,7 +46,7 @@ def _remove(cell: Cell | None, gone: Sequence[Any], _: Window) -> Effect:
 
 
 def _pop(cell: Cell | None, arguments: Sequence[Any], _: Window) -> list[Effect]:
-    """Any of the members may have been taken: the result says which."""
+    """Return one effect for each possible choice of popped members."""
     (count,) = arguments
     members = _members(cell)
     if not members:

@@ -39,7 +39,7 @@ def _ranked(scores: dict[str, int]) -> Ranked:
 
 
 def _wanted(flags: Sequence[str], old: int | None, score: int) -> int | None:
-    """Return the score that a member is to have; None where it is to be left alone."""
+    """Return a member's new score, or None to leave it unchanged."""
     if old is None:
         return None if "xx" in flags else score
     if "incr" in flags:
@@ -90,7 +90,7 @@ def _pop(cell: Cell | None, arguments: Sequence[Any], _: Window) -> Effect:
 
 
 def _is_above(bound: str, score: int) -> bool:
-    """Whether a score is not below a lower bound."""
+    """Return whether a score satisfies a lower bound."""
     if bound in ("-inf", "+inf"):
         return bound == "-inf"
     return score > int(bound[1:]) if bound[0] == "(" else score >= int(bound)
@@ -103,7 +103,7 @@ def _is_below(bound: str, score: int) -> bool:
 
 
 def _is_behind(bound: str, name: str) -> bool:
-    """Whether a name is not before a lower bound."""
+    """Return whether a member satisfies a lexicographic lower bound."""
     if bound in ("-", "+"):
         return bound == "-"
     return name > bound[1:] if bound[0] == "(" else name >= bound[1:]
@@ -116,7 +116,7 @@ def _is_before(bound: str, name: str) -> bool:
 
 
 def _inside(ranked: Ranked, by: str, low: Any, high: Any) -> Ranked:
-    """Return what lies in a range; ranks count in the order that is given."""
+    """Return the members in a range; ranks follow the order of `ranked`."""
     if by == "rank":
         size = len(ranked)
         first, last = (at + size if at < 0 else at for at in (low, high))

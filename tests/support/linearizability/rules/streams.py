@@ -16,7 +16,7 @@ _MANY = 8
 
 
 class _Stream(NamedTuple):
-    """Last id, entries as (id, value), and the group: last id it got, and who has what."""
+    """Last id, (id, value) entries, and the group's last delivered id and pending entries."""
 
     last: int = 0
     entries: tuple[tuple[int, str], ...] = ()

@@ -28,7 +28,7 @@ def _text(cell: Cell | None) -> str | None:
 
 
 def string_of(cell: Cell | None) -> str:
-    """Return the string of a key, empty where there is no key."""
+    """Return a key's string; empty for a missing key."""
     return _text(cell) or ""
 
 
@@ -162,7 +162,7 @@ def _pexpire_if_earlier(
 def _pexpire_if(
     cell: Cell | None, arguments: Sequence[Value], window: Window, *, later: bool
 ) -> list[Effect]:
-    """Compare two deadlines, each of which lies in a range: both results may be possible."""
+    """PEXPIRE with GT or LT. Both deadlines are ranges, so both results may be possible."""
     if cell is None or (later and not cell.has_deadline):
         return [(cell, 0)]
     set_, _ = _pexpire(cell, arguments, window)
@@ -200,7 +200,6 @@ def _persist(cell: Cell | None, _: Sequence[Value], __: Window) -> Effect:
 
 
 def pttl(cell: Cell | None, _: Sequence[Value], window: Window) -> Effect:
-    """PTTL"""
     return cell, _time_left_ms(cell, window)
 
 
@@ -222,7 +221,7 @@ def _time_left_ms(cell: Cell | None, window: Window) -> int | range:
 
 
 def _pexpire_same(cell: Cell | None, arguments: Sequence[Value], window: Window) -> Effect:
-    """Change the time to live of a key that holds a string."""
+    """Change a key's TTL if it holds the given string."""
     compared, ttl_ms, extension = arguments
     assert isinstance(ttl_ms, int)
     if cell is None or string_of(cell) != compared or (extension and not cell.has_deadline):
@@ -235,7 +234,6 @@ def _pexpire_same(cell: Cell | None, arguments: Sequence[Value], window: Window)
 
 
 def pexpiretime(cell: Cell | None, _: Sequence[Value], window: Window) -> Effect:
-    """PEXPIRETIME"""
     return cell, _deadline_ms(cell, window)
 
 
@@ -247,7 +245,7 @@ def _expiretime(cell: Cell | None, _: Sequence[Value], window: Window) -> Effect
 
 
 def _deadline_ms(cell: Cell | None, window: Window) -> int | range:
-    """Return what the store calls the deadline, whose clock may be wrong by as much as expiry."""
+    """Return the deadline on the store's clock, widened by the expiry tolerances."""
     if cell is None:
         return -2
     if not cell.has_deadline:
@@ -263,7 +261,7 @@ def _nearest_s(milliseconds: int) -> int:
 
 
 def _rename(cells: dict[str, Cell], source: str, arguments: Sequence[Any]) -> Value:
-    """Give the value to another key: the deadline goes along."""
+    """Move the value and its deadline to another key."""
     cell = cells.pop(source, None)
     if cell is None:
         return NO_SUCH_KEY

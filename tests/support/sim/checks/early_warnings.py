@@ -34,27 +34,27 @@ if TYPE_CHECKING:
     from tests.support.sim.node import SimNode
 
 SAMPLE_MS = 50.0
-# So long all must have been well before anything is expected of it.
+# How long nodes and links must be healthy before the checks apply to them.
 SETTLED_MS = 700.0
-# A leader that hears no quorum leaves after an election timeout, on its next turn.
+# A leader without a quorum steps down in its first turn after an election timeout.
 DEAF_MS = 600.0 + 250.0
-# Who campaigned before a leader took office may be as late, on a slow disk.
+# A campaign that began before the leader's election may arrive this late, on a slow disk.
 OFFICE_MS = 2000.0
-# From the end of a sleep to the first turn.
+# Delay from the end of a freeze to the first turn.
 WAKE_MS = 5.0
-# The longest that a sync takes on a disk that is not slow.
+# Longest sync on a disk of normal speed.
 SYNC_MS = 4.2
-# A follower that is well has this long to take one more entry.
+# Time limit for a healthy follower to accept one more entry.
 STUCK_MS = 8000.0
 
 
 @dataclass
 class _Tenure:
-    """A leader's time in office.
+    """One leader's period in office.
 
     Attributes:
-        contested: Somebody had entered a later term while it was not firm: with
-            the consent of a quorum, which it may have lost only since.
+        contested: Another node entered a later term before this leader was stable. That node had
+            the consent of a quorum, which it may have lost since.
     """
 
     name: str
@@ -65,7 +65,7 @@ class _Tenure:
 
 @dataclass
 class _Seat:
-    """A leader that nothing ails."""
+    """A stable leader and the healthy followers that form its quorum."""
 
     name: str
     term: int
@@ -73,7 +73,7 @@ class _Seat:
 
 
 class Foresight:
-    """Rules about what could happen next, checked after every turn."""
+    """Checks for unsafe states, run after every turn."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -93,11 +93,11 @@ class Foresight:
         self._seat: _Seat | None = None
         self._tenure = _Tenure("", 0, 0.0)
         self._frozen_until: dict[str, float] = {}
-        # Ends of the stalls that must not cost a firm leader its term, and of all others.
+        # End times of the stalls that must not depose a stable leader, and of all others.
         self._announced: dict[str, float] = {}
         self._ailing_until: dict[str, float] = {}
         self._answered: dict[tuple[str, str, int], int] = {}
-        # When leadership was last on its way to somebody else on purpose.
+        # Time of the last leadership transfer.
         self.handed_over_ms = -1e9
         cluster.invariants.message_listeners.append(self._hear)
         cluster.world.after(SAMPLE_MS, self._sample)
@@ -106,7 +106,7 @@ class Foresight:
         return Violation(detail, invariant=invariant)
 
     def turned(self, node: SimNode) -> None:
-        """A turn of a node is over, and it lives."""
+        """Run the checks after a turn of a live node."""
         core = node.replica._core
         self._note_configurations(node)
         self.the_last_configuration_is_in_force(node)
@@ -126,7 +126,7 @@ class Foresight:
     # ----------------------------------------------------------- configurations
 
     def _note_configurations(self, node: SimNode) -> None:
-        """Remember which entries are configurations: leaders write them, in their term."""
+        """Record the index and term of each configuration entry that a leader writes."""
         core = node.replica._core
         history: Any = core._engine.configurations
         known = self._configurations
@@ -135,17 +135,17 @@ class Foresight:
                 if core.log.term_at(index) != core.term:
                     break
                 known.setdefault(index, set()).add(core.term)
-        # One that ended in the turn in which it wrote the entry was not seen.
+        # Covers a leader that ended in the turn in which it wrote the entry.
         entry = core.log.entry_at(history.last_index)
         if entry is not None and entry[0][0] == KIND_CONFIGURATION:
             known.setdefault(entry[1], set()).add(entry[2])
 
     def the_last_configuration_is_in_force(self, node: SimNode) -> None:
-        """Committed or not; else that of the snapshot or, before any, of the file."""
+        """A node uses its log's last configuration, else the snapshot's, else the file's."""
         self._checks["the_last_configuration_is_in_force"] += 1
         core = node.replica._core
         history: Any = core._engine.configurations
-        # A snapshot stands for all configurations up to its index.
+        # A snapshot replaces all configurations up to its index.
         last = floor = history._stack[0][0]
         for index in sorted(self._configurations, reverse=True):
             if index <= floor:
@@ -161,7 +161,7 @@ class Foresight:
             )
 
     def one_membership_change_at_a_time(self, node: SimNode) -> None:
-        """Of a leader's own changes at most one is not committed."""
+        """At most one of a leader's own membership changes is uncommitted."""
         self._checks["one_membership_change_at_a_time"] += 1
         core = node.replica._core
         history: Any = core._engine.configurations
@@ -179,7 +179,7 @@ class Foresight:
     # -------------------------------------------------------------------- votes
 
     def _hear(self, node: SimNode, target: NodeId, message: Message) -> None:
-        """Votes are what voters say, and what candidates ask others to add to their own."""
+        """Record answered rounds and votes. A vote request implies the candidate's own vote."""
         if type(message) is AppendReply or type(message) is RoundReply:
             place = (target, node.name, message.term)
             self._answered[place] = max(message.round, self._answered.get(place, 0))
@@ -189,7 +189,7 @@ class Foresight:
             self.one_vote_a_term(node, message.term, node.name)
 
     def one_vote_a_term(self, node: SimNode, term: int, vote: str) -> None:
-        """A name stands for one vote, whatever happens to its disk."""
+        """A node votes at most once per term, even if its disk is replaced."""
         self._checks["one_vote_a_term"] += 1
         known = self._votes.setdefault((term, node.name), vote)
         if known != vote:
@@ -218,7 +218,7 @@ class Foresight:
         return self._cluster.invariants._records.get(name)
 
     def acknowledged_means_held(self, node: SimNode) -> None:
-        """What a leader counts as held by a follower is durable there."""
+        """Every entry that a leader counts as replicated to a follower is durable there."""
         core = node.replica._core
         engine = core._engine
         for name, state in engine.peers.items():
@@ -234,7 +234,7 @@ class Foresight:
                 continue
             if peer.replica.disk_id != state.hello.disk_id:
                 continue
-            # Who follows a later leader by now may have been put right by it.
+            # A later leader may already have overwritten the follower's log.
             if peer.replica._core.term > core.term:
                 continue
             if not record.holds(match, core.log.term_at(match)):
@@ -244,7 +244,7 @@ class Foresight:
                 )
 
     def a_confirmed_round_was_answered(self, node: SimNode) -> None:
-        """Reads and leases rest on answers, for which nothing else stands in."""
+        """Only a real reply confirms a round, because reads and leases rely on that."""
         self._checks["a_confirmed_round_was_answered"] += 1
         engine = node.replica._core._engine
         for name, state in engine.peers.items():
@@ -255,7 +255,7 @@ class Foresight:
                 )
 
     def committed_cannot_be_lost(self, node: SimNode, index: int) -> None:
-        """No node without a committed entry has a log that a quorum would vote for."""
+        """No node that lacks a committed entry could win an election."""
         self._checks["committed_cannot_be_lost"] += 1
         term = node.replica._core.log.term_at(index)
         records: dict[str, DiskRecord] = {}
@@ -296,7 +296,7 @@ class Foresight:
     # ----------------------------------------------------------------- sampling
 
     def announces(self, node: SimNode, end_ms: float) -> None:
-        """A node begins a long command, and all its busy frames will leave."""
+        """Record that a node starts a long command and will send all its busy frames."""
         nodes = self._cluster.nodes.values()
         if self._seat is not None and all(knows_busy_frames(one) for one in nodes if one.alive):
             self._announced[node.name] = end_ms
@@ -317,10 +317,10 @@ class Foresight:
     def _look_at_nodes(self, now_ms: float) -> None:
         for name, node in self._cluster.network.nodes.items():
             if node.slow_disk > 1.0:
-                # What was begun slowly ends slowly.
+                # A sync that started on a slow disk stays slow.
                 self._slow_until[name] = now_ms + SYNC_MS * node.slow_disk
             if node.frozen_for_ms > ON_LOOP_MS[1]:
-                # Also if it is let off, it wakes when it was going to.
+                # The node wakes at the scheduled time even if the freeze is lifted early.
                 self._frozen_until[name] = max(
                     node.paused_until_ms + WAKE_MS, self._frozen_until.get(name, 0.0)
                 )
@@ -363,7 +363,7 @@ class Foresight:
                         held_ms[way] = max(held_ms.get(way, 0.0), now_ms + item.hold_ms)
 
     def _heard_ms(self, source: str, target: str) -> float:
-        """When a node last heard another: a message that waits for a turn is yet to be heard."""
+        """Return when `target` last heard from `source`, counting queued messages as new."""
         way = (source, target)
         network = self._cluster.network
         times_ms = (network.delivered_ms, network.held_ms, self._unread_ms)
@@ -376,7 +376,7 @@ class Foresight:
         return since_ms is not None and now_ms - since_ms >= for_ms
 
     def _are_well(self, one: str, other: str, now_ms: float, for_ms: float = SETTLED_MS) -> bool:
-        """Whether two nodes and their link have been well for so long."""
+        """Return whether two nodes and their link have been healthy for `for_ms`."""
         return (
             self._settled(self._well_since.get(one), now_ms, for_ms)
             and self._settled(self._well_since.get(other), now_ms, for_ms)
@@ -385,18 +385,18 @@ class Foresight:
         )
 
     def a_firm_leader_stays(self, leader: SimNode | None, now_ms: float) -> None:
-        """Whom a quorum hears, and who hears it, nobody can depose."""
+        """A leader with healthy two-way links to a quorum is not deposed."""
         seat, self._seat = self._seat, self._take_seat(leader, now_ms)
         if seat is None:
             return
         self._checks["a_firm_leader_stays"] += 1
         node = self._cluster.network.nodes[seat.name]
-        # What ails one of them since then may be the reason.
+        # A fault since the last sample may explain the change.
         if not all(self._are_well(seat.name, name, now_ms, 0.0) for name in seat.core):
             return
         core = node.replica._core
         if not core.is_leader or core.term != seat.term:
-            # It may have changed the membership, and so what a quorum is.
+            # A membership change may have changed the quorum.
             voters = {voter.id for voter in core.configuration.voters}
             still = len(voters & (seat.core | {seat.name}))
             if seat.name not in voters or still < core.configuration.quorum:
@@ -454,7 +454,7 @@ class Foresight:
         )
 
     def a_deaf_leader_leaves(self, node: SimNode, now_ms: float) -> None:
-        """Who has heard no quorum for an election timeout does not lead."""
+        """A leader steps down after an election timeout without contact to a quorum."""
         core = node.replica._core
         known = self._leads_since.get(node.name)
         if not node.alive or not core.is_leader or self._sleeps(node.name, now_ms):
@@ -478,7 +478,7 @@ class Foresight:
             )
 
     def a_follower_catches_up(self, leader: SimNode, now_ms: float) -> None:
-        """Between two that are well there is progress, while something is missing."""
+        """A lagging follower makes progress while it and the leader are healthy."""
         core = leader.replica._core
         for name in self._cluster.nodes:
             if name == leader.name:

@@ -18,26 +18,26 @@ EVERYTHING = 1 << 30
 
 
 class Histories:
-    """What is known of the history, whichever node said it."""
+    """The revision history as first seen on any node."""
 
     def __init__(self) -> None:
-        # Of each revision, a checksum over its changes.
+        # Checksum of the changes, per revision.
         self._revisions: dict[int, int] = {}
-        # Of each index, what is held behind it.
+        # History bounds after each index.
         self._extents: dict[int, tuple[int, ...]] = {}
-        # Of each node, the revision up to which its changes were compared.
+        # Last compared revision, per node.
         self._compared: dict[str, int] = {}
 
     def difference(self, name: str, store: KvStore, *, whole: bool) -> str:
-        """Compare the history of a node with what is known.
+        """Compare a node's history with the recorded one.
 
         Args:
-            name: Of the node.
-            store: Has just applied an entry, or been loaded.
-            whole: Its history is new here, and all of it is to be compared.
+            name: Node name.
+            store: A store that has just applied an entry or been loaded.
+            whole: Compare the entire history, as needed after loading.
 
         Returns:
-            What differs; empty if nothing does.
+            A description of the difference; empty if there is none.
         """
         history = store.history
         extent = _extent(history)

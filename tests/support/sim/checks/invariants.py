@@ -34,14 +34,13 @@ if TYPE_CHECKING:
 
 
 class Violation(BaseException):
-    """The simulated cluster broke a promise.
+    """The simulated cluster violated an invariant.
 
-    Nothing in the product may contain it, as it contains exceptions of its own: so it
-    is none.
+    It derives from `BaseException` so that the product's exception handlers cannot swallow it.
 
     Attributes:
-        invariant: Which one.
-        detail: How.
+        invariant: Name of the invariant.
+        detail: Description of the violation.
     """
 
     def __init__(self, detail: str, *, invariant: str = "scenario") -> None:
@@ -51,7 +50,7 @@ class Violation(BaseException):
 
 
 class _Cell(NamedTuple):
-    """One entry on one disk: what it is and the write that carries it."""
+    """One entry on one disk, with the sequence number of its write."""
 
     term: int
     digest: int
@@ -76,14 +75,14 @@ class DiskRecord:
         self.is_lost = False
 
     def restarted(self, core: Any) -> None:
-        """Take over what recovery found, all of which must be durable."""
+        """Adopt the recovered state, all of which must be durable."""
         log = core.log
         self._writes.clear()
         self._terms.clear()
         self._durable_sequence = log.synced
         self.term, self.vote = log.hard_state
         self._durable_term = (self.term, self.vote)
-        # A long log is not held in memory as a whole: what was known of the rest stays.
+        # Only part of a long log is in memory; keep the old records for the rest.
         indexes = range(log.base_index + 1, log.last_index + 1)
         cells = {index: self.cells[index] for index in indexes if index in self.cells}
         for index in indexes:
@@ -95,13 +94,13 @@ class DiskRecord:
         self.last_index = log.last_index
 
     def crashed(self) -> None:
-        """What is not durable by now may be gone."""
+        """Forget the writes that are not durable, since they may be lost."""
         self.refresh()
         self._writes.clear()
         self._terms.clear()
 
     def wrote(self, sequence: int, number: int) -> None:
-        """The frame of a sequence is the disk's write of this number."""
+        """Record that the WAL frame `sequence` is disk write `number`."""
         self._writes.append((sequence, number))
 
     def add(self, index: int, cell: _Cell) -> None:
@@ -114,7 +113,7 @@ class DiskRecord:
         self.last_index = first - 1
 
     def restart_behind(self, index: int, term: int) -> None:
-        """A snapshot replaces the log."""
+        """Replace the log with a snapshot."""
         self.cells.clear()
         self.base_index, self.base_term, self.last_index = index, term, index
 
@@ -123,7 +122,7 @@ class DiskRecord:
         self._terms.append((sequence, term, vote))
 
     def refresh(self) -> None:
-        """Ask the disk what is durable by now; of a lost disk, what was."""
+        """Update what is durable from the disk. A lost disk keeps its last state."""
         if self.is_lost:
             return
         number, writes = self._disk.wal_durable_to, self._writes
@@ -141,7 +140,7 @@ class DiskRecord:
         return self._durable_term
 
     def holds(self, index: int, term: int | None = None) -> bool:
-        """Whether the entry is here and durable; of that term, if one is given."""
+        """Return whether the entry is durable here, and has `term` if one is given."""
         self.refresh()
         if index <= self.base_index:
             return True
@@ -153,7 +152,7 @@ class DiskRecord:
         )
 
     def last_durable(self) -> int:
-        """Highest index that is here and durable."""
+        """Return the highest durable index."""
         self.refresh()
         for index in range(self.last_index, self.base_index, -1):
             if self.cells[index].sequence <= self._durable_sequence:
@@ -162,11 +161,11 @@ class DiskRecord:
 
 
 class Invariants:
-    """Everything that the nodes of one cluster have shown so far.
+    """Records what the nodes of one cluster do, and checks the invariants.
 
     Attributes:
-        checks: How often each rule was looked at.
-        leaders: Who led each term.
+        checks: Number of evaluations per invariant.
+        leaders: Leader of each term.
     """
 
     def __init__(self, *, check_hashes: bool = True) -> None:
@@ -179,7 +178,7 @@ class Invariants:
         self._records: dict[str, DiskRecord] = {}
         self._entries: dict[tuple[int, int], tuple[int, int]] = {}
         self._committed: dict[int, tuple[int, int]] = {}
-        # In which term of whoever first knew it.
+        # Term of the first node that knew each index was committed.
         self._committed_in: dict[int, int] = {}
         self._committed_to = 0
         self._commits: dict[str, int] = {}
@@ -190,10 +189,10 @@ class Invariants:
     def _broken(self, invariant: str, node: SimNode, detail: str) -> Violation:
         return Violation(f"{node.name} {detail}", invariant=invariant)
 
-    # ------------------------------------------------------------- what happened
+    # ---- -------------------------------------------------------------------- events
 
     def restarted(self, node: SimNode) -> None:
-        """A node has recovered from its disk."""
+        """Called when a node has recovered from its disk."""
         core, disk_id = node.replica._core, node.replica.disk_id
         before = self._disks.get(disk_id)
         if before is None:
@@ -215,17 +214,17 @@ class Invariants:
         self.histories_are_equal(node, whole=True)
 
     def crashed(self, node: SimNode) -> None:
-        """A process has ended, and its disk keeps at least what is durable now."""
+        """Called when a process ends. Its disk keeps at least what is durable now."""
         self._records[node.name].crashed()
 
     def disk_lost(self, node: SimNode) -> None:
-        """A data directory is gone; what was on it still counts as having been there."""
+        """Called when a data directory is lost. Its contents still count as once durable."""
         record = self._records.pop(node.name, None)
         if record is not None:
             record.is_lost = True
 
     def stepped(self, node: SimNode, ready: Ready) -> None:
-        """The engine has made a step, and nothing of it is carried out yet."""
+        """Called after an engine step, before any of its effects."""
         record = self._records[node.name]
         for one in ready.records:
             if type(one) is EntryRecord:
@@ -260,11 +259,11 @@ class Invariants:
         self._committed_to = max(self._committed_to, commit)
 
     def wrote(self, node: SimNode, sequence: int) -> None:
-        """A frame of the WAL was written, and not synced."""
+        """Called when a WAL frame has been written but not yet synced."""
         self._records[node.name].wrote(sequence, node.disk.number)
 
     def sent(self, node: SimNode, target: NodeId, kind: int, body: bytes) -> None:
-        """A frame is about to leave a node."""
+        """Called before a node sends a frame."""
         self.nothing_leaves_a_stopped_node(node)
         if kind == PEER_RAFT:
             message = messages.decode(body)
@@ -273,11 +272,11 @@ class Invariants:
                 listener(node, target, message)
 
     def answered(self, node: SimNode) -> None:
-        """An answer is about to leave a node."""
+        """Called before a node replies to a client."""
         self.nothing_leaves_a_stopped_node(node)
 
     def applied(self, node: SimNode, index: int, state_hash: bytes) -> None:
-        """An entry was applied."""
+        """Called after a node applies an entry."""
         self.only_committed_entries_are_applied_in_order(node, index)
         self.applied_sequences_are_equal(node, index, state_hash)
         self.histories_are_equal(node, whole=False)
@@ -285,12 +284,12 @@ class Invariants:
         self.seen_applied(node.replica.store)
 
     def seen_applied(self, store: KvStore) -> None:
-        """Show listeners a store to which an entry was just applied, by a turn or by recovery."""
+        """Notify the listeners of an entry applied in a turn or during recovery."""
         for listener in self.apply_listeners:
             listener(store)
 
     def turned(self, node: SimNode) -> None:
-        """A turn of a node is over, and it lives."""
+        """Called after each turn of a live node."""
         replica = node.replica
         self.a_failed_disk_stops_the_node(node)
         if replica.is_leader:
@@ -314,7 +313,7 @@ class Invariants:
             raise self._broken("one_leader_a_term", node, f"leads term {term}, as {leader} does")
 
     def log_matching(self, node: SimNode, record: DiskRecord, index: int, cell: _Cell) -> None:
-        """Index and term tell the entry and, by induction, all entries before it."""
+        """Index and term identify an entry and, by induction, all entries before it."""
         self.checks["log_matching"] += 1
         before = record.cells.get(index - 1)
         if before is not None:
@@ -330,13 +329,13 @@ class Invariants:
             )
 
     def leader_completeness(self, node: SimNode, term: int) -> None:
-        """Who leads has every entry that was committed before."""
+        """A leader has every entry that was committed before its term."""
         self.checks["leader_completeness"] += 1
         record = self._records[node.name]
         for index in range(record.base_index + 1, self._committed_to + 1):
             known = self._committed.get(index)
             cell = record.cells.get(index)
-            # Who wakes up to votes of long ago leads a term that is over.
+            # A node that wakes up to old votes may lead a term that is already over.
             if self._committed_in.get(index, 0) > term:
                 break
             if known is not None and (cell is None or cell[:2] != known):
@@ -354,7 +353,7 @@ class Invariants:
             )
 
     def committed_term(self, index: int) -> Term | None:
-        """Return the term of a committed entry, if there is such a one."""
+        """Return the term of a committed entry; None if it is not known to be committed."""
         known = self._committed.get(index)
         return None if known is None else Term(known[0])
 
@@ -380,7 +379,7 @@ class Invariants:
             raise self._broken("commit_index_never_goes_back", node, f"from {before} to {now}")
 
     def a_restart_commits_nothing(self, node: SimNode) -> None:
-        """What a node believes to be committed when it wakes was so before."""
+        """A restarted node's commit index covers only entries that were already committed."""
         self.checks["a_restart_commits_nothing"] += 1
         commit = node.replica._core.commit_index
         if commit > self._committed_to:
@@ -401,7 +400,7 @@ class Invariants:
             )
 
     def committed_means_durable_on_a_quorum(self, node: SimNode, index: int) -> None:
-        """A leader counts copies; the disks say whether they are there."""
+        """Verify the leader's count of copies against the disks."""
         self.checks["committed_means_durable_on_a_quorum"] += 1
         configuration = node.replica._core.configuration
         term = self._committed[index][0] if index in self._committed else None
@@ -429,7 +428,7 @@ class Invariants:
             )
 
     def restart_keeps_what_was_durable(self, node: SimNode, record: DiskRecord) -> None:
-        """Neither term and vote nor entries are lost that a sync had covered."""
+        """A restart loses no synced term, vote or entry."""
         self.checks["restart_keeps_what_was_durable"] += 1
         log = node.replica._core.log
         term, vote = record.durable_term
@@ -443,7 +442,7 @@ class Invariants:
         index = record.last_durable()
         base = record.cells.get(log.base_index)
         if base is not None and base.term != log.base_term:
-            # A snapshot was durable that contradicts it, and the log not yet restarted.
+            # A durable snapshot conflicts with the log, which had not been reset yet.
             return
         if index > max(record.base_index, log.base_index):
             if log.term_at(index) != record.cells[index].term:
@@ -454,7 +453,7 @@ class Invariants:
                 )
 
     def what_was_recovered_is_durable(self, node: SimNode) -> None:
-        """A node speaks by what it recovered, so the next power cut must not take it."""
+        """A node acts on what it recovered, so that must survive the next power cut."""
         self.checks["what_was_recovered_is_durable"] += 1
         if not node.disk.is_all_durable("wal"):
             raise self._broken(
@@ -475,7 +474,7 @@ class Invariants:
     def no_message_before_its_write(
         self, node: SimNode, target: NodeId, message: messages.Message
     ) -> None:
-        """A message promises a term, a vote or entries: they must be durable."""
+        """The term, vote or entries that a message promises must be durable."""
         self.checks["no_message_before_its_write"] += 1
         record = self._records[node.name]
         kind = type(message)
@@ -497,7 +496,7 @@ class Invariants:
                 f"durable are {term}, {durable_vote}",
             )
         if type(message) is messages.AppendReply and message.success:
-            # An answer of an older term is worth nothing to anybody.
+            # A reply from an older term has no effect.
             if message.term == record.term and message.index <= record.last_index:
                 if not record.holds(message.index):
                     raise self._broken(
@@ -517,9 +516,10 @@ class Invariants:
             )
 
     def applied_sequences_are_equal(self, node: SimNode, index: int, state_hash: bytes) -> None:
-        """One state for each index: the hash covers everything applied before.
+        """All nodes have the same state hash and dataset size at each index.
 
-        What all keys count for is no part of the hash, but decides what is refused.
+        The hash covers everything applied so far. The size is not hashed, but decides which writes
+        are rejected.
         """
         if not self._check_hashes:
             return
@@ -532,7 +532,7 @@ class Invariants:
             )
 
     def histories_are_equal(self, node: SimNode, *, whole: bool) -> None:
-        """Every node tells the same of each revision, and has dropped the same."""
+        """All nodes have the same changes per revision and have compacted equally far."""
         if not self._check_hashes:
             return
         self.checks["histories_are_equal"] += 1

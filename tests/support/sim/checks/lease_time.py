@@ -12,24 +12,24 @@ import math
 from raftkv.kv.store import KvStore
 from raftkv.types import Term
 
-# Boot clocks of nodes drift by at most this.
+# Maximum drift of the nodes' boot clocks.
 DRIFT = 0.02
 # Stamps are in whole milliseconds.
 _ROUNDING_MS = 3.0
 
 
 class LeaseTimeWatch:
-    """Sees every stamp when it is made, and every store when it has applied something.
+    """Observes every batch stamp, and every store after it applies entries.
 
     Attributes:
-        gaps_ms: What passed between the stamps of one leader and the next, in all.
-        problem: What was wrong, for the invariant.
+        gaps_ms: Total time between the stamps of successive leaders.
+        problem: Description of a violation; empty if there is none.
     """
 
     def __init__(self) -> None:
         self.gaps_ms = 0.0
         self.problem = ""
-        # Of one term, because who succeeds a leader may stamp what that did last.
+        # Keyed by term too, because a new leader may repeat its predecessor's last stamp.
         self._made: dict[tuple[Term, int, int], tuple[float, float]] = {}
         self._newest_index = 0
         self._stalled_ms = 0.0
@@ -39,15 +39,15 @@ class LeaseTimeWatch:
     def stamped(
         self, now_ms: float, term: Term, log_time_ms: int, lease_time_ms: int, stalled_ms: float = 0
     ) -> None:
-        """A leader stamped a batch, committed or not, after so much time in long commands."""
+        """Record a stamp, committed or not. `stalled_ms` is the time spent in long commands."""
         self._made[term, lease_time_ms, log_time_ms] = (now_ms, stalled_ms)
 
     def note(self, store: KvStore, term: Term | None) -> None:
-        """Look at a store that may have applied further.
+        """Check a store that may have applied new entries.
 
         Args:
-            store: Of any node.
-            term: Of the entry that it applied last.
+            store: Any node's store.
+            term: Term of its last applied entry.
         """
         if store.applied_index <= self._newest_index or term is None:
             return
@@ -57,7 +57,7 @@ class LeaseTimeWatch:
             return
         made_ms, stalled_ms = made
         lease_time_ms = store.lease_time_ms
-        # Against the fastest clock: this may only fall.
+        # The lead over the fastest possible clock must never grow.
         ahead_ms = lease_time_ms - made_ms * (1 + DRIFT)
         if ahead_ms > self._least_ahead_ms + _ROUNDING_MS:
             gain_ms = ahead_ms - self._least_ahead_ms

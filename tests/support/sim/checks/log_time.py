@@ -21,14 +21,14 @@ from raftkv.replica.clock.log_time import SLEW_RATE
 from raftkv.types import Term
 from tests.support.sim.checks.invariants import Violation
 
-# Clocks of the simulated world run wrong by less than this share.
+# Upper bound on the relative drift of simulated clocks.
 _DRIFT = 0.03
 # All times are whole milliseconds.
 _ROUNDING_MS = 3.0
 
 
 class _Stamp(NamedTuple):
-    """What a leader stamped on a batch, and when that truly was."""
+    """A leader's stamp on a batch, and the true time of stamping."""
 
     now_ms: float
     log_time_ms: int
@@ -37,22 +37,21 @@ class _Stamp(NamedTuple):
 
 
 class LogTimeWatch:
-    """Looks at the newest store after each turn, and at every stamp.
+    """Observes every stamp, and the most advanced store after each turn.
 
     Attributes:
-        gain_ms: Most that log time gained on true time, from any moment to a later one.
-        loss_ms: Most that it lost.
-        least_ms: How far it was ahead of true time when it was least so; negative when
-            it was behind.
-        most_ms: How far when it was most so.
+        gain_ms: Largest gain of log time on true time over any interval.
+        loss_ms: Largest loss over any interval.
+        least_ms: Minimum lead over true time; negative if log time lagged.
+        most_ms: Maximum lead over true time.
     """
 
     def __init__(self, time_of: Callable[[KvStore], int], checks: Counter[str]) -> None:
-        """Begin to watch.
+        """Start observing.
 
         Args:
-            time_of: Returns the time of a store, such that true time is the time of the world.
-            checks: Counts what was judged.
+            time_of: Returns a store's time on the scale of simulated time.
+            checks: Number of evaluations per invariant.
         """
         self._time_of = time_of
         self.gain_ms = 0.0
@@ -64,7 +63,7 @@ class LogTimeWatch:
         self._stamps: dict[tuple[str, int, Term], _Stamp] = {}
 
     def note(self, now_ms: float, store: KvStore, *, leads: bool) -> None:
-        """Take note of a store whose node leads, or is the first to apply something."""
+        """Sample a store if its node leads or is the first to apply an entry."""
         if store.applied_index > self._newest_index:
             self._newest_index = store.applied_index
         elif not leads:
@@ -84,13 +83,13 @@ class LogTimeWatch:
         stamp: tuple[int, int],
         stalled_ms: float,
     ) -> None:
-        """Take note of both times that a leader stamps on a batch.
+        """Record the two times that a leader stamps on a batch.
 
         Args:
-            leader: Its name, life and term.
+            leader: Node name, life and term.
             now_ms: True time.
             stamp: Log time and lease time.
-            stalled_ms: All of its long commands so far, in which lease time may pause.
+            stalled_ms: Its total time in long commands, during which lease time may pause.
         """
         name, _, term = leader
         self._checks["time_goes_on_under_a_leader"] += 1

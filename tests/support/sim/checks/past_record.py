@@ -17,12 +17,12 @@ from raftkv.kv.commands.stream_value import Stream
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.store import KvStore
 
-# Keys that are told as those that have changed last.
+# Number of recently changed keys to remember.
 RECENT_KEYS = 40
 
 
 class Kept(NamedTuple):
-    """What a key had; collections as the list of all that is in them, in order."""
+    """A key's state at one revision. A collection is the ordered list of its elements."""
 
     value: bytes | list[Any]
     type_name: bytes
@@ -33,7 +33,7 @@ class Kept(NamedTuple):
 
 
 class _Extent(NamedTuple):
-    """What could be read behind an entry: revisions from `compacted` to `newest`."""
+    """The readable revisions after an entry, from `compacted` to `newest`."""
 
     newest: int
     compacted: int
@@ -43,26 +43,26 @@ class PastRecord:
     """Keys by revision, and revisions by index.
 
     Attributes:
-        recent: Keys that have changed last, the last one at the end.
+        recent: Recently changed keys, newest last.
     """
 
     def __init__(self) -> None:
         self.recent: deque[bytes] = deque(maxlen=RECENT_KEYS)
         self._keys: list[bytes] = []
-        # Of each key: revisions at which it changed, and what it had then.
+        # Per key: the revisions at which it changed, and its state at each.
         self._changes: dict[bytes, tuple[list[int], list[Kept | None]]] = {}
         self._changes_to = 0
         self._indexes: list[int] = [0]
         self._extents: list[_Extent] = [_Extent(0, 0)]
 
     def note(self, store: KvStore) -> None:
-        """Take what an entry has changed that a node has just applied."""
+        """Record the changes of the entry that a node has just applied."""
         if store.applied_index <= self._indexes[-1]:
             return
         history, after = store.history, self._changes_to
         if after < history.revision:
             if history.compacted > after:
-                # A flush: what was before it no node can tell any more.
+                # After a flush, no node can serve earlier revisions.
                 after = history.compacted
                 self._begin_anew(store)
             for change in history.stretch(after, history.change_count + 1):
@@ -72,7 +72,7 @@ class PastRecord:
         self._extents.append(_Extent(store.revision, history.compacted))
 
     def _begin_anew(self, store: KvStore) -> None:
-        """Take all keys as they were at the oldest revision that can be read."""
+        """Record all keys as of the oldest readable revision."""
         revision = store.history.compacted
         held: dict[bytes, Entry | None] = dict.fromkeys(self._keys)
         for bucket in store._keyspace.buckets:
@@ -91,10 +91,10 @@ class PastRecord:
         entries.append(None if entry is None else _kept(entry))
         self.recent.append(key)
 
-    # ------------------------------------------------------------------ asking
+    # ---- ----------------------------------------------------------------- queries
 
     def at(self, key: bytes, revision: int) -> Kept | None:
-        """Return what a key had behind a revision."""
+        """Return a key's state as of a revision."""
         if key not in self._changes:
             return None
         revisions, entries = self._changes[key]
@@ -102,7 +102,7 @@ class PastRecord:
         return entries[position] if position >= 0 else None
 
     def between(self, start: bytes, end: bytes, revision: int) -> Iterator[tuple[bytes, Kept]]:
-        """Yield the keys from `start` on, without `end`, that there were; in order."""
+        """Yield the keys in [start, end) that existed at a revision, in order."""
         for position in range(bisect_left(self._keys, start), len(self._keys)):
             key = self._keys[position]
             if end and key >= end:
@@ -112,11 +112,11 @@ class PastRecord:
                 yield key, kept
 
     def extent(self, index: int) -> tuple[int, int]:
-        """Return the newest and the oldest revision of a store that has applied so much."""
+        """Return the newest and oldest revision of a store that has applied `index`."""
         return self._extents[bisect_right(self._indexes, index) - 1]
 
     def index_of(self, revision: int) -> int | None:
-        """Return the first entry behind which there was this revision, if there was one."""
+        """Return the index of the first entry that reached this revision, if any."""
         position = bisect_left(self._extents, (revision, 0))
         return self._indexes[position] if position < len(self._indexes) else None
 
@@ -124,14 +124,14 @@ class PastRecord:
 def _kept(entry: Entry) -> Kept:
     value, deadline_ms, create_revision, modify_revision, version = entry
     if type(value) is Stream:
-        # Clients are shown the entries only.
+        # Clients see only the entries.
         content: Any = [[b"%d-%d" % one[:2], list(one[2])] for one in value.part(0, value.length)]
     elif type(value) is bytes:
         content = value
     else:
         content = [one for all_ in value.elements() for one in all_]
         if type(value) is MortalHash:
-            # And no deadlines of fields.
+            # Clients do not see field deadlines.
             del content[2::3]
     name = type_name(value).encode()
     return Kept(content, name, deadline_ms, create_revision, modify_revision, version)

@@ -12,7 +12,7 @@ from tests.support.sim.world import World
 
 
 class Floors:
-    """The highest index that was shown, over time."""
+    """The highest index exposed to any client, over time."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -20,16 +20,16 @@ class Floors:
         self._indexes: list[int] = [0]
 
     def note(self, index: int) -> None:
-        """Somebody was answered by a store that had applied so much."""
+        """Record a reply from a store that had applied `index`."""
         if index > self._indexes[-1]:
             self._times_ms.append(self._world.now_ms)
             self._indexes.append(index)
 
     @property
     def now(self) -> int:
-        """What a linearizable read that begins now has to see."""
+        """The index that a linearizable read starting now must see."""
         return self._indexes[-1]
 
     def at(self, time_ms: float) -> int:
-        """Return what had been shown at that time, or before."""
+        """Return the highest index exposed at or before `time_ms`."""
         return self._indexes[bisect_right(self._times_ms, time_ms) - 1]

@@ -25,7 +25,7 @@ from raftkv.server.cluster.leader_tracker import Situation
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
 
 USER = b"ann"
-# It changes nothing, as there never is such a key.
+# The key never exists, so the request changes nothing.
 REQUEST = [b"DEL", b"key of ann"]
 COMMAND: Command = (int(Opcode.DEL), REQUEST[1])
 GIVEN: Command = (int(Opcode.ACL_SETUSER), USER, b"on", b"nopass", b"+@all", b"~*")
@@ -35,7 +35,7 @@ _SHARE = 0.2
 
 
 class _FrontEnd:
-    """What judges requests on one process; implements `ports.ReplicaListener`."""
+    """The ACL checker of one process; implements `ports.ReplicaListener`."""
 
     def __init__(self, rights: Rights, node: SimNode, config: Config) -> None:
         self._rights = rights
@@ -69,20 +69,20 @@ class _FrontEnd:
         return judge is None or judge.refusal(REQUEST) is None
 
     def accepting_changed(self) -> None:
-        """The user asks for little."""
+        """Ignored: the user sends too little for backpressure to matter."""
 
     def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Nothing is forwarded."""
+        """Ignored: nothing is forwarded."""
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:
-        """There are no scripts."""
+        """Ignored: there are no scripts."""
 
 
 class Rights:
-    """The owner and the user of one run.
+    """The user of one run, and the owner who grants and revokes the permissions.
 
     Attributes:
-        counts: What they did.
+        counts: Their actions, by name.
     """
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
@@ -91,7 +91,7 @@ class Rights:
         self._world = cluster.world
         self._dice = random.Random(f"rights of seed {seed}")
         self._is_taken = self._waits = False
-        # Of what the owner has asked last.
+        # Number of the owner's latest request.
         self._number = 0
         self._asked: SimNode | None = None
         self._running = self._dice.random() < _SHARE
@@ -101,11 +101,10 @@ class Rights:
             self._rest()
 
     def stop(self) -> None:
-        """Let nothing more be asked."""
         self._running = False
 
     def _turned(self, node: SimNode) -> None:
-        """Let a process that has begun judge requests."""
+        """Attach an ACL checker to a newly started process."""
         if node.replica.listener is None:
             node.replica.listener = _FrontEnd(self, node, node.config)
 
@@ -125,7 +124,7 @@ class Rights:
         self._number += 1
         number = self._number
         takes = not self._is_taken and self._dice.random() < 0.7
-        # From here on the user may be allowed it again.
+        # From now on, the user may have permission again.
         self._is_taken = False
 
         def answered(results: list[Any] | None, _failure: Failure | None) -> None:
@@ -138,7 +137,7 @@ class Rights:
         leader.guarded(lambda: leader.replica.propose([TAKEN if takes else GIVEN], slot))
 
     def _crashed(self, node: SimNode) -> None:
-        """Whoever asked a process that has ended hears nothing of it any more."""
+        """Abandon a request whose node has crashed."""
         if node is self._asked:
             self._number += 1
             self._waits = False
@@ -151,7 +150,7 @@ class Rights:
     # ------------------------------------------------------------------- the user
 
     def write(self, node: SimNode) -> None:
-        """Send a write that a node lets pass."""
+        """Send a write that has passed the node's ACL check."""
         if not self._running:
             return
         is_taken = self._is_taken

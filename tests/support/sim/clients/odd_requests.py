@@ -43,12 +43,12 @@ _ROWS = [
 
 @cache
 def _cases_of(row: Row) -> list[Case]:
-    # In the smallest entries of the simulator, the long number would take a hundred parts.
+    # With the simulator's smallest entries, the long number would take a hundred chunks.
     return [case for case in cases_of(row) if case.odd != LONG_NUMBER]
 
 
 def takes_part(seed: int) -> bool:
-    """Whether the run of a seed has this client."""
+    """Return whether this client is active for a seed."""
     return seed % _EVERY_SEEDS == _EVERY_SEEDS - 1
 
 
@@ -56,7 +56,7 @@ class OddRequests:
     """The client of one run.
 
     Attributes:
-        counts: How many requests were answered.
+        counts: Number of requests that got a reply.
     """
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
@@ -70,7 +70,6 @@ class OddRequests:
             self._act()
 
     def stop(self) -> None:
-        """Send nothing more."""
         self._running = False
 
     def _act(self) -> None:
@@ -81,7 +80,7 @@ class OddRequests:
         leader = cluster.leader()
         if leader is None or cluster.world.now_ms < cluster.quiet_until_ms:
             return
-        # Databases came with this version.
+        # Databases need this cluster version.
         if leader.replica.store.level < cluster_version.SAID:
             return
         commands = self._draw() if self._session else [(int(Opcode.SESSION_OPEN), 600_000)]
@@ -100,7 +99,7 @@ class OddRequests:
         leader.guarded(lambda: leader.replica.propose(commands, slot))
 
     def _draw(self) -> list[Command]:
-        """Return a case; its keys stay until the next one, so that snapshots hold them."""
+        """Pick a case. Its keys stay until the next one, so that snapshots contain them."""
         dice = self._dice
         case, database = dice.choice(_cases_of(dice.choice(_ROWS))), dice.choice(DATABASES)
         self._number += 1

@@ -32,9 +32,9 @@ from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
 CLIENTS = 2
 PAUSE_MS = (60, 1600)
 LIMITS = (1, 2, 5, 100)
-# Revisions that clients remember to have been told.
+# Number of received revisions that clients remember.
 REMEMBERED = 24
-# A key of these may be dead for its lease before it goes.
+# These keys may have expired with their lease before they are removed.
 _LEASED = b"k:%d:" % FAMILIES.index("leased")
 _COMPACTED = re.compile(r"ERR revision \d+ is compacted; the oldest available is (\d+)")
 _FUTURE = re.compile(r"ERR revision \d+ is in the future; the newest is (\d+)")
@@ -42,14 +42,14 @@ _FUTURE = re.compile(r"ERR revision \d+ is in the future; the newest is (\d+)")
 
 @dataclass(frozen=True, slots=True)
 class _Question:
-    """One read on its way.
+    """One read in flight.
 
     Attributes:
-        revision: At which it is to read; None for the present.
-        floor: What the answering store has to know at least, as a revision.
-        asked: The newest and oldest revision of the node's store when it was asked.
-        log_time_ms: Of that store then.
-        store: That store; another one may have taken its place before the answer.
+        revision: Revision to read at; None for the present.
+        floor: Minimum revision that the replying store must have.
+        asked: Newest and oldest revision of the node's store at request time.
+        log_time_ms: That store's log time at request time.
+        store: That store; it may be replaced before the reply.
     """
 
     client: _Client
@@ -66,11 +66,11 @@ class _Question:
 
 
 class PastReaders:
-    """All clients of a run that read the past.
+    """All clients of a run that read past revisions.
 
     Attributes:
-        counts: What they were answered.
-        known: Revisions that were told to them.
+        counts: Replies by kind.
+        known: Revisions that they have received.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -85,13 +85,12 @@ class PastReaders:
             _Client(self, dice).rest()
 
     def stop(self) -> None:
-        """Read no more."""
         self.is_running = False
 
-    # ----------------------------------------------------------------- judging
+    # ---- ------------------------------------------------------------------ checks
 
     def judge(self, question: _Question, answer: Any) -> None:
-        """Hold an answer against what was committed."""
+        """Check a reply against the committed state."""
         if isinstance(answer, ErrorReply):
             self._judge_refusal(question, answer.message)
             return
@@ -119,7 +118,7 @@ class PastReaders:
         self.cluster.invariants.checks["past_reads_are_what_was_committed"] += 1
 
     def _learn(self, told: int, others: list[int]) -> None:
-        """Remember revisions; whoever is told one has seen what was applied then."""
+        """Remember revisions. Receiving one exposes everything applied up to it."""
         self.cluster.floors.note(self.record.index_of(told) or 0)
         self.known += [told, *others[:2]]
 
@@ -134,7 +133,7 @@ class PastReaders:
     def _judge_page(
         self, question: _Question, told: int, items: list[Any], following: bytes | None
     ) -> None:
-        """Compare a page, and where the next one begins, with the keys that there were."""
+        """Compare a page and the start of the next one with the recorded keys."""
         _, start, end, limit, _, flags = question.command
         keys_only = flags & RangeReadFlag.KEYS_ONLY
         position = 0
@@ -163,12 +162,12 @@ class PastReaders:
 
     @staticmethod
     def _may_be_dead(question: _Question, key: bytes, kept: Kept) -> bool:
-        """Whether a key that was not removed may have been dead at the moment of a read."""
+        """Return whether a key may have expired, without being removed, when it was read."""
         log_time_ms = question.node.replica.store.log_time_ms
         return 0 < kept.deadline_ms <= log_time_ms or key.startswith(_LEASED)
 
     def _judge_whole(self, question: _Question, revision: int, answer: Any) -> None:
-        """Compare what a key had, or how many there were."""
+        """Compare a key's state, or a key count, with the record."""
         if question.command[0] is Opcode.KV_GET_AT:
             kept = self.record.at(question.command[1], revision)
             wanted: Any = []
@@ -221,7 +220,7 @@ def _revisions_of(item: Any) -> list[int]:
 
 
 class _Client:
-    """Asks for one thing after another; goes on with a range where the last page ended."""
+    """Sends one read at a time, and continues a range where its last page ended."""
 
     def __init__(self, readers: PastReaders, dice: random.Random) -> None:
         self._readers = readers
@@ -246,12 +245,12 @@ class _Client:
             command = self._next_page
         else:
             command = self._choose()
-        # Also of one that believes to lead; another one refuses.
+        # A deposed leader may be asked too; other nodes reject the read.
         linearizable = dice.random() < (0.85 if node.replica.is_leader else 0.1)
         node.guarded(lambda: self._ask(node, command, linearizable=linearizable))
 
     def _choose(self) -> Command:
-        """Make up a question about keys that have changed lately, at a revision it was told."""
+        """Generate a read of recently changed keys, usually at a known revision."""
         dice, readers = self._dice, self._readers
         recent = readers.record.recent
         key = dice.choice(recent) if recent else b"k"
@@ -287,7 +286,7 @@ class _Client:
         node.replica.read_sliced(command, SimSlot(answered, asked=node), linearizable=linearizable)
 
     def _go_on(self, command: Command, answer: Any) -> None:
-        """Remember where the range goes on, if this was a page of one."""
+        """If the reply was a page of a range, remember the request for the next page."""
         if self._next_page is command:
             self._next_page = None
         if command[0] is Opcode.KV_RANGE and isinstance(answer, list) and answer[5] is not None:

@@ -22,7 +22,7 @@ from raftkv.seams import Failure
 from raftkv.types import Index, Term
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
 
-# Rates of two clocks differ by less than this share.
+# Upper bound on the relative difference between two clock rates.
 DRIFT = 0.05
 # The clocks show whole milliseconds.
 _ROUNDING_MS = 2.0
@@ -31,7 +31,7 @@ _READ: Command = (Opcode.GET, b"burst0")
 
 
 def read_at_some_level(node: SimNode, commands: list[Command], slot: SimSlot) -> None:
-    """Read linearizably, in one of the ways there are."""
+    """Read with a randomly chosen linearizable method."""
     choice = node.world.random.random()
     if choice < 0.4:
         node.replica.read(commands, slot)
@@ -44,7 +44,7 @@ def read_at_some_level(node: SimNode, commands: list[Command], slot: SimSlot) ->
 def _judged(
     cluster: Cluster, node: SimNode, level: str, noted: Callable[[str], None] = lambda _: None
 ) -> SimSlot:
-    """Return the slot of a linearizable read that begins now."""
+    """Return a completion that checks a linearizable read starting now."""
     floor = cluster.floors.now
 
     def answered(results: list[Any] | None, _failure: Failure | None) -> None:
@@ -65,7 +65,7 @@ def _judged(
 
 
 def _judge_age(cluster: Cluster, node: SimNode, age_ms: int, invariant: str) -> None:
-    """See that nothing is missing that was shown longer ago."""
+    """Check that the node has everything that was exposed more than `age_ms` ago."""
     since_ms = cluster.world.now_ms - age_ms * (1 + DRIFT) - _ROUNDING_MS
     floor, applied = cluster.floors.at(since_ms), node.replica.store.applied_index
     if applied < floor:
@@ -77,7 +77,7 @@ def _judge_age(cluster: Cluster, node: SimNode, age_ms: int, invariant: str) -> 
 
 
 def read_at_every_level(cluster: Cluster, node: SimNode) -> None:
-    """Read from a node in all the ways there are."""
+    """Check a node's lease read, read index and reported staleness."""
 
     def read() -> None:
         node.replica.read_leased([_READ], _judged(cluster, node, "lease"))
@@ -124,7 +124,6 @@ class Readers:
         return self._running
 
     def stop(self) -> None:
-        """Read no more."""
         self._running = False
 
     def note(self, name: str) -> None:
@@ -148,7 +147,7 @@ class Readers:
                 if node.alive and node.life == life:
                     node.guarded(lambda: action(node))
 
-            # A process that stands still finds it when it goes on, before its next turn.
+            # A frozen process gets the request when it resumes, before its next turn.
             self._world.after(node.frozen_for_ms, arrive)
         self._next()
 
@@ -174,7 +173,7 @@ class Readers:
             _judge_age(self._cluster, node, staleness_ms, "staleness_is_not_understated")
 
     def _token(self, node: SimNode) -> None:
-        """Ask for a token behind all that any node has answered."""
+        """Request a token, which must cover everything that any node has exposed."""
         floor = self._cluster.floors.now
 
         def answered(results: list[Any] | None, _failure: Failure | None) -> None:
@@ -192,7 +191,7 @@ class Readers:
 
 
 class _TokenClient:
-    """Writes a key of its own and reads it anywhere, behind its token."""
+    """Writes its own key, and reads it from any node with its token."""
 
     def __init__(self, readers: Readers, name: str, dice: random.Random) -> None:
         self._readers = readers
@@ -219,7 +218,7 @@ class _TokenClient:
                 self._read(node)
 
     def _learn(self, value: int, node: SimNode) -> None:
-        """Take a value and the position that belongs to it."""
+        """Remember a value and the matching token."""
         self._known = max(self._known, value)
         term, _, index = node.replica.token().partition(b"/")
         if int(index) > self._token[1]:
@@ -227,7 +226,7 @@ class _TokenClient:
 
     def _write(self, node: SimNode) -> None:
         def answered(results: list[Any] | None, _failure: Failure | None) -> None:
-            # Not what the memory limit has refused.
+            # The memory limit may have rejected the write.
             if results == [OK]:
                 self._readers.note("token_written")
                 self._learn(number, node)
@@ -254,7 +253,7 @@ class _TokenClient:
                 )
             self._readers.note("token_read")
             if not isinstance(value, bytes):
-                # FLUSHALL of another client.
+                # Another client ran FLUSHALL.
                 return
             number = int(value)
             if number < known:

@@ -31,7 +31,7 @@ from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
 CLIENTS = 3
 UNDER_WAY_MAX = 3
 TTL_MS = (4_000, 15_000, 60_000)
-# Before another copy goes out, and before the outcome is asked for.
+# Delays before resending, and before querying the outcome.
 AGAIN_MS = (120, 500, 1500)
 ASK_AFTER_MS = (1500, 8000)
 GIVE_UP_AFTER_MS = 25_000
@@ -41,11 +41,11 @@ Answered = Callable[[list[Any] | None, Failure | None], None]
 
 
 class SessionClients:
-    """All of them in one run.
+    """All session clients of one run.
 
     Attributes:
-        counts: What happened, by name.
-        under_way: Writes whose outcome is not known yet.
+        counts: Events by name.
+        under_way: Number of writes whose outcome is not known yet.
     """
 
     def __init__(self, cluster: Cluster, workload: Workload) -> None:
@@ -63,13 +63,13 @@ class SessionClients:
             _SessionClient(self, f"s{number}").rest()
 
     def stop(self) -> None:
-        """Ask nothing new; what is under way comes to its end."""
+        """Start no new writes; those in flight still finish."""
         self.running = False
 
     def note(self, name: str) -> None:
         self.counts[f"session_{name}"] += 1
 
-    # --------------------------------------------------------------- judging
+    # ---- ---------------------------------------------------------------- checks
 
     def judge_id(self, session: int) -> None:
         if session in self._ids:
@@ -79,7 +79,7 @@ class SessionClients:
         self._ids.add(session)
 
     def judge_answer(self, key: tuple[int, int], answer: Any) -> None:
-        """Take what a copy of a number was answered by the store."""
+        """Check and record the store's result for one copy of a numbered write."""
         if key in self._fenced:
             raise Violation(f"{key} was fenced and is answered {answer!r}", invariant="fences_hold")
         first = self._answers.setdefault(key, answer)
@@ -90,17 +90,17 @@ class SessionClients:
             )
 
     def judge_fence(self, key: tuple[int, int]) -> None:
-        """Take that a number was fenced."""
+        """Check and record that a numbered write was fenced."""
         if key in self._answers:
             raise Violation(
                 f"{key} was answered {self._answers[key]!r} and is fenced", invariant="fences_hold"
             )
         self._fenced.add(key)
 
-    # --------------------------------------------------------------- travelling
+    # ---- -------------------------------------------------------------- transport
 
     def send(self, node: SimNode, command: Command, answered: Answered) -> None:
-        """Let a command travel to a node, and its answer back, if there is one."""
+        """Deliver a command to a node, and its reply, if any, with delays."""
         life = node.life
 
         def arrive() -> None:
@@ -119,7 +119,7 @@ class SessionClients:
         self.world.after(self.dice.uniform(0.05, 1.0), arrive)
 
     def some_node(self) -> SimNode | None:
-        """Return the leader, mostly, or any other node that lives."""
+        """Return the leader most of the time, else a random node if it is alive."""
         nodes = self.cluster.nodes
         leader = self.cluster.leader()
         if leader is not None and self.dice.random() < 0.8:
@@ -129,7 +129,7 @@ class SessionClients:
 
 
 class _SessionClient:
-    """Opens a session, numbers its writes, opens the next one."""
+    """Opens one session after another and sends numbered writes in each."""
 
     def __init__(self, clients: SessionClients, name: str) -> None:
         self.clients = clients
@@ -208,19 +208,19 @@ class _SessionClient:
         _Write(self, session, number, request).try_again()
 
     def finished(self, session: int, number: int, *, known: bool) -> None:
-        """Let the result of a number be freed; leave a session with one that stays unknown."""
+        """Allow a write's result to be freed; abandon the session if its outcome is unknown."""
         if session == self.session:
             self.unfinished.discard(number)
             if not known:
                 self.session = None
 
     def renewed(self, session: int, sent_ms: float) -> None:
-        """Note that something was acknowledged that keeps the session alive."""
+        """Record an acknowledged request, which renews the session."""
         if session == self.session:
             self._renewed_ms = max(self._renewed_ms, sent_ms)
 
     def has_expired(self, session: int) -> None:
-        """Hold it against the time that the session has to live."""
+        """Check that the session did not expire before its TTL."""
         if session != self.session:
             return
         lived_ms = self.clients.world.now_ms - self._renewed_ms
@@ -234,7 +234,7 @@ class _SessionClient:
 
 
 class _Write:
-    """One write with its number, until its outcome is known."""
+    """One numbered write, retried until its outcome is known."""
 
     def __init__(self, client: _SessionClient, session: int, number: int, request: Request) -> None:
         self._client = client
@@ -254,7 +254,7 @@ class _Write:
         return self._session, self._number
 
     def try_again(self) -> None:
-        """Send a copy or a question; and another one, if no answer comes."""
+        """Send a copy or an outcome query, and repeat if no reply comes."""
         if self._ended:
             return
         clients = self._clients
@@ -306,7 +306,7 @@ class _Write:
         self._clients.send(node, (Opcode.OUTCOME, self._session, self._number), answered)
 
     def _take(self, answer: Any, sent_ms: float) -> None:
-        """Take what the store answered to a copy, or told of the first one."""
+        """Handle the result of a copy or of an outcome query."""
         if answer == ErrorReply(EXPIRED):
             if not self._ended:
                 self._client.has_expired(self._session)
@@ -316,8 +316,8 @@ class _Write:
             return
         self._client.renewed(self._session, sent_ms)
         if answer == FENCED_REPLY or _is_beyond(answer):
-            # The answer to the question may have been lost, or is on its way. What not all
-            # members know is fenced before it is refused.
+            # The reply to the query may be lost or still in flight. A command that some members do
+            # not support is fenced before it is rejected.
             self._clients.judge_fence(self._key)
             self._end(Outcome.REFUSED)
             return
@@ -343,5 +343,5 @@ class _Write:
 
 
 def _is_beyond(answer: Any) -> bool:
-    """Whether a command was refused because some members are older than it."""
+    """Return whether a command was rejected because some members are too old for it."""
     return isinstance(answer, ErrorReply) and "not available before all members" in answer.message

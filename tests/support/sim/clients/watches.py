@@ -31,17 +31,17 @@ from tests.support.sim.cluster import Cluster
 from tests.support.sim.node import SimNode
 
 CLIENTS = 6
-# Chances, each time that a node has taken a turn.
+# Probabilities per turn of a node.
 LEAVES, RECEIVES = 0.002, 0.5
 
 
 class Pace(NamedTuple):
-    """How a client goes about it; chances again.
+    """A client's behaviour, as probabilities per turn.
 
     Attributes:
-        connects: To the node, if it has none.
-        stalls: It reads no more.
-        reads_on: It does again.
+        connects: A disconnected client connects to the node.
+        stalls: It stops reading.
+        reads_on: It resumes reading.
     """
 
     connects: float
@@ -50,18 +50,18 @@ class Pace(NamedTuple):
 
 
 QUICK = Pace(connects=0.2, stalls=0.01, reads_on=0.1)
-# So slow that the history is cut before it has read it.
+# Slow enough that the history is compacted before the client has read it.
 SLOW = Pace(connects=0.01, stalls=0.3, reads_on=0.004)
 
 TICK_MS = 50
 
-# What happened to a key: (what, key, type, value, deadline, create revision, version).
+# A key event: (kind, key, type, value, deadline, create revision, version).
 _Event = tuple[Any, ...]
 _WORDS = (b"put", b"delete", b"expire")
 
 
 def _event_of(change: Change) -> _Event:
-    """Return a change as a client is told it."""
+    """Convert a change to the event that a client receives."""
     _, kind, key, _, after = change
     if after is None:
         return (_WORDS[kind], key, None, None, 0, 0, 0)
@@ -72,11 +72,11 @@ def _event_of(change: Change) -> _Event:
 
 
 class _Client:
-    """One watch of one client, whichever node it is connected to; implements `Watcher`.
+    """One client with one watch, which moves between nodes; implements `Watcher`.
 
     Attributes:
-        received: Revision up to which it was told everything; None before it was told any.
-        node: To which it is connected.
+        received: Revision up to which it has received everything; None at first.
+        node: The node that it is connected to.
     """
 
     def __init__(self, watchers: Watchers, number: int, key: bytes, *, is_prefix: bool) -> None:
@@ -105,7 +105,7 @@ class _Client:
         self.watch = None
 
     def connect(self, node: SimNode, hub: WatchHub) -> None:
-        """Go on at a node, or begin anew if it holds too little."""
+        """Resume at a node, or start over if the node has compacted the needed changes."""
         first = None if self.received is None else self.received + 1
         self._reader = hiredis.Reader()
         self._under_way = []
@@ -123,14 +123,14 @@ class _Client:
         self.node = node
 
     def disconnect(self, hub: WatchHub | None) -> None:
-        """Leave a node, which is gone if it has no hub; what was under way is lost."""
+        """Disconnect and lose the events in flight. `hub` is None if the node crashed."""
         if hub is not None and self.watch is not None:
             hub.remove(self.watch)
         self.node = self.watch = None
         self._under_way = []
 
     def receive(self) -> None:
-        """Take what was under way."""
+        """Read the messages in flight."""
         for data in self._under_way:
             self._reader.feed(data)
         self._under_way = []
@@ -143,7 +143,7 @@ class _Client:
                 self._told(revision, events, is_progress=what == b"progress")
 
     def missed(self, oldest: int) -> None:
-        """Changes are gone: this must be true, and then it begins anew."""
+        """Check that needed changes really were compacted, then start over."""
         counts = self._watchers
         counts.counts["watch_compacted"] += 1
         if self.received is None or oldest <= self.received + 1:
@@ -175,12 +175,12 @@ class _Client:
 
 
 class Watchers:
-    """All watching clients of a run, and what they must be told.
+    """All watching clients of a run, and the events that they must receive.
 
-    To be made before anything is written: what was applied earlier is not noted.
+    Create it before the first write: earlier changes are not recorded.
 
     Attributes:
-        counts: What they did and met.
+        counts: Client events by name.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -201,7 +201,7 @@ class Watchers:
         cluster.crash_listeners.append(self._crashed)
 
     def matching(self, revision: int, key: bytes, *, is_prefix: bool) -> list[_Event]:
-        """Return the events of a revision that are for a watch, in order."""
+        """Return the events of a revision that match a watch, in order."""
         wanted: Callable[[bytes], bool] = key.__eq__
         if is_prefix:
             wanted = lambda other: other.startswith(key)  # noqa: E731 - beside its sibling
@@ -210,7 +210,7 @@ class Watchers:
         return [event for event in events if wanted(event[1]) and not database_of(event[1])]
 
     def finish(self, limit_ms: float = 30_000) -> None:
-        """Let nodes and clients be well, and wait until each was told everything."""
+        """Stop disturbing the clients, and wait until each has received everything."""
         self._is_calm = True
 
         def told() -> bool:
@@ -219,7 +219,7 @@ class Watchers:
 
         self.cluster.run_until(told, limit_ms, invariant="a_watch_is_told_in_time")
 
-    # ------------------------------------------------------------- what happens
+    # ---- ------------------------------------------------------------------- events
 
     def _crashed(self, node: SimNode) -> None:
         self._hubs.pop(node.name, None)
@@ -228,13 +228,13 @@ class Watchers:
                 client.disconnect(None)
 
     def _turned(self, node: SimNode) -> None:
-        """A node has taken a turn: it tells what is new, and clients do as they like."""
+        """After a node's turn, push new events and let the clients act."""
         hub = self._hub_of(node)
         hub.turn()
         chance = self._random.random
         for client in self._clients:
             if self._is_calm and node not in self.cluster.insiders():
-                # Cut off from the members: real clients ask it how old its store is.
+                # The node is not a member. Real clients notice that from its staleness.
                 if client.node is node:
                     client.disconnect(hub)
             elif client.node is None:
@@ -258,7 +258,7 @@ class Watchers:
         if chance() < RECEIVES:
             client.receive()
         if client.watch is None:
-            # Told that changes are gone: it begins anew, anywhere.
+            # The changes were compacted, so the client starts over on any node.
             client.receive()
             client.disconnect(None)
 
@@ -281,9 +281,9 @@ class Watchers:
         return hub
 
     def _note_history(self, store: KvStore) -> None:
-        """Read what an entry changed when the first node has applied it.
+        """Record an entry's changes when the first node applies it.
 
-        That all agree is judged elsewhere.
+        `histories_are_equal` checks that the other nodes agree.
         """
         history = store.history
         if self._newest < history.revision:

@@ -37,11 +37,10 @@ from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
 from tests.support.sim.steps.commands import VALUE_BYTES_MAX, Asker, Step
 
 LIMIT = VALUE_BYTES_MAX
-# Texts that never change, what a leader asks of itself, or makes of a script, and what only
-# transactions ask.
-# What is about sessions is asked in `tests.support.sim.clients.sessions`; what makes leases only
-# inside KV TXN. The past is read in `tests.support.sim.clients.past_reads`, and what HISTORY tells
-# compared at each entry.
+# Opcodes that this workload does not send: constant texts, internal commands of leaders and
+# scripts, and those used only in transactions. Leases are granted only inside KV TXN. The
+# `sessions` and `past_reads` clients cover sessions and past revisions; what HISTORY reports is
+# compared after each entry.
 NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.OBJECT_HELP, Opcode.MEMORY_HELP, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL),
     *(Opcode.CHECKPOINT, Opcode.REVISIONS, Opcode.ANSWER, Opcode.COMPACT),
@@ -55,26 +54,26 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.ACL_USERS, Opcode.ACL_DRYRUN),
     *(Opcode.PART, Opcode.WHOLE, Opcode.MARK),
 }
-# By slot: keys of one slot follow each other, see `KeyRetirement`.
+# Key family of each slot; see `KeyRetirement`.
 FAMILIES = (
     "register", "register", "mortal", "counter", "text", "group", "float",
     "hash", "list", "list group", "set", "set group", "sorted set", "sorted set group",
     "names", "bits", "bit group", "watched group", "leased",
     "stream", "sketch",
 )  # fmt: skip
-# Few keys, so that each is asked about often: the strings find most of what is lost.
-# Exact sums of fractions cost the store ten times what anything else does.
+# Few keys, so that each is used often. Strings reveal most lost writes. Exact float sums cost the
+# store ten times as much as other commands.
 _WEIGHTS = (8, 8, 8, 5, 8, 8, 1, 3, 3, 3, 3, 3, 3, 3, 1, 2, 2, 6, 5, 5, 1)
 CLIENTS = 6
-# The least and the most that a client waits; the product answers within 4 s.
+# Client timeouts to choose from; the product replies within 4 s.
 PATIENCE_MS = (400, 1500, 6000)
 LEADER_WAIT_MS = 2000
-# Log time has milliseconds, and so is rounded.
+# Log time is rounded to milliseconds.
 _ROUNDING_MS = 2
 
 
 def command_names() -> list[str]:
-    """Return the names of all commands that clients ask."""
+    """Return the names of all commands that the clients send."""
     return [opcode.name for opcode in Opcode if opcode not in NOT_ASKED]
 
 
@@ -83,7 +82,7 @@ class Request:
     """One run of commands of one client.
 
     Attributes:
-        ended: Called when the client knows, or gives up.
+        ended: Called when the client learns the outcome or gives up.
     """
 
     client: str
@@ -97,7 +96,7 @@ class Request:
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """A request on its way to one node; another one follows a definite redirection."""
+    """A request sent to one node. A definite redirection starts a new attempt."""
 
     request: Request
     node: SimNode
@@ -109,14 +108,14 @@ class Workload:
     """All clients of one run.
 
     Attributes:
-        running: Whether clients go on asking.
-        requests: In the order of the calls.
+        running: Whether the clients keep sending requests.
+        requests: All requests, in call order.
     """
 
     def __init__(self, cluster: Cluster, *, clients: int = CLIENTS) -> None:
         self._cluster = cluster
         self._world = cluster.world
-        # Fewer unknowns than a key may have: under this mix they come close together.
+        # Below the default, because unknown outcomes come close together under this mix.
         self._keys = KeyRetirement("k", unknowns_max=5)
         self._families: dict[str, str] = {}
         self._open: dict[str, list[Attempt]] = {}
@@ -133,20 +132,20 @@ class Workload:
         return self._cluster
 
     def count(self, outcome: Outcome | None = None) -> int:
-        """Return how many commands were asked for, or ended so."""
+        """Count all commands sent, or those with the given outcome."""
         return sum(
             len(one.steps) for one in self.requests if outcome is None or one.outcome is outcome
         )
 
     def now_us(self) -> int:
-        """Return the time, never the same twice: the order of events is known."""
+        """Return a strictly increasing time, which preserves the order of events."""
         self._clock_us = max(self._clock_us + 1, int(self._world.now_ms * 1000))
         return self._clock_us
 
     # ------------------------------------------------------------------ requests
 
     def choose(self) -> list[Step]:
-        """Make up what a client asks next."""
+        """Generate a client's next commands."""
         dice = self._world.random
         count = 1 if dice.random() < 0.85 else dice.randrange(2, 5)
         if dice.random() < 0.02:
@@ -182,14 +181,14 @@ class Workload:
         return [step((Opcode.FLUSH,))]
 
     def begin(self, client: str, steps: list[Step], patience_ms: float) -> Request:
-        """Note that a client asks for something."""
+        """Record the start of a request and schedule its timeout."""
         request = Request(client, steps, self.now_us())
         self.requests.append(request)
         self._world.after(patience_ms, lambda: self.end(request, Outcome.UNKNOWN))
         return request
 
     def send(self, request: Request, node: SimNode) -> None:
-        """Let a request travel to a node that lives."""
+        """Send a request to a live node, with a delay."""
         attempt = Attempt(request, node, node.life, self._world.now_ms)
         self._open.setdefault(node.name, []).append(attempt)
         self._after_travel(lambda: self._arrive(attempt))
@@ -206,14 +205,14 @@ class Workload:
             return
         waits = self._world.now_ms < attempt.sent_ms + LEADER_WAIT_MS
         if not node.replica.has_leader and waits:
-            # The front-end holds it, as `writes.leader_wait_ms` says.
+            # The server holds the request for up to `writes.leader_wait_ms`.
             self._world.after(50, lambda: self._arrive(attempt))
             return
         slot = SimSlot(lambda results, failure: self._answer(attempt, results, failure), node)
         steps = attempt.request.steps
         commands = [step.command for step in steps]
         has_write = any(step.is_write for step in steps)
-        # Reads may take their place in the log, too: there each has a moment of its own.
+        # Reads may go through the log too, where each takes effect at its own moment.
         several = len(commands) > 1 and steps[0].kind != "everything"
         through_log = has_write or (several and self._world.chance(0.2))
 
@@ -246,7 +245,7 @@ class Workload:
             self.end(request, Outcome.REFUSED)
 
     def _redirect(self, attempt: Attempt) -> bool:
-        """Follow a node that says who leads; say if there is anybody to go to."""
+        """Follow a redirection to the leader; return whether that was possible."""
         request, node = attempt.request, attempt.node
         leader = node.replica.leader if node.alive else None
         if request.outcome is not None or leader is None or leader.id == node.name:
@@ -258,7 +257,7 @@ class Workload:
         return True
 
     def end(self, request: Request, outcome: Outcome, results: list[Any] | None = None) -> None:
-        """Note what a client learned of its request; the first word counts."""
+        """Record a request's outcome; only the first call counts."""
         if request.outcome is not None:
             return
         request.outcome = outcome
@@ -269,14 +268,14 @@ class Workload:
         for step in request.steps:
             if step.is_write and outcome is Outcome.UNKNOWN:
                 for slot_key in {self._slot_key(key): None for key in step.keys}:
-                    # What FLUSHALL removes may never have been used.
+                    # FLUSHALL may cover keys that were never used.
                     if slot_key in self._families:
                         self._keys.end(slot_key, outcome)
         request.ended()
 
     @staticmethod
     def _slot_key(key: str) -> str:
-        """Return the key that was handed out: those of a group have a letter more."""
+        """Return the slot's key, without the letter suffix of a group member."""
         return ":".join(key.split(":")[:3])
 
     def _connections_end(self, node: SimNode) -> None:
@@ -287,11 +286,11 @@ class Workload:
     # ------------------------------------------------------------------- the end
 
     def is_answered(self) -> bool:
-        """Whether every request was answered whose node has lived on."""
+        """Return whether every request to a surviving process has had a reply."""
         return not any(self._open.values())
 
     def read_everything(self) -> None:
-        """Read every key that was ever written, as the last operation on it."""
+        """Finish the history with a read of every key that was ever written."""
         self.running = False
         steps = [
             step
@@ -312,7 +311,7 @@ class Workload:
         self._cluster.run_until(has_read, 10_000, invariant="a_healed_cluster_serves")
 
     def history(self) -> History:
-        """Return everything that was asked, for the checker."""
+        """Return the history of all requests, for the checker."""
         log_time, leases = self._cluster.log_time, self._cluster.lease_clock
         operations: list[Operation] = []
         for request in self.requests:
@@ -320,7 +319,7 @@ class Workload:
                 result, outcome = None, request.outcome
                 if outcome is Outcome.OK:
                     if _is_refused(request.results[number]):
-                        # It must have changed nothing, as a request that was refused.
+                        # Like a refused request, it must have had no effect.
                         outcome = Outcome.REFUSED
                     else:
                         result = step.convert(request.results[number])
@@ -345,7 +344,7 @@ class Workload:
 
     @staticmethod
     def _compare_size(request: Request) -> None:
-        """Hold DBSIZE against the SCAN before it, which was answered in the same moment."""
+        """Compare DBSIZE with the preceding SCAN, which read the same state."""
         if request.outcome is not Outcome.OK:
             return
         (cursor, found), count = request.results
@@ -353,7 +352,7 @@ class Workload:
             raise Violation(f"{count} keys are counted, {len(found)} found", invariant="key_count")
 
     def _each_key(self, request: Request, step: Step, result: Any) -> list[Operation]:
-        """Return what a command on the whole store means to each key."""
+        """Split a command on the whole store into one operation per key."""
         kind, slot_keys = "exists", list(step.keys)
         opcode = step.command[0]
         if opcode is Opcode.FLUSH:
@@ -362,7 +361,7 @@ class Workload:
         elif request.outcome is not Outcome.OK:
             return []
         elif opcode is Opcode.COUNTKEYSINSLOT:
-            # Another key may have the slot: only that there is none tells about this one.
+            # Other keys may share the hash slot, so only a count of zero is informative.
             family = self._families.get(slot_keys[0])
             if result or self.asker.keys_of(family, slot_keys[0]) != tuple(slot_keys):
                 return []
@@ -408,7 +407,7 @@ class Workload:
         return result
 
     def refused_for_memory(self) -> int:
-        """Count the commands that met the memory limit."""
+        """Count the commands that the memory limit rejected."""
         return sum(_is_out_of_memory(one) for request in self.requests for one in request.results)
 
     def kinds(self) -> Counter[str]:
@@ -422,7 +421,7 @@ class Workload:
 
 
 def _contents(store: KvStore) -> dict[Any, Any]:
-    """Return all keys with what they hold, revisions and deadlines included, and all sessions."""
+    """Return all keys with their values, revisions and deadlines, and all sessions."""
     sessions = {
         session.id: (session.ttl_ms, session.deadline_ms, session.lowest, session.answers)
         for session in store._keyspace.system.sessions.by_id.values()
@@ -435,7 +434,7 @@ def _contents(store: KvStore) -> dict[Any, Any]:
 
 
 def _counted_bytes(store: KvStore) -> int:
-    """Return what all keys count for, counted anew."""
+    """Recompute the dataset size from scratch."""
     return sum(
         bytes_of(key, entry[0], entry[1])
         for bucket in store._keyspace.buckets
@@ -444,14 +443,13 @@ def _counted_bytes(store: KvStore) -> int:
 
 
 def _is_refused(result: Any) -> bool:
-    """Whether a command was refused for a reason that no model knows: it has changed nothing."""
-    # Some members are older than the command, or than one that was sent together with it.
+    """Return whether a command was rejected, without effect, for a reason outside the model."""
+    # Some members are too old for this command, or for one that was sent with it.
     is_young = isinstance(result, ErrorReply) and "not available" in result.message
     return is_young or _is_out_of_memory(result)
 
 
 def _is_out_of_memory(result: Any) -> bool:
-    """Whether a command was refused because of the memory limit."""
     return isinstance(result, ErrorReply) and OUT_OF_MEMORY in result.message
 
 
@@ -481,7 +479,7 @@ def _operation(
 
 
 class _Client:
-    """Asks, waits, asks again."""
+    """A client that sends one request at a time, with pauses."""
 
     def __init__(self, workload: Workload, name: str) -> None:
         self._workload = workload
@@ -492,7 +490,7 @@ class _Client:
         self._believed: str | None = None
 
     def rest(self, most_ms: float = 1800) -> None:
-        """Think, and ask."""
+        """Pause, then send the next request."""
         dice = self._world.random
         if self._burst:
             self._burst -= 1
@@ -517,7 +515,7 @@ class _Client:
             return
         node = self._node()
         if node is None:
-            # The connection is refused: nothing was asked.
+            # The connection is refused, so nothing was sent.
             self._believed = None
             self.rest(150)
             return
