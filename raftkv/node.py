@@ -33,7 +33,7 @@ from raftkv.errors import (
     StorageError,
 )
 from raftkv.node_signals import handled_by
-from raftkv.observe.event_log import PEER_OBSERVE, Journal
+from raftkv.observe.event_log import PEER_OBSERVE, EventLog
 from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver, configure_logging
 from raftkv.observe.loop_lag import LoopLag
@@ -42,23 +42,23 @@ from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, Tur
 from raftkv.replica.ports import Stopped, Stopwatches
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
-from raftkv.replica.runtime.gc_timer import CollectorTimer
-from raftkv.replica.runtime.malloc_trim import give_back
+from raftkv.replica.runtime.gc_timer import GcTimer
+from raftkv.replica.runtime.malloc_trim import trim_heap
 from raftkv.replica.stall_timer import ticking
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
 from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
-from raftkv.server.admin_auth import Visitors
+from raftkv.server.admin_auth import AdminLogins
 from raftkv.server.clients.client_eviction import clients_memory_possible
 from raftkv.server.clients.fd_limit import clients_possible
 from raftkv.server.listener import ClientListener
-from raftkv.server.net.websocket_connection import PageEntrance
+from raftkv.server.net.websocket_connection import WebSocketAcceptor
 from raftkv.server.statistics import MEANINGS as CLIENT_METRICS
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.storage.key_report import keys_in_use
 from raftkv.transport.credential_reload import RELOAD_POLL_S, TLS_METRICS, CredentialReloader
 from raftkv.transport.handshake import LocalHello, Refusal, RefusalReason
-from raftkv.transport.listener import Listener
+from raftkv.transport.listener import SocketListener
 from raftkv.transport.mesh import PeerMesh
 from raftkv.transport.statistics import PEER_METRICS
 from raftkv.transport.tls_certificates import client_address
@@ -99,7 +99,7 @@ def run(config: Config) -> int:
     code = EXIT_INTERNAL
     try:
         with _without_system_certificates(), asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            journal = Journal(SystemClock().wall_ms)
+            journal = EventLog(SystemClock().wall_ms)
             code = runner.run(Node(config, LogObserver(logger, journal=journal), journal).run())
     except Exception:
         # A bug, or too little memory to close the loop. Durable data is unaffected. `code` is the
@@ -166,7 +166,7 @@ class _EventCompletion:
 class Node:
     """A node's components and their lifecycle."""
 
-    def __init__(self, config: Config, observer: LogObserver, journal: Journal) -> None:
+    def __init__(self, config: Config, observer: LogObserver, journal: EventLog) -> None:
         self._config = config
         self._client_tls = client_address(config)
         self._clock = SystemClock()
@@ -260,8 +260,8 @@ class Node:
             observer.event("data_keys", newest=self._disk.keys.newest_id, in_use=in_use)
         loop = asyncio.get_running_loop()
         self._scheduler = TurnScheduler(loop, self._clock)
-        self._collector = CollectorTimer(loop)
-        self._background = ThreadWorker(loop, "raftkv-background", when_idle=give_back)
+        self._collector = GcTimer(loop)
+        self._background = ThreadWorker(loop, "raftkv-background", when_idle=trim_heap)
         timings = self._timings
         self._syncer = SyncWorker(
             loop, "raftkv-sync", others_busy=lambda: self._background.busy, took=timings.sync.count
@@ -278,7 +278,7 @@ class Node:
             observer=observer,
             limits=config.limits,
             random_source=random.Random(source.getrandbits(64)),
-            is_news=self._is_news,
+            may_be_new_member=self._is_news,
             tls=credentials.peers,
         )
         self.replica = Replica(
@@ -308,7 +308,7 @@ class Node:
             write_times=timings.write,
             tls=credentials.context_for("clients"),
         )
-        self.listener.service.situation.addresses.learn(
+        self.listener.service.leader_tracker.addresses.learn(
             config.node.id, self._client_tls, is_plain=bool(config.listen.client)
         )
         clients = self.listener.service.clients
@@ -318,7 +318,7 @@ class Node:
         if possible < config.limits.clients_max:
             reason = "the file descriptor limit is too low (LimitNOFILE, ulimit -Hn)"
             observer.event("clients_limited", possible=possible, reason=reason)
-        self._admin_listener = Listener(
+        self._admin_listener = SocketListener(
             config.listen.admin,
             asyncio.Protocol,
             observer,
@@ -365,7 +365,7 @@ class Node:
             failure=self._failure,
             timings=self._timings,
         )
-        visitors = Visitors(self.listener.service)
+        authenticator = AdminLogins(self.listener.service)
         self._live = live = Live(
             config=config,
             version=__version__,
@@ -374,12 +374,12 @@ class Node:
             journal=self._journal,
             observer=observer,
             wall_ms=self._clock.wall_ms,
-            visitors=visitors,
+            authenticator=authenticator,
         )
         while self._early_page_requests:
             live.exchange.received(*self._early_page_requests.popitem())
         channels = Channels(
-            PageEntrance(self.listener.service),
+            WebSocketAcceptor(self.listener.service),
             names=live.names,
             pages=lambda: live.exchange.pages,
             observer=observer,
@@ -396,7 +396,7 @@ class Node:
             listener=self._admin_listener,
             pages=live.pages,
             channels=channels,
-            visitors=visitors,
+            authenticator=authenticator,
         )
 
     def _tls_counters(self) -> Mapping[str, int]:
@@ -430,8 +430,8 @@ class Node:
             founding=hello.founding,
             admitted=hello.admitted,
             refusal_ms=hello.refusal_ms,
-            level=hello.level,
-            level_required=self.replica.level_required,
+            cluster_version=hello.cluster_version,
+            required_cluster_version=self.replica.required_cluster_version,
             misplaced=hello.misplaced,
             skipped=hello.skipped,
             version=__version__,
@@ -440,7 +440,7 @@ class Node:
         )
 
     def _is_news(self, hello: PeerHello) -> bool:
-        return self.replica.is_news(hello)
+        return self.replica.may_be_new_member(hello)
 
     def _peer_up(self, node: NodeId, hello: PeerHello) -> None:
         self.replica.peer_up(node, hello)

@@ -241,7 +241,7 @@ class Observer(Protocol):
         ...
 
 
-class Slot(Protocol):
+class Completion(Protocol):
     """Receives the outcome of one run of commands. Completed exactly once."""
 
     def resolve(self, results: Sequence[object]) -> None:

@@ -27,7 +27,7 @@ class Pairs(list[object]):
     __slots__ = ()
 
 
-class Couples(list[object]):
+class PairList(list[object]):
     """Flattened pairs: two-element arrays in RESP3, a flat array in RESP2."""
 
     __slots__ = ()
@@ -51,7 +51,7 @@ class Table(list[object]):
     __slots__ = ()
 
 
-class NoList(list[object]):
+class NullArray(list[object]):
     """An absent list: null in RESP3, a null array in RESP2. Always empty."""
 
     __slots__ = ()
@@ -197,7 +197,7 @@ CLOCK_ERROR_MS_MAX = 1000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Saving:
+class SnapshotStats:
     """Snapshot statistics, reported where Redis reports on RDB saves.
 
     Attributes:
@@ -290,7 +290,7 @@ class Status:
     upgrade_waits_for: tuple[NodeId, ...] = ()
     disk_missing_bytes: int = 0
     data_dir: str = ""
-    saving: Saving = field(default_factory=Saving)
+    saving: SnapshotStats = field(default_factory=SnapshotStats)
     ttl_ms_average: int = 0
     keyspace_hits: int = 0
     keyspace_misses: int = 0

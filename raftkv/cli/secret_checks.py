@@ -11,9 +11,9 @@ import os
 from collections.abc import Callable, Sequence
 
 from raftkv.config.schema import Config
-from raftkv.deploy.cluster_files import makes_its_own_secret
+from raftkv.deploy.cluster_files import is_local_cluster
 from raftkv.errors import ConfigError
-from raftkv.server.auth.initial_password import first_password_warnings, read_password_file
+from raftkv.server.auth.initial_password import initial_password_warnings, read_password_file
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.transport.tls_certificates import missing_file, read_certificates, uses_tls
@@ -36,9 +36,9 @@ def check_secret_files(config: Config) -> tuple[list[str], list[str]]:
                 warnings.append(_CANNOT_START + error.problems[0])
 
     files = config.security
-    if os.path.exists(files.peer_secret_file) or not makes_its_own_secret(config):
+    if os.path.exists(files.peer_secret_file) or not is_local_cluster(config):
         check(files.peer_secret_file, lambda path: load_secrets(path).warnings)
-    check(files.password_file, lambda path: first_password_warnings(read_password_file(path)))
+    check(files.password_file, lambda path: initial_password_warnings(read_password_file(path)))
     check(files.data_key_file, _data_key_warnings)
     if missing := missing_file(config):
         warnings.append(_CANNOT_START + missing)

@@ -37,16 +37,16 @@ class Ask(NamedTuple):
 Steps: TypeAlias = Generator[Ask | Pause, Any, T]
 
 
-class Outside(NamedTuple):
+class Environment(NamedTuple):
     """The clock and random generator of a conversation.
 
     Attributes:
         clock: Returns monotonic seconds.
-        chance: Returns a random number from 0 to 1.
+        rand: Returns a random number from 0 to 1.
     """
 
     clock: Callable[[], float]
-    chance: Callable[[], float]
+    rand: Callable[[], float]
 
 
 def run(call: Call[T]) -> Steps[T]:
@@ -58,7 +58,7 @@ def repeat(
     call: Call[T],
     *,
     end_s: float,
-    outside: Outside,
+    env: Environment,
     indefinite_errors: list[IndefiniteError] | None = None,
 ) -> Steps[T]:
     """Retry an idempotent call until its outcome is known.
@@ -66,7 +66,7 @@ def repeat(
     Args:
         call: The call to run.
         end_s: Deadline on the clock.
-        outside: Clock and random generator.
+        env: Clock and random generator.
         indefinite_errors: Collects the errors of attempts that may have been executed.
 
     Raises:
@@ -77,16 +77,16 @@ def repeat(
     pauses = 0
     while True:
         try:
-            result: T = yield Ask(call, max(0.0, end_s - outside.clock()))
+            result: T = yield Ask(call, max(0.0, end_s - env.clock()))
             return result
         except RequestError as error:
             unknown = still_unknown(unknown, error)
             if indefinite_errors is not None:
                 indefinite_errors.append(unknown)
-            if outside.clock() >= end_s:
+            if env.clock() >= end_s:
                 raise unknown from None
         pauses += 1
-        yield Pause(poll_pause_s(pauses, outside.chance()))
+        yield Pause(poll_pause_s(pauses, env.rand()))
 
 
 def still_unknown(unknown: IndefiniteError | None, error: RequestError) -> IndefiniteError:
@@ -110,7 +110,7 @@ def still_unknown(unknown: IndefiniteError | None, error: RequestError) -> Indef
 
 
 def poll(
-    look: Callable[[], Steps[T | None]], *, end_s: float | None, outside: Outside
+    look: Callable[[], Steps[T | None]], *, end_s: float | None, env: Environment
 ) -> Steps[T | None]:
     """Repeat `look` until it returns a value; return None on timeout.
 
@@ -119,7 +119,7 @@ def poll(
     Args:
         look: Creates a conversation that returns None until the condition holds.
         end_s: Deadline on the clock; None to wait forever.
-        outside: Clock and random generator.
+        env: Clock and random generator.
     """
     pauses = 0
     while True:
@@ -127,16 +127,16 @@ def poll(
         if seen is not None:
             return seen
         pauses += 1
-        pause_s = poll_pause_s(pauses, outside.chance())
+        pause_s = poll_pause_s(pauses, env.rand())
         if end_s is not None:
-            left_s = end_s - outside.clock()
+            left_s = end_s - env.clock()
             if left_s <= 0:
                 return None
             pause_s = min(pause_s, left_s)
         yield Pause(pause_s)
 
 
-def poll_pause_s(pauses: int, chance: float) -> float:
+def poll_pause_s(pauses: int, rand: float) -> float:
     """Return the delay before the next poll: exponential backoff with 50% jitter."""
     longest = min(POLL_S_FIRST * 1.5 ** min(pauses - 1, 16), POLL_S_MAX)
-    return longest * (0.5 + 0.5 * chance)
+    return longest * (0.5 + 0.5 * rand)

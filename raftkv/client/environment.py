@@ -10,7 +10,7 @@ import random
 import secrets
 import time
 
-from raftkv.client.conversations import Outside
+from raftkv.client.conversations import Environment
 from raftkv.client.leases import LEASE_ID_MAX
 from raftkv.client.recipes.locks import MARK_BYTES
 
@@ -32,4 +32,4 @@ def new_mark() -> bytes:
     return secrets.token_hex(MARK_BYTES // 2).encode()
 
 
-OUTSIDE = Outside(boot_s, random.SystemRandom().random)
+REAL_ENV = Environment(boot_s, random.SystemRandom().random)

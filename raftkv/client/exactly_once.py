@@ -94,7 +94,7 @@ def converse(
     end_s: float,
     reach_s_max: float,
     clock: Callable[[], float],
-    chance: Callable[[], float],
+    rand: Callable[[], float],
     caller: object,
 ) -> Conversation:
     """Get a reply for each request like `read_levels.converse`, executing writes exactly once.
@@ -108,7 +108,7 @@ def converse(
         end_s: See `retry_policy.converse`.
         reach_s_max: See `retry_policy.converse`.
         clock: See `retry_policy.converse`.
-        chance: See `retry_policy.converse`.
+        rand: See `retry_policy.converse`.
         caller: Identifies the caller; a signal handler shares it with the call it interrupted.
 
     Returns:
@@ -119,7 +119,7 @@ def converse(
     def ordinary(asked: Sequence[Request | NumberedRequest], until_s: float) -> Conversation:
         return reads.converse(
             reading, route, asked,
-            end_s=until_s, reach_s_max=reach_s_max, clock=clock, chance=chance,
+            end_s=until_s, reach_s_max=reach_s_max, clock=clock, rand=rand,
         )  # fmt: skip
 
     if (

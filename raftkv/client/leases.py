@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.client.conversations import Ask, Outside, Steps, poll_pause_s, still_unknown
+from raftkv.client.conversations import Ask, Environment, Steps, poll_pause_s, still_unknown
 from raftkv.client.lease_commands import build_lease_grant, build_lease_keepalive
 from raftkv.client.retry_policy import Pause
 from raftkv.errors import CommandError, IndefiniteError, RequestError
@@ -55,19 +55,19 @@ class LeaseState:
         if self.remaining_s(now_s) > 0:
             self.renewed_s = max(self.renewed_s, sent_s)
 
-    def keep(self, outside: Outside) -> Steps[None]:
+    def keep(self, env: Environment) -> Steps[None]:
         """Renew the lease until it ends."""
         failures = 0
-        while (left_s := self.remaining_s(outside.clock())) > 0:
+        while (left_s := self.remaining_s(env.clock())) > 0:
             if failures:
-                pause_s = poll_pause_s(failures, outside.chance())
+                pause_s = poll_pause_s(failures, env.rand())
             else:
-                pause_s = self.renewed_s + self.ttl_s * RENEWED_SHARE - outside.clock()
+                pause_s = self.renewed_s + self.ttl_s * RENEWED_SHARE - env.clock()
             if pause_s > 0:
                 yield Pause(min(pause_s, left_s))
-                if (left_s := self.remaining_s(outside.clock())) <= 0:
+                if (left_s := self.remaining_s(env.clock())) <= 0:
                     return
-            sent_s = outside.clock()
+            sent_s = env.clock()
             try:
                 # Use a short timeout, so that a hung request leaves time to retry.
                 yield Ask(build_lease_keepalive(self.lease_id), min(left_s, self.ttl_s / 4))
@@ -80,16 +80,16 @@ class LeaseState:
                 failures += 1
             else:
                 failures = 0
-                self.renew(sent_s, outside.clock())
+                self.renew(sent_s, env.clock())
 
 
-def grant(lease_id: int, ttl_ms: int, *, end_s: float, outside: Outside) -> Steps[LeaseState]:
+def grant(lease_id: int, ttl_ms: int, *, end_s: float, env: Environment) -> Steps[LeaseState]:
     """Grant a lease under a unique id, which makes the request safe to retry."""
-    first_sent_s = outside.clock()
+    first_sent_s = env.clock()
     unknown: IndefiniteError | None = None
     pauses = 0
     while True:
-        sent_s = outside.clock()
+        sent_s = env.clock()
         try:
             yield Ask(build_lease_grant(ttl_ms, lease_id=lease_id), max(0.0, end_s - sent_s))
             return LeaseState(lease_id, ttl_ms / 1000, sent_s)
@@ -100,10 +100,10 @@ def grant(lease_id: int, ttl_ms: int, *, end_s: float, outside: Outside) -> Step
             if unknown is None:
                 first_sent_s = sent_s
             unknown = still_unknown(unknown, error)
-            if outside.clock() >= end_s:
+            if env.clock() >= end_s:
                 raise unknown from None
         pauses += 1
-        yield Pause(poll_pause_s(pauses, outside.chance()))
+        yield Pause(poll_pause_s(pauses, env.rand()))
 
 
 def ttl_to_ms(ttl_s: float) -> int:

@@ -122,13 +122,13 @@ def converse(
     end_s: float,
     reach_s_max: float,
     clock: Callable[[], float],
-    chance: Callable[[], float],
+    rand: Callable[[], float],
 ) -> Conversation:
     """Get a reply for each request like `retry_policy.converse`, at the level of `reading`."""
 
     def ordinary(asked: Sequence[Request | NumberedRequest]) -> Conversation:
         return retry_policy.converse(
-            route, asked, end_s=end_s, reach_s_max=reach_s_max, clock=clock, chance=chance
+            route, asked, end_s=end_s, reach_s_max=reach_s_max, clock=clock, rand=rand
         )
 
     if reading is None:

@@ -167,7 +167,7 @@ def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> s
         return str(selected[0])
     if isinstance(hello, RequestError) and "max number of clients" in str(hello):
         return str(hello)
-    members = _members_of(slots, told_by=address)
+    members = _members_of(slots, reported_by=address)
     if members:
         route.learn(members, leader=members[0], all_members=True)
     return None
@@ -178,14 +178,14 @@ def refused_login(refusal: str) -> CommandError | None:
     return CommandError(refusal) if refusal.startswith("WRONGPASS") else None
 
 
-def _members_of(slots: object, *, told_by: str) -> list[str]:
+def _members_of(slots: object, *, reported_by: str) -> list[str]:
     """Return the addresses in a reply to CLUSTER SLOTS, the leader first."""
     members: list[str] = []
     for ranged in slots if isinstance(slots, list) else ():
         for node in ranged[2:] if isinstance(ranged, list) else ():
             if isinstance(node, list) and len(node) >= 2 and isinstance(node[1], int):
                 host = node[0].decode("utf-8", "replace") if isinstance(node[0], bytes) else ""
-                host = host or split_address(told_by)[0]
+                host = host or split_address(reported_by)[0]
                 members.append(f"{host}:{node[1]}" if ":" not in host else f"[{host}]:{node[1]}")
     return members
 
@@ -214,15 +214,15 @@ def is_retryable(error: object) -> bool:
     return isinstance(error, CommandError) and error.code in _TRANSIENT_CODES
 
 
-def back_off_s(attempt: int, chance: float) -> float:
+def back_off_s(attempt: int, rand: float) -> float:
     """Return the delay before a retry: exponential backoff with 50% jitter.
 
     Args:
         attempt: Number of earlier delays.
-        chance: Random number from 0 to 1.
+        rand: Random number from 0 to 1.
     """
     longest = min(BACK_OFF_S_FIRST * 2.0 ** min(attempt, 16), BACK_OFF_S_MAX)
-    return longest * (0.5 + 0.5 * chance)
+    return longest * (0.5 + 0.5 * rand)
 
 
 def converse(
@@ -232,7 +232,7 @@ def converse(
     end_s: float,
     reach_s_max: float,
     clock: Callable[[], float],
-    chance: Callable[[], float],
+    rand: Callable[[], float],
 ) -> Conversation:
     """Get a reply for each request, in order, following the leader.
 
@@ -242,13 +242,13 @@ def converse(
         end_s: Deadline on `clock`.
         reach_s_max: Give up after this many seconds without reaching any node.
         clock: Returns monotonic seconds.
-        chance: Returns random numbers from 0 to 1, for jitter.
+        rand: Returns random numbers from 0 to 1, for jitter.
 
     Returns:
         The reply or `RequestError` of each request. The error of a read is always definite.
     """
     results = yield from _converse(
-        route, requests, end_s=end_s, reach_s_max=reach_s_max, clock=clock, chance=chance
+        route, requests, end_s=end_s, reach_s_max=reach_s_max, clock=clock, rand=rand
     )
     if not any(isinstance(result, RequestError) for result in results):
         return results
@@ -278,7 +278,7 @@ def _converse(
     end_s: float,
     reach_s_max: float,
     clock: Callable[[], float],
-    chance: Callable[[], float],
+    rand: Callable[[], float],
 ) -> Conversation:
     results: list[object] = [
         ConnectFailedError("the deadline passed before anything was sent") for _ in requests
@@ -321,7 +321,7 @@ def _converse(
         first = _record(results, first, rest, exchanged)
         moved = None if route.pinned else _redirect(results, first, exchanged.fate)
         if moved is not None:
-            route.follow(moved, told_by=address)
+            route.follow(moved, reported_by=address)
         elif exchanged.fate is not ExchangeStatus.COMPLETE or _is_unsettled(results, first):
             route.leave(address)
             if first < len(requests) and isinstance(results[first], NoLeaderError):
@@ -338,7 +338,7 @@ def _converse(
         if quick and free_tries > 0:
             free_tries -= 1
             continue
-        yield Pause(min(back_off_s(pauses, chance()), max(0.0, end_s - clock())))
+        yield Pause(min(back_off_s(pauses, rand()), max(0.0, end_s - clock())))
         pauses += 1
         free_tries = FREE_TRIES_AFTER_PAUSE
 

@@ -87,16 +87,16 @@ class Route:
         self._position = next((one for one in turns if self.addresses[one] not in down), turns[0])
         return self.addresses[self._position]
 
-    def follow(self, address: str, *, told_by: str) -> None:
+    def follow(self, address: str, *, reported_by: str) -> None:
         """Follow a redirect to `address`."""
         host, _, port = address.rpartition(":")
         if not host:
             # As in Redis Cluster, an empty host means the host that sent the redirect.
-            address = f"{told_by.rpartition(':')[0]}:{port}"
+            address = f"{reported_by.rpartition(':')[0]}:{port}"
         try:
             split_address(address)
         except ValueError:
-            self.leave(told_by)
+            self.leave(reported_by)
             return
         self.learn((address,))
         self.leader = self.named = address

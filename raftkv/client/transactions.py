@@ -44,7 +44,7 @@ def transact(
     *,
     end_s: float,
     clock: Callable[[], float],
-    chance: Callable[[], float],
+    rand: Callable[[], float],
     decode: bool,
     raise_first: bool,
 ) -> Generator[Call[Any] | QueueCommands | Pause, Any, list[Any]]:
@@ -54,7 +54,7 @@ def transact(
         watched: Keys that the commands depend on.
         end_s: Deadline on `clock`.
         clock: Returns seconds.
-        chance: Returns a random number from 0 to 1.
+        rand: Returns a random number from 0 to 1.
         decode: See `Client`.
         raise_first: See `Pipeline.execute`.
 
@@ -77,7 +77,7 @@ def transact(
         if replies is not None:
             return results_of(calls, replies, decode=decode, raise_first=raise_first)
         pauses += 1
-        pause_s = back_off_s(pauses, chance())
+        pause_s = back_off_s(pauses, rand())
         if clock() + pause_s >= end_s:
             raise NotAppliedError(WATCHED_KEYS_CHANGED)
         yield Pause(pause_s)

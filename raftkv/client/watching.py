@@ -1,6 +1,6 @@
 """The I/O-free state machine of a watch.
 
-The clients connect to the node that `Watching` chooses, feed it the received bytes, and send the
+The clients connect to the node that `WatchState` chooses, feed it the received bytes, and send the
 bytes it returns. It tracks the last complete revision and resumes after it on each new connection,
 so no change is lost or duplicated, however often nodes fail.
 
@@ -88,7 +88,7 @@ class Change(NamedTuple, Generic[V]):
     events: tuple[WatchEvent[V], ...]
 
 
-class Watching(Generic[V]):
+class WatchState(Generic[V]):
     """State of one watch, kept across reconnections.
 
     Attributes:
@@ -106,7 +106,7 @@ class Watching(Generic[V]):
         prev: bool,
         decode: bool,
         reach_s_max: float,
-        chance: Callable[[], float],
+        rand: Callable[[], float],
     ) -> None:
         """Prepare a watch.
 
@@ -118,7 +118,7 @@ class Watching(Generic[V]):
             prev: Whether to include previous values.
             decode: Whether to return keys and values as `str`.
             reach_s_max: Give up after this many seconds without reaching any node.
-            chance: Returns random numbers from 0 to 1, for jitter.
+            rand: Returns random numbers from 0 to 1, for jitter.
 
         Raises:
             ValueError: Both or neither of `key` and `prefix` are given, or the revision is below 1.
@@ -133,7 +133,7 @@ class Watching(Generic[V]):
         self._route = route
         self._decode = decode
         self._reach_s_max = reach_s_max
-        self._chance = chance
+        self._rand = rand
         self.revision: int | None = None if from_revision is None else from_revision - 1
         self.is_started = False
         self._received: int | None = self.revision
@@ -165,7 +165,7 @@ class Watching(Generic[V]):
         if self._address in addresses:
             position = addresses.index(self._address) + 1
         else:
-            position = int(self._chance() * len(addresses))
+            position = int(self._rand() * len(addresses))
         self._address = addresses[position % len(addresses)]
         return self._address
 
@@ -201,7 +201,7 @@ class Watching(Generic[V]):
         self._failures += 1
         # Try each node once without delay, then back off.
         rounds = self._failures - len(self._route.addresses)
-        return 0.0 if rounds < 0 else back_off_s(rounds, self._chance())
+        return 0.0 if rounds < 0 else back_off_s(rounds, self._rand())
 
     def check_accepted(self) -> None:
         """Check that the watch was not rejected.

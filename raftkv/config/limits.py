@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 
-from raftkv.config.value_types import GIB, KIB, MIB, Exceptions, Number
+from raftkv.config.value_types import GIB, KIB, MIB, Number, UserOverrides
 
 # The default of `request_arguments_max` up to release 0.2.0.
 OLD_REQUEST_ARGUMENTS_MAX = 65_536
 
 
-class Caps(NamedTuple):
+class QuotaLimits(NamedTuple):
     """Limits for one user or one client address; 0 means no limit.
 
     Each field corresponds to two settings, with the prefixes `user_` and `address_`.
@@ -24,11 +24,11 @@ class Caps(NamedTuple):
     output_bytes_per_second_max: int = 0
 
 
-def exceptions_in(text: str) -> dict[str, dict[str, int]]:
+def parse_user_overrides(text: str) -> dict[str, dict[str, int]]:
     """Parse per-user overrides: `USER LIMIT=NUMBER ...; USER unlimited`.
 
     Returns:
-        The overridden limits of each user, keyed by field name of `Caps`.
+        The overridden limits of each user, keyed by field name of `QuotaLimits`.
 
     Raises:
         ValueError: The text is malformed.
@@ -38,11 +38,11 @@ def exceptions_in(text: str) -> dict[str, dict[str, int]]:
         user, *items = part.split()
         if user in found:
             raise ValueError(f"user {user!r} is listed twice")
-        found[user] = dict.fromkeys(Caps._fields, 0) if items == ["unlimited"] else {}
+        found[user] = dict.fromkeys(QuotaLimits._fields, 0) if items == ["unlimited"] else {}
         for item in [] if items == ["unlimited"] else items or [""]:
             name, _, number = item.partition("=")
-            if name not in Caps._fields:
-                known = ", ".join(Caps._fields)
+            if name not in QuotaLimits._fields:
+                known = ", ".join(QuotaLimits._fields)
                 raise ValueError(f"unknown limit {item!r} for user {user!r}; limits are {known}")
             if not (number.isascii() and number.isdigit() and int(number) <= 1 << 50):
                 raise ValueError(f"the value in {item!r} must be an integer from 0 to {1 << 50}")
@@ -261,7 +261,7 @@ class Limits:
     ] = 0
     user_exceptions: Annotated[
         str,
-        Exceptions(
+        UserOverrides(
             "Per-user overrides of the `user_...` limits, such as `batch "
             "commands_per_second_max=100 clients_max=5; admin unlimited`."
         ),

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftkv.config.limit_relations import check_limits
-from raftkv.config.limits import exceptions_in
+from raftkv.config.limits import parse_user_overrides
 from raftkv.config.schema import (
     Address,
     Choice,
@@ -25,7 +25,7 @@ from raftkv.config.schema import (
     is_node_id,
     split_address,
 )
-from raftkv.config.value_types import Exceptions
+from raftkv.config.value_types import UserOverrides
 from raftkv.types import Member
 
 MEMBERS = "members"
@@ -58,9 +58,9 @@ def check_value(kind: SettingKind, value: object) -> str:
         except ValueError as error:
             return f"{value!r} {error}"
         return ""
-    if isinstance(kind, Exceptions):
+    if isinstance(kind, UserOverrides):
         try:
-            exceptions_in(value)
+            parse_user_overrides(value)
         except ValueError as error:
             return str(error)
         return ""

@@ -148,8 +148,8 @@ class FilePath:
 
 
 @dataclass(frozen=True, slots=True)
-class Exceptions:
-    """Per-user limit overrides, as parsed by `limits.exceptions_in`."""
+class UserOverrides:
+    """Per-user limit overrides, as parsed by `limits.parse_user_overrides`."""
 
     meaning: str
     unit: str = ""
@@ -159,7 +159,7 @@ class Exceptions:
         return "`USER LIMIT=NUMBER ...` or `USER unlimited`, with `;` between users"
 
 
-SettingKind = Number | NumberPair | Choice | Address | Name | FilePath | Exceptions
+SettingKind = Number | NumberPair | Choice | Address | Name | FilePath | UserOverrides
 
 
 def is_node_id(text: str) -> bool:

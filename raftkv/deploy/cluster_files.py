@@ -289,7 +289,7 @@ def _write(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> None:
         raise ConfigError([f"{where}: cannot be written: {error.strerror or error}"]) from None
 
 
-def makes_its_own_secret(config: Config) -> bool:
+def is_local_cluster(config: Config) -> bool:
     """Whether all nodes are local, in which case the first to start creates the peer secret."""
     addresses = [config.listen.peer, *(member.peer for member in config.members)]
     return all(is_loopback(address) for address in addresses)
@@ -309,7 +309,7 @@ def ensure_local_peer_secret(config: Config) -> bool:
         ConfigError: The file cannot be created.
     """
     path = config.security.peer_secret_file
-    if not path or not makes_its_own_secret(config):
+    if not path or not is_local_cluster(config):
         return False
     try:
         return ensure_peer_secret(Path(path))

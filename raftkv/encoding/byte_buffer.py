@@ -16,7 +16,7 @@ _SMALL_PIECE_BYTES = 16 * 1024
 _CLEARED_BYTES_MAX = 1024 * 1024
 
 
-class GrowingBytes:
+class ByteAssembler:
     """Assembles one byte string of known length.
 
     Attributes:

@@ -25,10 +25,10 @@ from raftkv.engine.ready import (
     Proposal,
     Ready,
     RecoveredLog,
-    Wanted,
+    WantedEntries,
 )
 from raftkv.engine.syncobj_library import CANDIDATE, LEADER, STEP_ENV, RandomSource
-from raftkv.engine.syncobj_snapshot import SnapshotMends
+from raftkv.engine.syncobj_snapshot import SnapshotOverrides
 from raftkv.engine.syncobj_state import ContradictionError, EngineSettings, SafetyViolationError
 from raftkv.types import (
     Configuration,
@@ -53,7 +53,7 @@ class RaftCore:
         is_leader: Whether this node was the leader at the end of the last step.
     """
 
-    engine_class: type[SnapshotMends] = SnapshotMends
+    engine_class: type[SnapshotOverrides] = SnapshotOverrides
 
     def __init__(
         self,
@@ -195,7 +195,7 @@ class RaftCore:
         """Whether a committed configuration has removed this node."""
         return self._engine.is_removed
 
-    def is_news(self, hello: PeerHello) -> bool:
+    def may_be_new_member(self, hello: PeerHello) -> bool:
         """Whether an unknown peer may be a member that was added by entries this node lacks."""
         engine = self._engine
         return hello.admitted and (
@@ -524,7 +524,7 @@ class RaftCore:
         if engine.wanted:
             last, bytes_max = engine.log.evicted_index, engine.settings.append_bytes_max
             ready.wanted = tuple(
-                Wanted(first, min(last, Index(first + APPEND_ENTRIES_MAX - 1)), bytes_max)
+                WantedEntries(first, min(last, Index(first + APPEND_ENTRIES_MAX - 1)), bytes_max)
                 for first in engine.wanted
             )
             engine.wanted = []

@@ -19,12 +19,12 @@ from raftkv.engine.ready import (
     SnapshotTaken,
     Synced,
 )
-from raftkv.engine.syncobj_snapshot import SnapshotMends
+from raftkv.engine.syncobj_snapshot import SnapshotOverrides
 from raftkv.errors import ProtocolError
 from raftkv.types import Index, NodeId
 
 
-def take(engine: SnapshotMends, item: Inbound) -> None:
+def take(engine: SnapshotOverrides, item: Inbound) -> None:
     """Handle one input. A message that violates the protocol is only reported."""
     if type(item) is PeerMessage:
         if item.node not in engine.peers:
@@ -56,7 +56,7 @@ def take(engine: SnapshotMends, item: Inbound) -> None:
         engine.on_snapshot_received(item.node, item.meta)
 
 
-def _peer_up(engine: SnapshotMends, item: PeerUp) -> None:
+def _peer_up(engine: SnapshotOverrides, item: PeerUp) -> None:
     state = engine.ensure_peer(item.node)
     state.reached = state.reached or item.node in engine.removed_members
     if state.hello is None or state.hello.disk_id != item.hello.disk_id:
@@ -79,7 +79,7 @@ def _peer_up(engine: SnapshotMends, item: PeerUp) -> None:
     engine.rewind(state, max(match + 1, guess))
 
 
-def _peer_down(engine: SnapshotMends, node_id: NodeId) -> None:
+def _peer_down(engine: SnapshotOverrides, node_id: NodeId) -> None:
     state = engine.peers.get(node_id)
     if state is None:
         return
@@ -95,7 +95,7 @@ def _peer_down(engine: SnapshotMends, node_id: NodeId) -> None:
         engine.forget_non_member(node_id)
 
 
-def _receive(engine: SnapshotMends, node_id: NodeId, message: messages.Message) -> None:
+def _receive(engine: SnapshotOverrides, node_id: NodeId, message: messages.Message) -> None:
     kind = type(message)
     if message.term > engine.term and kind is not messages.VoteRequest:
         # A granted pre-vote carries the next term, which has not begun yet.

@@ -132,7 +132,7 @@ class PeerHello(NamedTuple):
             admission.
         refusal_ms: How long it refuses to vote for another node after a message from a leader, and
             after it starts. 0 if it lacks the read messages (peer protocol version 1).
-        level: Newest cluster version that it supports (`kv.catalog.cluster_version`). 0 if not
+        cluster_version: Newest cluster version that it supports. 0 if not
             reported (peer protocol version 2 and below).
         version: Its raftkv release; empty if not reported.
         misplaced: The addresses in its config file differ from those in the cluster's
@@ -146,7 +146,7 @@ class PeerHello(NamedTuple):
     founding: bool
     admitted: bool
     refusal_ms: int = 0
-    level: int = 0
+    cluster_version: int = 0
     version: str = ""
     misplaced: bool = False
     skipped: tuple[EntryId, ...] = ()
@@ -243,7 +243,7 @@ class Proposal(NamedTuple):
 
     Attributes:
         payload: Opaque bytes, without the kind byte.
-        token: Returned in exactly one `CommittedEntry` or `Outcome`.
+        token: Returned in exactly one `CommittedEntry` or `ProposalOutcome`.
         behind: Term and index of the entry that this one must directly follow, or it is rejected.
             None if it may follow any entry.
     """
@@ -258,7 +258,7 @@ class ChangeRequest(NamedTuple):
 
     Attributes:
         change: The membership change.
-        token: Returned in exactly one `CommittedEntry` or `Outcome`.
+        token: Returned in exactly one `CommittedEntry` or `ProposalOutcome`.
     """
 
     change: MembershipChange
@@ -282,7 +282,7 @@ class CommittedEntry(NamedTuple):
     token: object | None
 
 
-class Outcome(NamedTuple):
+class ProposalOutcome(NamedTuple):
     """The outcome of a proposal that this node will not hand out as a committed entry.
 
     Attributes:
@@ -313,7 +313,7 @@ class ReadsReady(NamedTuple):
     index: Index  # type: ignore[assignment]  # hides tuple.index
 
 
-class Wanted(NamedTuple):
+class WantedEntries(NamedTuple):
     """Entries to read from the WAL for a follower. They arrive as `EntriesRead`.
 
     Attributes:
@@ -349,7 +349,7 @@ class Ready:
     messages: list[OutgoingMessage] = field(default_factory=list)
     install: SnapshotMeta | None = None
     committed: list[CommittedEntry] = field(default_factory=list)
-    outcomes: list[Outcome] = field(default_factory=list)
+    outcomes: list[ProposalOutcome] = field(default_factory=list)
     read_ticket: int = 0
     reads: ReadsReady | None = None
     reads_failed: bool = False
@@ -358,7 +358,7 @@ class Ready:
     asked: int = 0
     index_answers: list[ReadsReady] = field(default_factory=list)
     asks_failed: bool = False
-    wanted: tuple[Wanted, ...] = ()
+    wanted: tuple[WantedEntries, ...] = ()
     snapshot_peers: tuple[NodeId, ...] = ()
     configuration: Configuration | None = None
     # The nodes to keep links with, if they changed; see `RaftCore.contacts`.

@@ -6,7 +6,7 @@ The letters are the findings in docs/internals/engine.md.
   callback that raises applies the entry twice, and an unknown version repeats the previous entry.
   Here the applied index advances first and the entry is returned as a value, so the store cannot
   affect this loop. An entry of an unknown kind stops the node.
-* G: A proposal's token is returned in exactly one `CommittedEntry` or `Outcome`.
+* G: A proposal's token is returned in exactly one `CommittedEntry` or `ProposalOutcome`.
 
 The table of waiting proposals (index -> term and token) is PySyncObj's own.
 """
@@ -19,8 +19,8 @@ from raftkv.engine.ready import (
     KIND_COMMANDS,
     KINDS,
     CommittedEntry,
-    Outcome,
     Proposal,
+    ProposalOutcome,
 )
 from raftkv.engine.syncobj_conf_change import ConfChangeOverrides
 from raftkv.engine.syncobj_state import SafetyViolationError
@@ -47,10 +47,10 @@ class ApplyOverrides(ConfChangeOverrides):
         if not self.is_leader or (
             proposal.behind is not None and proposal.behind != (self.term, self.log.last_index)
         ):
-            self.ready.outcomes.append(Outcome(proposal.token, True, "not leader"))
+            self.ready.outcomes.append(ProposalOutcome(proposal.token, True, "not leader"))
             return
         if not self.quorum_takes_entries():
-            self.ready.outcomes.append(Outcome(proposal.token, True, "disk full"))
+            self.ready.outcomes.append(ProposalOutcome(proposal.token, True, "disk full"))
             return
         index = self.log.last_index + 1
         self.log.add(_COMMANDS_PREFIX + proposal.payload, index, self.term)
@@ -85,7 +85,7 @@ class ApplyOverrides(ConfChangeOverrides):
                 if proposed_term == term:
                     token = proposed
                 else:
-                    self.ready.outcomes.append(Outcome(proposed, True, "entry discarded"))
+                    self.ready.outcomes.append(ProposalOutcome(proposed, True, "entry discarded"))
             self.ready.committed.append(
                 CommittedEntry(index, Term(term), command[0], memoryview(command)[1:], token)
             )
@@ -118,9 +118,9 @@ class ApplyOverrides(ConfChangeOverrides):
                 if held == term or (self.is_leader and term == self.term):
                     kept.append((term, token))
                 elif held is not None or (not is_committed and committed_term > term):
-                    self.ready.outcomes.append(Outcome(token, True, "entry discarded"))
+                    self.ready.outcomes.append(ProposalOutcome(token, True, "entry discarded"))
                 elif is_committed or is_late:
-                    self.ready.outcomes.append(Outcome(token, False, "leadership lost"))
+                    self.ready.outcomes.append(ProposalOutcome(token, False, "leadership lost"))
                 else:
                     kept.append((term, token))
                     self.has_undecided_proposals = True
@@ -135,7 +135,7 @@ class ApplyOverrides(ConfChangeOverrides):
         for covered in sorted(waiting):
             if covered <= index:
                 for _, token in waiting.pop(covered):
-                    self.ready.outcomes.append(Outcome(token, False, "leadership lost"))
+                    self.ready.outcomes.append(ProposalOutcome(token, False, "leadership lost"))
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> NoReturn:  # noqa: N802
         """Unreachable: the library would unpickle here."""

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from raftkv.engine.ready import ChangeRequest, Outcome
+from raftkv.engine.ready import ChangeRequest, ProposalOutcome
 from raftkv.engine.syncobj_leader_transfer import TransferOverrides
 from raftkv.engine.syncobj_membership import with_disk
 from raftkv.types import ChangeKind, Configuration, Member, MembershipChange, NodeId
@@ -55,9 +55,9 @@ class ConfChangeOverrides(TransferOverrides):
         """Append the resulting configuration, or reject the change with a definite outcome."""
         change = request.change
         lasting = self.permanent_refusal(change) if self.is_leader else ""
-        refusal = lasting or self.passing_refusal(change)
+        refusal = lasting or self.temporary_refusal(change)
         if refusal:
-            self.ready.outcomes.append(Outcome(request.token, True, refusal, bool(lasting)))
+            self.ready.outcomes.append(ProposalOutcome(request.token, True, refusal, bool(lasting)))
             return
         self._append_configuration(changed(self.configurations.in_force, change))
         waiting = self._SyncObj__commandsWaitingCommit
@@ -81,7 +81,7 @@ class ConfChangeOverrides(TransferOverrides):
             return f"{change.node} is already a learner"
         return "" if changed(configuration, change).voters else "the change would leave no voter"
 
-    def passing_refusal(self, change: MembershipChange) -> str:
+    def temporary_refusal(self, change: MembershipChange) -> str:
         """Return the reason why a change cannot be made yet, or "" if it can."""
         if not self.is_leader:
             return "not leader"

@@ -109,13 +109,13 @@ class ElectionOverrides(ReplicationOverrides):
         if message.pre:
             self._count_prevote(node_id, message)
             return
-        if self.role != CANDIDATE or message.term != self.term or node_id in self.voters_heard:
+        if self.role != CANDIDATE or message.term != self.term or node_id in self.votes_received:
             return
-        self.voters_heard.add(node_id)
+        self.votes_received.add(node_id)
         self._note_log_time(message.log_time_ms)
         if not self.may_vote:
             # The library's count assumes that the candidate votes for itself.
-            if len(self.voters_heard) >= self.configurations.in_force.quorum:
+            if len(self.votes_received) >= self.configurations.in_force.quorum:
                 self._SyncObj__onBecomeLeader()
             return
         SyncObj._SyncObj__onMessageReceived(
@@ -165,7 +165,7 @@ class ElectionOverrides(ReplicationOverrides):
     def campaign(self, *, transfer: bool = False) -> None:
         """Start a new term and request votes."""
         self.prevotes = None
-        self.voters_heard = self._own_vote()
+        self.votes_received = self._own_vote()
         self.voter_log_offsets_ms = []
         self._note_log_time(self.log_time_ms)
         self.postpone_election()
@@ -173,7 +173,7 @@ class ElectionOverrides(ReplicationOverrides):
         self._SyncObj__setState(CANDIDATE)
         self._SyncObj__setCurrentTerm(self.term + 1, self.node_id)
         self._SyncObj__votesCount = 1
-        if len(self.voters_heard) >= self.configurations.in_force.quorum:
+        if len(self.votes_received) >= self.configurations.in_force.quorum:
             self._SyncObj__onBecomeLeader()
             return
         self._request_votes(pre=False, transfer=transfer)

@@ -55,7 +55,7 @@ class TransferOverrides(ElectionOverrides):
         if not self.is_leader or state is None or not state.connected or late:
             self.transfer_target = None
         elif self.match_indexes[state.node] == self.log.last_index:
-            self.transfer_told_term = self.term
+            self.timeout_now_term = self.term
             self.send(target, TimeoutNow(term=self.term))
 
     def on_timeout_now(self, node_id: NodeId, message: TimeoutNow) -> None:

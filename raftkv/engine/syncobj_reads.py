@@ -78,7 +78,7 @@ class ReadOverrides(MembershipOverrides):
 
     transfer_target: NodeId | None = None
     # Last term in which a TimeoutNow was sent; its receiver may still act on it.
-    transfer_told_term = 0
+    timeout_now_term = 0
 
     def __init__(self, **arguments: Any) -> None:
         # Set before the library's __init__: see `EngineState`.
@@ -125,7 +125,7 @@ class ReadOverrides(MembershipOverrides):
         """
         if not self.is_leader or self.transfer_target is not None:
             return 0
-        if self.transfer_told_term == self.term:
+        if self.timeout_now_term == self.term:
             return 0
         ends = [self._refuses_until_ms(state) for state in self.counted_peers()]
         end_ms: int = self.quorum_value(ends, _FOREVER_MS)

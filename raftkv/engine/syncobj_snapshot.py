@@ -19,7 +19,7 @@ from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.types import Index, NodeId, SnapshotMeta
 
 
-class SnapshotMends(ApplyOverrides):
+class SnapshotOverrides(ApplyOverrides):
     """Updates the log for durable snapshots. The last class of the chain: the complete engine."""
 
     def on_snapshot_taken(self, keep_from: Index) -> None:

@@ -205,7 +205,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.round_requested = False
         self.broadcast_requested = False
         self.heartbeat_due_ms = now_ms
-        self.voters_heard: set[NodeId] = set()
+        self.votes_received: set[NodeId] = set()
         self.wall_ms = 0
         # This node's estimate of the current log time, and the estimates of the nodes that voted
         # for it (including itself), each minus this node's boot clock at the time.

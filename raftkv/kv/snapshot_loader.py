@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from raftkv.errors import ProtocolError
-from raftkv.kv.acl.users import DEFAULT, NOBODY, Users, unpack_user
+from raftkv.kv.acl.users import DEFAULT, NO_USERS, Users, unpack_user
 from raftkv.kv.apply.chunked_commands import keep
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.apply.state_hash import STATE_HASH_BYTES
@@ -47,7 +47,7 @@ from raftkv.kv.state.history import History
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.leases import Lease, fits_snapshot
 from raftkv.kv.state.script_cache import digest_of, unpack_library
-from raftkv.kv.state.sessions import Session, unpack_result
+from raftkv.kv.state.sessions import OnceSession, unpack_result
 from raftkv.kv.store import KvStore
 
 _META: Final = msgspec.msgpack.Decoder(StateHeader)
@@ -70,7 +70,7 @@ _PART: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int | bytes | None, ...]
 _END: Final = msgspec.msgpack.Decoder(tuple[int])
 
 
-class ImageLoader:
+class SnapshotLoader:
     """Builds one store from one snapshot.
 
     Attributes:
@@ -97,7 +97,7 @@ class ImageLoader:
         # An incomplete collection: bucket, type code, key, size, entry so far.
         self._unfinished: tuple[int, int, bytes, int, tuple[Any, ...]] | None = None
         # The last session read; its results may continue in the next piece.
-        self._session: Session | None = None
+        self._session: OnceSession | None = None
         self.meta: StateHeader | None = None
 
     @property
@@ -294,7 +294,9 @@ class ImageLoader:
             if session is None or session.id != session_id:
                 if not (session.id if session else 0) < session_id <= last_id:
                     raise ProtocolError(f"session {session_id} is out of order in snapshot")
-                session = self._session = Session(session_id, ttl_ms, deadline_ms, lowest, owner)
+                session = self._session = OnceSession(
+                    session_id, ttl_ms, deadline_ms, lowest, owner
+                )
                 sessions.add(session)
             for number, packed in zip(answers[::2], answers[1::2], strict=True):
                 if number < lowest or number in session.answers:
@@ -324,7 +326,7 @@ class ImageLoader:
     def _take_users(self, last_number: int, is_decided: bool, packed: list[bytes]) -> None:
         """Load users, which replace the initial `default` user."""
         users = self._keyspace.system.users
-        users = NOBODY if users == Users() else users
+        users = NO_USERS if users == Users() else users
         users = users._replace(last_number=last_number, is_decided=is_decided)
         for one in packed:
             users = users.with_user(*unpack_user(one))

@@ -42,8 +42,8 @@ from raftkv.kv.state.collection import parts_of
 from raftkv.kv.state.entries import CREATE_REVISION, VALUE, Bucket, Entry, own_deadline
 from raftkv.kv.state.history import Change, Chunk
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.script_cache import KnownScripts, pack_library
-from raftkv.kv.state.sessions import Session, SessionsView, pack_result
+from raftkv.kv.state.script_cache import ScriptCache, pack_library
+from raftkv.kv.state.sessions import OnceSession, SessionsView, pack_result
 from raftkv.kv.state.views import View
 
 FORMAT_VERSION: Final = 4
@@ -144,7 +144,7 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
 
-class Image:
+class StateSnapshot:
     """A frozen store that is serialized while writes continue.
 
     Attributes:
@@ -164,11 +164,11 @@ class Image:
         self.image_hash: bytes | None = None
 
     @classmethod
-    def of(cls, keyspace: Keyspace, applied_index: int, state_hash: bytes) -> Image:
+    def of(cls, keyspace: Keyspace, applied_index: int, state_hash: bytes) -> StateSnapshot:
         """Freeze a keyspace between two batches."""
         history = keyspace.history
         meta = StateHeader(
-            format=cluster_version.image_format(keyspace.cluster_version),
+            format=cluster_version.snapshot_format(keyspace.cluster_version),
             level=keyspace.cluster_version,
             applied_index=applied_index,
             log_time_ms=keyspace.log_time_ms,
@@ -189,7 +189,7 @@ class Image:
         return cls(meta, keyspace.view(), history.freeze())
 
     @property
-    def is_pressed(self) -> bool:
+    def retains_too_much(self) -> bool:
         """Whether concurrent writes make it retain so much memory that it should not pause."""
         return self._view.retains_too_much
 
@@ -341,7 +341,7 @@ def _session_bodies(view: SessionsView, version: int) -> Iterator[Any]:
         yield (view.last_id, parts)
 
 
-def _script_parts(scripts: KnownScripts) -> Iterator[tuple[tuple[int, bytes], int, int]]:
+def _script_parts(scripts: ScriptCache) -> Iterator[tuple[tuple[int, bytes], int, int]]:
     """Yield each script and library with its weight in keys and its bytes."""
     for is_loaded, texts in ((1, scripts.loaded), (0, scripts.passing)):
         for text in texts.values():
@@ -358,7 +358,7 @@ def _user_parts(users: Users) -> Iterator[tuple[bytes, int, int]]:
         yield packed, 1, len(packed)
 
 
-def _session_parts(session: Session, version: int) -> Iterator[tuple[Any, int, int]]:
+def _session_parts(session: OnceSession, version: int) -> Iterator[tuple[Any, int, int]]:
     """Split a session into parts that fit a piece, in the order of write numbers.
 
     Yields:

@@ -43,9 +43,9 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.lua.dry_run import Rehearsal
+from raftkv.kv.lua.dry_run import DryRun
 from raftkv.kv.lua.effects import Scripting
-from raftkv.kv.snapshot_writer import Image, StateHeader
+from raftkv.kv.snapshot_writer import StateHeader, StateSnapshot
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.history import HARD_BOUND_FACTOR, History
 from raftkv.kv.state.hot_loops import get_run, set_run
@@ -128,12 +128,12 @@ class KvStore:
         return self._keyspace.revision
 
     @property
-    def level(self) -> int:
+    def cluster_version(self) -> int:
         """The cluster version: the format version that all members support."""
         return self._keyspace.cluster_version
 
     @property
-    def marks(self) -> list[bytes]:
+    def forward_markers(self) -> list[bytes]:
         """Markers of the forwarded requests in the last batch."""
         return self._keyspace.local.forward_markers
 
@@ -201,7 +201,7 @@ class KvStore:
         return due[0][0] if session_ms is None else min(due[0][0], session_ms)
 
     @property
-    def has_parts(self) -> bool:
+    def has_incomplete_command(self) -> bool:
         """Whether a chunked command is incomplete."""
         return bool(self._keyspace.system.chunks)
 
@@ -216,7 +216,7 @@ class KvStore:
         local = self._keyspace.local
         return KeyspaceStats(local.hits, local.misses, local.expired_count)
 
-    def count_on(self, before: KeyspaceStats) -> None:
+    def inherit_counts(self, before: KeyspaceStats) -> None:
         """Continue from the counters of the store that this one replaces."""
         local = self._keyspace.local
         local.hits, local.misses, local.expired_count = before
@@ -253,19 +253,21 @@ class KvStore:
         """Set the engine that runs read-only scripts."""
         self._readers[int(Opcode.EVAL_RO)] = scripting.read
 
-    def rehearse(self, scripting: Scripting, stamp: tuple[int, int, int], level: int) -> Rehearsal:
+    def start_dry_run(
+        self, scripting: Scripting, stamp: tuple[int, int, int], version: int
+    ) -> DryRun:
         """Start a dry run of the next entry; nothing else may use the store until it is closed.
 
         Args:
             scripting: Runs the entry's scripts.
             stamp: Log time, lease time and seed of the entry.
-            level: Cluster version at which the entry will be written.
+            version: Cluster version at which the entry will be written.
         """
         report = partial(self._raise_alarm, self.applied_index + 1)
-        rehearsal = Rehearsal(self._keyspace, self._handlers, scripting, stamp, level, report)
+        dry_run = DryRun(self._keyspace, self._handlers, scripting, stamp, version, report)
         # `apply` removes at least this many, whatever else is in the entry.
-        rehearsal.expire_due(EXPIRE_SLICE_KEYS)
-        return rehearsal
+        dry_run.expire_due(EXPIRE_SLICE_KEYS)
+        return dry_run
 
     # ------------------------------------------------------------ for the replica
 
@@ -290,7 +292,7 @@ class KvStore:
         Args:
             index: Must be `applied_index + 1`.
             payload: The output of `encode_batch`.
-            commands: The original commands, to skip decoding; they must satisfy `decodes_alike`.
+            commands: The original commands, to skip decoding; they must satisfy `round_trips`.
 
         Returns:
             One result per command: None, int, float, bytes, str (a simple string), a list or one of
@@ -305,16 +307,14 @@ class KvStore:
         batch = decode_batch(payload, commands)
         keyspace = self._keyspace
         system, local = keyspace.system, keyspace.local
-        version = (
-            cluster_version.WITH_HISTORY if batch.keeps_history else cluster_version.WITHOUT_HISTORY
-        )
+        version = cluster_version.VERSION_2 if batch.keeps_history else cluster_version.VERSION_1
         self._failed = True
         keyspace.begin_batch(batch.log_time_ms, batch.lease_time_ms, batch.seed, version)
         keyspace.expect_keys_in(payload)
         keyspace.expire_due(EXPIRE_SLICE_KEYS + len(batch.commands))
         system.sessions.expire_due(keyspace.lease_time_ms)
         if system.chunks:
-            chunked_commands.forget_late(keyspace)
+            chunked_commands.discard_overdue(keyspace)
         if keyspace.undo:
             keyspace.record()
         keyspace.leases.undo.clear()
@@ -542,9 +542,9 @@ class KvStore:
 
     # ---- ------------------------------------------------------------ snapshots, memory
 
-    def start_image(self) -> Image:
+    def start_snapshot(self) -> StateSnapshot:
         """Freeze the whole state for a snapshot; writes may continue."""
-        return Image.of(self._keyspace, self.applied_index, self.state_hash)
+        return StateSnapshot.of(self._keyspace, self.applied_index, self.state_hash)
 
     def free_slice(self) -> bool:
         """Free a bounded amount of memory (lazy free); return whether more is waiting."""

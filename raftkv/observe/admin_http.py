@@ -29,12 +29,12 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from raftkv.observe.console_socket import Channels
-from raftkv.observe.login import Visitors, check_request
+from raftkv.observe.login import AdminAuthenticator, check_request
 from raftkv.observe.origin_check import is_from_browser
 from raftkv.observe.pages import LivePages
 from raftkv.observe.prometheus_metrics import CONTENT_TYPE
 from raftkv.seams import Observer
-from raftkv.transport.listener import Listener
+from raftkv.transport.listener import SocketListener
 from raftkv.types import Status
 
 # Limit: concurrent connections.
@@ -106,10 +106,10 @@ class AdminServer:
         failure: Callable[[], str],
         observer: Observer,
         details: Callable[[], Mapping[str, object]] = dict,
-        listener: Listener | None = None,
+        listener: SocketListener | None = None,
         pages: LivePages | None = None,
         channels: Channels | None = None,
-        visitors: Visitors | None = None,
+        authenticator: AdminAuthenticator | None = None,
     ) -> None:
         """Configure the server; nothing is bound until `start`.
 
@@ -125,7 +125,7 @@ class AdminServer:
             listener: A listener to use instead of a new one; it may already be bound.
             pages: The live page; without it, `/` always returns the list of paths.
             channels: Serves `/api/client`; without it, pages cannot send commands.
-            visitors: Authorizes access to the status; without it, the status is public.
+            authenticator: Authorizes access to the status; without it, the status is public.
         """
         self._version = version
         self._status = status
@@ -135,7 +135,7 @@ class AdminServer:
         self._details = details
         self._pages = pages
         self._channels = channels
-        self._visitors = visitors
+        self._authenticator = authenticator
         self._observer = observer
         application = web.Application(
             client_max_size=_REQUEST_BODY_BYTES_MAX, middlewares=[self._handle_errors]
@@ -161,7 +161,7 @@ class AdminServer:
             max_field_size=_HEADER_BYTES_MAX,
         )
         if listener is None:
-            listener = Listener(
+            listener = SocketListener(
                 address, self._make_protocol, observer, failure_event="admin_accept_failed"
             )
         listener.make_protocol = self._make_protocol
@@ -261,8 +261,8 @@ class AdminServer:
 
     async def _handle_status(self, request: web.Request) -> web.Response:
         self._check_browser(request)
-        if self._visitors is not None:
-            await check_request(request, self._visitors)
+        if self._authenticator is not None:
+            await check_request(request, self._authenticator)
         document = status_document(self._status())
         document["version"] = self._version
         document["draining"] = self._is_draining()

@@ -23,7 +23,7 @@ from typing import Final, Protocol
 from aiohttp import WSCloseCode, web
 
 from raftkv.observe.origin_check import is_acting_origin, is_from_browser, is_here, is_own_host
-from raftkv.observe.socket_transport import FRAME_BYTES_MAX, Parting, SocketTransport
+from raftkv.observe.socket_transport import FRAME_BYTES_MAX, SocketClosing, SocketTransport
 from raftkv.seams import Observer
 
 # Limit: concurrent channels. An unauthenticated one is evicted to make room.
@@ -39,14 +39,14 @@ MADE_ROOM: Final = "This page had not logged in, and was disconnected to make ro
 STOPPING: Final = "This node is shutting down."
 
 
-class Entrance(Protocol):
+class ClientAcceptor(Protocol):
     """Accepts pages as clients; implemented by the server."""
 
     def connect(self) -> asyncio.Protocol:
         """Return the protocol for a new client connection."""
         ...
 
-    def is_stranger(self, client: asyncio.Protocol) -> bool:
+    def is_unauthenticated(self, client: asyncio.Protocol) -> bool:
         """Whether a client must log in before it can run commands."""
         ...
 
@@ -74,7 +74,7 @@ class Channels:
 
     def __init__(
         self,
-        entrance: Entrance,
+        entrance: ClientAcceptor,
         *,
         names: Callable[[], Iterable[str]],
         pages: Callable[[], Iterable[str]],
@@ -103,7 +103,7 @@ class Channels:
     def keeps(self, below: asyncio.BaseTransport | None) -> bool:
         """Whether a connection carries an authenticated client, which protects it from eviction."""
         return any(
-            transport.below is below and not self._entrance.is_stranger(client)
+            transport.below is below and not self._entrance.is_unauthenticated(client)
             for transport, client in self._open.items()
         )
 
@@ -124,14 +124,14 @@ class Channels:
         try:
             self._check_user(is_local=is_local)
             await self._make_room()
-        except Parting as parting:
+        except SocketClosing as closing:
             self._observer.event(
                 "admin_refused",
                 path=request.path,
                 address=request.remote or "",
-                reason=parting.reason,
+                reason=closing.reason,
             )
-            await socket.close(code=parting.code, message=parting.reason.encode())
+            await socket.close(code=closing.code, message=closing.reason.encode())
             return socket
         below = request.transport
         if below is not None:
@@ -148,7 +148,7 @@ class Channels:
             client,
             # Checked again for each frame, because the users may have changed.
             check=lambda: self._check_user(is_local=is_local),
-            parting=lambda: self._parting(client),
+            closing=lambda: self._closing_reason(client),
         )
         self._open[transport] = client
         try:
@@ -181,41 +181,41 @@ class Channels:
             is_local: The browser runs on the node's own machine.
 
         Raises:
-            Parting: The user may not; it carries the reason.
+            SocketClosing: The user may not; it carries the reason.
         """
         entrance = self._entrance
         if entrance.needs_certificate(is_local=is_local):
-            raise Parting(WSCloseCode.POLICY_VIOLATION, NO_CERTIFICATE)
+            raise SocketClosing(WSCloseCode.POLICY_VIOLATION, NO_CERTIFICATE)
         if entrance.is_open and not is_local:
-            raise Parting(WSCloseCode.POLICY_VIOLATION, OPEN_CLUSTER)
+            raise SocketClosing(WSCloseCode.POLICY_VIOLATION, OPEN_CLUSTER)
 
     async def _make_room(self) -> None:
         """At the channel limit, close the oldest unauthenticated channel.
 
         Raises:
-            Parting: All channels are authenticated.
+            SocketClosing: All channels are authenticated.
         """
         if len(self._open) < CHANNELS_MAX:
             return
         for transport, client in self._open.items():
-            if not transport.is_closing() and self._entrance.is_stranger(client):
-                await transport.part(Parting(WSCloseCode.POLICY_VIOLATION, MADE_ROOM))
+            if not transport.is_closing() and self._entrance.is_unauthenticated(client):
+                await transport.part(SocketClosing(WSCloseCode.POLICY_VIOLATION, MADE_ROOM))
                 return
-        raise Parting(WSCloseCode.POLICY_VIOLATION, NO_PLACE)
+        raise SocketClosing(WSCloseCode.POLICY_VIOLATION, NO_PLACE)
 
     # ------------------------------------------------------------------- closing
 
-    def _parting(self, client: asyncio.Protocol) -> Parting:
+    def _closing_reason(self, client: asyncio.Protocol) -> SocketClosing:
         """Return the close code and reason for a connection that the node has ended."""
         if self._entrance.is_draining:
-            return Parting(WSCloseCode.GOING_AWAY, STOPPING)
+            return SocketClosing(WSCloseCode.GOING_AWAY, STOPPING)
         reason = self._entrance.reason(client)
-        return Parting(WSCloseCode.POLICY_VIOLATION if reason else WSCloseCode.OK, reason)
+        return SocketClosing(WSCloseCode.POLICY_VIOLATION if reason else WSCloseCode.OK, reason)
 
     async def _close_all(self, _application: web.Application) -> None:
         for transport in list(self._open):
             with contextlib.suppress(ConnectionError):
-                await transport.part(Parting(WSCloseCode.GOING_AWAY, STOPPING))
+                await transport.part(SocketClosing(WSCloseCode.GOING_AWAY, STOPPING))
 
 
 def _is_by_proxy(request: web.Request) -> bool:

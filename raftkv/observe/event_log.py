@@ -67,7 +67,7 @@ RECORDED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
 _ROUTINE: Final = frozenset((RefusalReason.WRONG_DIRECTION.text,))
 
 
-class Happening(msgspec.Struct, frozen=True):
+class RecordedEvent(msgspec.Struct, frozen=True):
     """One recorded event.
 
     Attributes:
@@ -83,13 +83,13 @@ class Happening(msgspec.Struct, frozen=True):
     fields: dict[str, int | str]
 
 
-class Journal:
+class EventLog:
     """The most recent events of one node."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         """Create an empty log; `wall_ms` returns Unix time in milliseconds."""
         self._wall_ms = wall_ms
-        self._kinds: dict[str, deque[Happening]] = {}
+        self._kinds: dict[str, deque[RecordedEvent]] = {}
         self._lock = threading.Lock()
         self._last_number = 0
 
@@ -101,10 +101,10 @@ class Journal:
         kept = {field: _plain(fields[field]) for field in names if field in fields}
         with self._lock:
             self._last_number += 1
-            event = Happening(self._last_number, self._wall_ms(), name, kept)
+            event = RecordedEvent(self._last_number, self._wall_ms(), name, kept)
             self._kinds.setdefault(name, deque(maxlen=KIND_MAX)).append(event)
 
-    def after(self, number: int, count_max: int) -> list[Happening]:
+    def after(self, number: int, count_max: int) -> list[RecordedEvent]:
         """Return up to `count_max` events after `number`, oldest first."""
         with self._lock:
             if number >= self._last_number:

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raftkv.observe.event_log import Happening
-from raftkv.observe.peer_reports import Exchange, Peer
+from raftkv.observe.event_log import RecordedEvent
+from raftkv.observe.peer_reports import Peer, ReportExchange
 from raftkv.observe.reports import NodeReport
 from raftkv.types import NodeId
 
@@ -53,7 +53,11 @@ class Feed:
     """
 
     def __init__(
-        self, exchange: Exchange, *, wall_ms: Callable[[], int], monotonic_s: Callable[[], float]
+        self,
+        exchange: ReportExchange,
+        *,
+        wall_ms: Callable[[], int],
+        monotonic_s: Callable[[], float],
     ) -> None:
         """Create an empty view.
 
@@ -163,7 +167,7 @@ class Feed:
             {"id": name, "reach": reach, "heard_ms": heard_ms, "round_trip_ms": trip},
         )
 
-    def _take_events(self, report: NodeReport, events: Sequence[Happening]) -> None:
+    def _take_events(self, report: NodeReport, events: Sequence[RecordedEvent]) -> None:
         for event in events:
             entry = {
                 "id": f"{report.id}/{report.started_ms}/{event.number}",

@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from raftkv.config.schema import Config, is_loopback, is_wildcard, split_address
-from raftkv.observe.event_log import Journal
+from raftkv.observe.event_log import EventLog
 from raftkv.observe.feed import Feed
 from raftkv.observe.latencies import Timings
-from raftkv.observe.login import Visitors
+from raftkv.observe.login import AdminAuthenticator
 from raftkv.observe.pages import LivePages
-from raftkv.observe.peer_reports import Exchange, Links
-from raftkv.observe.reports import NodeReport, Surroundings, node_report
+from raftkv.observe.peer_reports import Links, ReportExchange
+from raftkv.observe.reports import NodeReport, ReportExtras, node_report
 from raftkv.replica.log.tail import LogTail
 from raftkv.seams import Observer
 from raftkv.types import Status
@@ -67,10 +67,10 @@ class Live:
         version: str,
         views: NodeViews,
         links: Links,
-        journal: Journal,
+        journal: EventLog,
         observer: Observer,
         wall_ms: Callable[[], int],
-        visitors: Visitors,
+        authenticator: AdminAuthenticator,
     ) -> None:
         """Connect the components; nothing is computed until an authorized user opens a page."""
         self._version = version
@@ -79,7 +79,7 @@ class Live:
         self._election_timeout_ms = config.timing.election_timeout_ms[0]
         self._started_ms = wall_ms()
         self._disk = _DiskGauge(config.node.data_dir)
-        self.exchange = Exchange(
+        self.exchange = ReportExchange(
             links=links,
             report=self._report,
             journal=journal,
@@ -91,7 +91,7 @@ class Live:
             feed,
             names=self.names,
             origins=lambda: self.exchange.origins,
-            visitors=visitors,
+            authenticator=authenticator,
         )
         self.exchange.served = self._served
 
@@ -117,7 +117,7 @@ class Live:
         return node_report(
             status,
             views.log_tail(TAIL_ENTRIES),
-            Surroundings(
+            ReportExtras(
                 started_ms=self._started_ms,
                 version=self._version,
                 page=page_address(self._admin, own.peer if own is not None else ""),

@@ -59,7 +59,7 @@ _REJECTIONS: Final = {
 }
 
 
-class Visit(Protocol):
+class AdminAccess(Protocol):
     """One user's access to the admin port."""
 
     @property
@@ -68,14 +68,14 @@ class Visit(Protocol):
         ...
 
 
-class Visitors(Protocol):
+class AdminAuthenticator(Protocol):
     """Authenticates admin port users; implemented by the server."""
 
-    def without_login(self) -> Visit:
+    def without_login(self) -> AdminAccess:
         """Return the access of a user who has not logged in."""
         ...
 
-    async def log_in(self, name: str, password: str, *, client: str, path: str) -> Visit:
+    async def log_in(self, name: str, password: str, *, client: str, path: str) -> AdminAccess:
         """Authenticate a user, and check that they may view the cluster.
 
         Args:
@@ -100,7 +100,7 @@ class _Login(msgspec.Struct):
 _DECODER: Final = msgspec.json.Decoder(_Login)
 
 
-async def check_request(request: web.Request, visitors: Visitors) -> None:
+async def check_request(request: web.Request, authenticator: AdminAuthenticator) -> None:
     """Check that the sender of an HTTP request may view the cluster.
 
     Raises:
@@ -108,13 +108,13 @@ async def check_request(request: web.Request, visitors: Visitors) -> None:
         web.HTTPForbidden: The user lacks permission.
         web.HTTPServiceUnavailable: Logins cannot be checked at the moment.
     """
-    if visitors.without_login().may_see:
+    if authenticator.without_login().may_see:
         return
     login = _basic_login(request.headers.get("Authorization", ""))
     if login is None:
         raise web.HTTPUnauthorized(reason=NO_LOGIN, headers={"WWW-Authenticate": _CHALLENGE})
     try:
-        await visitors.log_in(*login, client=_client(request), path=request.path)
+        await authenticator.log_in(*login, client=_client(request), path=request.path)
     except CommandError as error:
         failure, reason = _rejection_for(error)
         headers = {"WWW-Authenticate": _CHALLENGE} if failure is web.HTTPUnauthorized else None
@@ -122,10 +122,10 @@ async def check_request(request: web.Request, visitors: Visitors) -> None:
 
 
 async def let_in(
-    request: web.Request, socket: web.WebSocketResponse, visitors: Visitors
-) -> Visit | None:
+    request: web.Request, socket: web.WebSocketResponse, authenticator: AdminAuthenticator
+) -> AdminAccess | None:
     """Authenticate a page if a login is required; return None if that fails."""
-    visit = visitors.without_login()
+    visit = authenticator.without_login()
     if visit.may_see:
         return visit
     await socket.send_str(_NEEDED)
@@ -139,7 +139,7 @@ async def let_in(
             await _end(socket, NOT_UNDERSTOOD)
             return None
         try:
-            return await visitors.log_in(
+            return await authenticator.log_in(
                 login.user or DEFAULT_USER, login.password,
                 client=_client(request), path=request.path,
             )  # fmt: skip

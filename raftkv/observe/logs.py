@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Final, TextIO
 
-from raftkv.observe.event_log import Journal
+from raftkv.observe.event_log import EventLog
 
 LOGGER_NAME: Final = "raftkv"
 # Limit: each kind of event may write this many lines in a burst, then one per period.
@@ -165,7 +165,7 @@ class LogObserver:
         logger: logging.Logger,
         *,
         monotonic_s: Callable[[], float] = time.monotonic,
-        journal: Journal | None = None,
+        journal: EventLog | None = None,
     ) -> None:
         """Create an observer.
 

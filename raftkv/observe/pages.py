@@ -27,7 +27,7 @@ from typing import Final, NamedTuple, Protocol
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from raftkv.observe.login import Visit, Visitors, let_in
+from raftkv.observe.login import AdminAccess, AdminAuthenticator, let_in
 from raftkv.observe.origin_check import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
 from raftkv.observe.peer_reports import ORIGINS_MAX
 
@@ -39,7 +39,7 @@ _ANSWERS_STEP_S: Final = 0.005
 SEND_S_MAX: Final = 20.0
 # Limit: a page sends only its login; a frame of this size closes the connection.
 _MESSAGE_BYTES_MAX: Final = 8 * 1024
-RIGHTS_CHANGED: Final = "Your user or password has changed. Log in again."
+PERMISSIONS_CHANGED: Final = "Your user or password has changed. Log in again."
 _PING_S: Final = 10.0
 # Maximum wait for a page to read its close frame.
 _CLOSE_TIMEOUT_S: Final = 1.0
@@ -116,7 +116,12 @@ class _Page:
     __slots__ = ("beat", "is_served", "origin", "socket", "visit")
 
     def __init__(
-        self, socket: web.WebSocketResponse, origin: str, *, is_served: bool, visit: Visit | None
+        self,
+        socket: web.WebSocketResponse,
+        origin: str,
+        *,
+        is_served: bool,
+        visit: AdminAccess | None,
     ) -> None:
         self.socket = socket
         self.visit = visit
@@ -135,7 +140,7 @@ class LivePages:
         names: Callable[[], Iterable[str]],
         origins: Callable[[], Iterable[str]],
         bundle: Bundle = NODE_PAGE,
-        visitors: Visitors | None = None,
+        authenticator: AdminAuthenticator | None = None,
     ) -> None:
         """Configure the page server.
 
@@ -144,14 +149,14 @@ class LivePages:
             names: Returns the `host:port` of this node and the members, accepted as `Host`.
             origins: Returns the `host:port` of pages at other nodes, which may fail over here.
             bundle: The page's files; by default those of the node page.
-            visitors: Authorizes viewers; without it, the page is public.
+            authenticator: Authorizes viewers; without it, the page is public.
         """
         self._feed = feed
         self._names = names
         self._origins = origins
         self._bundle = bundle
         self._is_steady = False
-        self._visitors = visitors
+        self._authenticator = authenticator
         self._pages: set[_Page] = set()
         # Includes sockets that have not logged in yet.
         self._sockets: dict[web.WebSocketResponse, asyncio.Transport] = {}
@@ -252,7 +257,9 @@ class LivePages:
         self._sockets[socket] = below
         try:
             visit = None
-            if self._visitors is None or (visit := await let_in(request, socket, self._visitors)):
+            if self._authenticator is None or (
+                visit := await let_in(request, socket, self._authenticator)
+            ):
                 await self._serve(request, socket, visit)
         except ConnectionError:
             pass  # A browser that disconnects during a send is not an error.
@@ -262,7 +269,7 @@ class LivePages:
         return socket
 
     async def _serve(
-        self, request: web.Request, socket: web.WebSocketResponse, visit: Visit | None
+        self, request: web.Request, socket: web.WebSocketResponse, visit: AdminAccess | None
     ) -> None:
         """Send updates while the page is open."""
         origin = request.headers.get("Origin", "").lower().partition("://")[2]
@@ -296,7 +303,7 @@ class LivePages:
                     await self._updated.wait_for(lambda: feed.beat > max(page.beat, 0))
                 if page.visit is not None and not page.visit.may_see:
                     await self._close_socket(
-                        page.socket, WSCloseCode.POLICY_VIOLATION, RIGHTS_CHANGED
+                        page.socket, WSCloseCode.POLICY_VIOLATION, PERMISSIONS_CHANGED
                     )
                     return
                 follows = page.beat == feed.beat - 1

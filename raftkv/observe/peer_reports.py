@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from raftkv.observe.event_log import PEER_OBSERVE, Happening, Journal
+from raftkv.observe.event_log import PEER_OBSERVE, EventLog, RecordedEvent
 from raftkv.observe.reports import NodeReport
 from raftkv.seams import Observer
 from raftkv.types import NodeId
@@ -36,7 +36,7 @@ PATIENCE_S: Final = 5.0
 _ROUND_TRIPS: Final = 9
 
 
-class Question(msgspec.Struct, tag="question", frozen=True):
+class ReportRequest(msgspec.Struct, tag="question", frozen=True):
     """A request for a node's report, from a node that serves a page.
 
     Attributes:
@@ -54,16 +54,18 @@ class Question(msgspec.Struct, tag="question", frozen=True):
     pages: list[str] = []
 
 
-class Answer(msgspec.Struct, tag="answer", frozen=True):
-    """The response to a `Question`: the node's report and its new events."""
+class ReportResponse(msgspec.Struct, tag="answer", frozen=True):
+    """The response to a `ReportRequest`: the node's report and its new events."""
 
     number: int
     report: NodeReport
-    events: list[Happening] = []
+    events: list[RecordedEvent] = []
 
 
 _ENCODER = msgspec.json.Encoder()
-_DECODER: msgspec.json.Decoder[Question | Answer] = msgspec.json.Decoder(Question | Answer)
+_DECODER: msgspec.json.Decoder[ReportRequest | ReportResponse] = msgspec.json.Decoder(
+    ReportRequest | ReportResponse
+)
 
 
 class Links(Protocol):
@@ -111,7 +113,7 @@ class Peer:
             return None
         return round(statistics.median(self._round_trips_s) * 1000, 1)
 
-    def take(self, answer: Answer, now_s: float) -> list[Happening]:
+    def take(self, answer: ReportResponse, now_s: float) -> list[RecordedEvent]:
         """Record a response, and return its new events."""
         self._round_trips_s.append(now_s - self.sent_s)
         if self.report is None or self.report.started_ms != answer.report.started_ms:
@@ -125,7 +127,7 @@ class Peer:
         return news
 
 
-class Exchange:
+class ReportExchange:
     """Sends and answers report requests.
 
     Attributes:
@@ -141,7 +143,7 @@ class Exchange:
         *,
         links: Links,
         report: Callable[[], NodeReport],
-        journal: Journal,
+        journal: EventLog,
         observer: Observer,
         monotonic_s: Callable[[], float],
     ) -> None:
@@ -158,7 +160,7 @@ class Exchange:
         self.origins: dict[str, None] = {}
         self.pages: dict[str, None] = {}
         self.served: Callable[[], Iterable[str]] = tuple
-        self.on_events: Callable[[NodeReport, Sequence[Happening]], None] = _ignore
+        self.on_events: Callable[[NodeReport, Sequence[RecordedEvent]], None] = _ignore
         self._links = links
         self._report = report
         self._journal = journal
@@ -166,7 +168,7 @@ class Exchange:
         self._monotonic_s = monotonic_s
         self._number = 0
 
-    def own(self, process: int, after: int) -> tuple[NodeReport, list[Happening]]:
+    def own(self, process: int, after: int) -> tuple[NodeReport, list[RecordedEvent]]:
         """Return this node's report, and its events that the requester does not have."""
         report = self._report()
         known = after if process == report.started_ms else 0
@@ -189,7 +191,7 @@ class Exchange:
             peer.number, peer.sent_s = self._number, now_s
             peer.asked_s = now_s if peer.asked_s is None else peer.asked_s
             process = peer.report.started_ms if peer.report is not None else 0
-            question = Question(self._number, process, peer.last_event, open_origins, served)
+            question = ReportRequest(self._number, process, peer.last_event, open_origins, served)
             self._links.send(node, PEER_OBSERVE, _ENCODER.encode(question))
         self._links.flush()
 
@@ -211,11 +213,11 @@ class Exchange:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             self._observer.event("peer_protocol_error", peer=node, reason=f"observation: {error}")
             return
-        if isinstance(message, Question):
+        if isinstance(message, ReportRequest):
             _remember(message.origins, self.origins)
             _remember(message.pages, self.pages)
             report, events = self.own(message.process, message.after)
-            answer = _ENCODER.encode(Answer(message.number, report, events))
+            answer = _ENCODER.encode(ReportResponse(message.number, report, events))
             self._links.send(node, PEER_OBSERVE, answer)
             self._links.flush()
             return
@@ -236,5 +238,5 @@ def _remember(news: Sequence[str], known: dict[str, None]) -> None:
         del known[next(iter(known))]
 
 
-def _ignore(_report: NodeReport, _events: Sequence[Happening]) -> None:
+def _ignore(_report: NodeReport, _events: Sequence[RecordedEvent]) -> None:
     """Discard events."""

@@ -99,7 +99,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     sync_counts: list[int] = []
 
 
-class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
+class ReportExtras(msgspec.Struct, frozen=True, kw_only=True):
     """The `NodeReport` fields that do not come from the replica's status."""
 
     started_ms: int
@@ -117,7 +117,7 @@ class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
     sync_counts: Sequence[int] = ()
 
 
-def node_report(status: Status, tail: LogTail, extras: Surroundings) -> NodeReport:
+def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeReport:
     """Build a node's report."""
     known = {peer.id: peer for peer in status.peers}
     peers = []

@@ -23,7 +23,7 @@ _HIGH_WATER_BYTES: Final = 64 * 1024
 _CLOSE_TIMEOUT_S: Final = 1.0
 
 
-class Parting(Exception):
+class SocketClosing(Exception):
     """Raised to close a WebSocket.
 
     Attributes:
@@ -51,7 +51,7 @@ class SocketTransport(asyncio.Transport):
         protocol: asyncio.Protocol,
         *,
         check: Callable[[], None],
-        parting: Callable[[], Parting],
+        closing: Callable[[], SocketClosing],
     ) -> None:
         """Wrap an accepted WebSocket.
 
@@ -59,15 +59,15 @@ class SocketTransport(asyncio.Transport):
             socket: Must accept frames of up to `FRAME_BYTES_MAX`.
             below: The underlying transport, which provides the addresses.
             protocol: Receives the bytes.
-            check: Called before each frame is delivered; raises `Parting` to close.
-            parting: Returns the close code and reason when the protocol ends the connection.
+            check: Called before each frame is delivered; raises `SocketClosing` to close.
+            closing: Returns the close code and reason when the protocol ends the connection.
         """
         super().__init__()
         self._socket = socket
         self.below = below
         self._protocol = protocol
         self._check = check
-        self._parting = parting
+        self._closing_reason = closing
         self._unsent = bytearray()
         self._high = _HIGH_WATER_BYTES
         self._low = _HIGH_WATER_BYTES // 4
@@ -100,7 +100,7 @@ class SocketTransport(asyncio.Transport):
         while True:
             message = await self._socket.receive()
             if message.type is WSMsgType.TEXT:
-                await self.part(Parting(WSCloseCode.UNSUPPORTED_DATA, "binary frames only"))
+                await self.part(SocketClosing(WSCloseCode.UNSUPPORTED_DATA, "binary frames only"))
             if message.type is not WSMsgType.BINARY:
                 return
             await self._may_read.wait()
@@ -108,8 +108,8 @@ class SocketTransport(asyncio.Transport):
                 return
             try:
                 self._check()
-            except Parting as parting:
-                await self.part(parting)
+            except SocketClosing as closing:
+                await self.part(closing)
                 return
             if message.data:
                 self._protocol.data_received(bytes(message.data))
@@ -142,16 +142,16 @@ class SocketTransport(asyncio.Transport):
                     self._is_full = False
                     self._protocol.resume_writing()
         self._lose()
-        await self.part(self._parting())
+        await self.part(self._closing_reason())
 
-    async def part(self, parting: Parting) -> None:
+    async def part(self, closing: SocketClosing) -> None:
         """Close the WebSocket with the given code and reason."""
         self.close()
         self._unsent.clear()
         self._lose()
         try:
             async with asyncio.timeout(_CLOSE_TIMEOUT_S):
-                await self._socket.close(code=parting.code, message=parting.reason.encode())
+                await self._socket.close(code=closing.code, message=closing.reason.encode())
         except (ConnectionError, TimeoutError):
             self.below.abort()
 
@@ -197,7 +197,7 @@ class SocketTransport(asyncio.Transport):
         if self._aborting is None:
             self.close()
             self._unsent.clear()
-            self._aborting = asyncio.create_task(self.part(self._parting()))
+            self._aborting = asyncio.create_task(self.part(self._closing_reason()))
 
     def _lose(self) -> None:
         if not self._is_lost:

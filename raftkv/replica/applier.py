@@ -14,8 +14,8 @@ from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.membership import PendingChange
-from raftkv.replica.cluster.version_upgrade import LevelSwitch
-from raftkv.replica.ports import Collector, Listener, Stopwatches
+from raftkv.replica.cluster.version_upgrade import VersionUpgrade
+from raftkv.replica.ports import Collector, ReplicaListener, Stopwatches
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.writes.apply import EntryFailedError
@@ -45,7 +45,7 @@ class Applier:
         corruption_check: CorruptionCheck,
         admission: Admission,
         address_check: AddressCheck,
-        version_upgrade: LevelSwitch,
+        version_upgrade: VersionUpgrade,
         time_keeper: TimeKeeper,
         collector: Collector | None,
         stopwatches: Stopwatches,
@@ -56,16 +56,16 @@ class Applier:
         self._batches = batches
         self._snapshotter = snapshots.snapshotter
         self._checkpoints = snapshots.checkpoints
-        self._agreement = corruption_check
+        self._corruption_check = corruption_check
         self._admission = admission
         self._address_check = address_check
-        self._levels = version_upgrade
+        self._version_upgrade = version_upgrade
         self._time_keeper = time_keeper
         self._collector = collector
         self._stopwatches = stopwatches
         self.applied_term = Term(0)
 
-    def apply(self, ready: Ready, store: KvStore, listener: Listener | None) -> None:
+    def apply(self, ready: Ready, store: KvStore, listener: ReplicaListener | None) -> None:
         """Apply `ready.committed`, and record the commit and apply latencies.
 
         Raises:
@@ -88,9 +88,9 @@ class Applier:
         if apply is not None:
             apply.end(begun_s, 1)
 
-    def _apply(self, ready: Ready, store: KvStore, listener: Listener | None) -> None:
-        corruption_check = self._agreement
-        stamped, level, skipped = 0, store.level, self._admission.identity.skipped
+    def _apply(self, ready: Ready, store: KvStore, listener: ReplicaListener | None) -> None:
+        corruption_check = self._corruption_check
+        stamped, version, skipped = 0, store.cluster_version, self._admission.identity.skipped
         for entry in ready.committed:
             self._snapshotter.note_applied(len(entry.payload))
             if entry.kind != KIND_COMMANDS:
@@ -101,9 +101,9 @@ class Applier:
             else:
                 stamped = entry.index
                 self._apply_commands(entry, store, listener)
-            if store.level != level:
-                level = store.level
-                self._levels.raised(level, entry.index)
+            if store.cluster_version != version:
+                version = store.cluster_version
+                self._version_upgrade.raised(version, entry.index)
             self.applied_term = entry.term
             corruption_check.note_applied(entry.index, store.state_hash)
             if store.at_checkpoint:
@@ -115,7 +115,7 @@ class Applier:
             self._observer.event("answer_failed", detail=detail)
 
     def _apply_commands(
-        self, entry: CommittedEntry, store: KvStore, listener: Listener | None
+        self, entry: CommittedEntry, store: KvStore, listener: ReplicaListener | None
     ) -> None:
         batch = entry.token
         try:
@@ -128,8 +128,8 @@ class Applier:
             self._batches.resolve(batch, results)
             if batch.messages and listener is not None:
                 listener.publish(batch.messages)
-        elif store.marks and listener is not None:
-            listener.carried_out(store.marks, results)
+        elif store.forward_markers and listener is not None:
+            listener.on_forwards_applied(store.forward_markers, results)
 
     def _apply_raft_entry(self, entry: CommittedEntry, store: KvStore) -> None:
         """Apply a configuration or a no-op."""

@@ -11,14 +11,14 @@ from collections.abc import Generator
 
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.delivery import deliver
-from raftkv.seams import Failure, Slot
+from raftkv.seams import Completion, Failure
 
 
 class IncrementalWork:
     """Queues of unfinished sliced reads and of stores to free."""
 
     def __init__(self) -> None:
-        self._reads: deque[tuple[Generator[None, None, object], Slot]] = deque()
+        self._reads: deque[tuple[Generator[None, None, object], Completion]] = deque()
         self._retired: deque[KvStore] = deque()
 
     @property
@@ -26,7 +26,7 @@ class IncrementalWork:
         """Whether there is another slice to run."""
         return bool(self._reads or self._retired)
 
-    def add(self, generator: Generator[None, None, object], completion: Slot) -> None:
+    def add(self, generator: Generator[None, None, object], completion: Completion) -> None:
         """Run a read one slice at a time, and complete with its one result."""
         self._reads.append((generator, completion))
 

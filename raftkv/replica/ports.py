@@ -25,7 +25,7 @@ class RandomSource(Protocol):
         ...
 
 
-class Listener(Protocol):
+class ReplicaListener(Protocol):
     """Callbacks into the server that serves this replica's clients."""
 
     def leader_changed(self) -> None:
@@ -40,7 +40,7 @@ class Listener(Protocol):
         """Called at the end of a turn, after all of its completions."""
         ...
 
-    def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
+    def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
         """Called when an entry proposed by another node contained these forwarded requests."""
         ...
 

@@ -18,11 +18,11 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
-from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.ports import RandomSource
 from raftkv.replica.writes.proposals import Batch, Batches, Command
-from raftkv.replica.writes.script_barrier import ScriptStops
+from raftkv.replica.writes.script_barrier import ScriptBarrier
 from raftkv.seams import NOT_LEADER
 
 
@@ -36,9 +36,9 @@ class Proposer:
         batches: Batches,
         batch_clock: BatchClock,
         group_commit: GroupCommit,
-        scripts: ScriptStops,
+        scripts: ScriptBarrier,
         leader_transfer: LeaderTransfer,
-        version_upgrade: LevelSwitch,
+        version_upgrade: VersionUpgrade,
         random: RandomSource,
     ) -> None:
         self._core = core
@@ -46,15 +46,15 @@ class Proposer:
         self._batch_clock = batch_clock
         self._group_commit = group_commit
         self._scripts = scripts
-        self._handover = leader_transfer
-        self._levels = version_upgrade
+        self._leader_transfer = leader_transfer
+        self._version_upgrade = version_upgrade
         self._random = random
 
     def take(self, now_ms: int, store: KvStore) -> list[Proposal]:
         """Return the proposals for this step. On a follower, fail the queued writes instead."""
         core, batches = self._core, self._batches
         can_stamp = not core.is_leader or self._batch_clock.begin(now_ms, store)
-        if self._handover.pending or not can_stamp:
+        if self._leader_transfer.pending or not can_stamp:
             batches.hold_back(now_ms)
             return []
         if not batches.has_new:
@@ -66,14 +66,14 @@ class Proposer:
             batches.fail_new(NOT_LEADER)
             return []
         proposals: list[Proposal] = []
-        batches.chunking_enabled = store.level >= cluster_version.SAID
+        batches.chunking_enabled = store.cluster_version >= cluster_version.VERSION_3
         if batches.has_scripts:
             if not self._scripts.may_run(store):
                 batches.hold_back(now_ms)
                 return []
             times = self._batch_clock.stamp(store)
-            level = self._levels.written(store.level)
-            proposals.append(self._scripts.propose(now_ms, store, times, level))
+            version = self._version_upgrade.written(store.cluster_version)
+            proposals.append(self._scripts.propose(now_ms, store, times, version))
         elif self._group_commit.keeps_waiting(now_ms, in_flight=batches.pending):
             return []
         if not batches.has_scripts:
@@ -84,6 +84,8 @@ class Proposer:
 
     def _encode(self, store: KvStore, commands: Sequence[Command]) -> bytes:
         log_time_ms, lease_time_ms = self._batch_clock.stamp(store)
-        version = cluster_version.batch_version(self._levels.written(store.level))
+        batch_version = cluster_version.batch_version(
+            self._version_upgrade.written(store.cluster_version)
+        )
         seed = self._random.getrandbits(63)
-        return encode_batch(log_time_ms, lease_time_ms, seed, commands, version)
+        return encode_batch(log_time_ms, lease_time_ms, seed, commands, batch_version)

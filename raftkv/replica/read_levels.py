@@ -13,7 +13,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
 from raftkv.replica.reads.linearizable import Read
 from raftkv.replica.requests import Command, ReplicaRequests
-from raftkv.seams import SHUTTING_DOWN, Clock, Failure, Slot
+from raftkv.seams import SHUTTING_DOWN, Clock, Completion, Failure
 from raftkv.types import Index, Term
 
 _BEHIND_REPLY = ErrorReply(f"NOTAPPLIED {BEHIND.reason}")
@@ -28,7 +28,7 @@ class ReadLevels(ReplicaRequests):
     _clock: Clock
     _follower_reads: FollowerReads
 
-    def read_leased(self, commands: Sequence[Command], completion: Slot) -> None:
+    def read_leased(self, commands: Sequence[Command], completion: Completion) -> None:
         """Evaluate reads linearizably on the leader: at once under a lease, else like `read`."""
         core = self._core
         # Another node may already have served entries that are committed but not applied here.
@@ -44,7 +44,7 @@ class ReadLevels(ReplicaRequests):
         staleness_ms = self.staleness_ms()
         return staleness_ms is not None and staleness_ms <= _KEEPS_UP_MS and self._core.can_ask
 
-    def read_by_index(self, commands: Sequence[Command], completion: Slot) -> None:
+    def read_by_index(self, commands: Sequence[Command], completion: Completion) -> None:
         """Evaluate reads linearizably on this node's store, using the leader's read index.
 
         Fails with `NOT_LEADER` if there is no leader to ask, or the leader changes before it
@@ -90,7 +90,7 @@ class ReadLevels(ReplicaRequests):
 
     # ------------------------------------------------------------------- tokens
 
-    def take_token(self, completion: Slot, *, ask: bool) -> None:
+    def take_token(self, completion: Completion, *, ask: bool) -> None:
         """Complete with a token: a log position at or after everything replied to so far.
 
         Args:
@@ -101,16 +101,16 @@ class ReadLevels(ReplicaRequests):
             completion.resolve([self.token()])
         elif self.is_leader:
             # A new leader may not yet have applied everything that its predecessor acknowledged.
-            self.read([], _TokenSlot(self, completion))
+            self.read([], _TokenCompletion(self, completion))
         else:
-            self.read_by_index([], _TokenSlot(self, completion))
+            self.read_by_index([], _TokenCompletion(self, completion))
 
     def token(self) -> bytes:
         """Return the position that this node's store has reached."""
         index = Index(self.store.applied_index)
         return b"%d/%d" % (self._core.log.term_at(index) or 0, index)
 
-    def await_token(self, term: Term, index: Index, completion: Slot) -> None:
+    def await_token(self, term: Term, index: Index, completion: Completion) -> None:
         """Complete once the store has reached a token; fail with a definite error on timeout."""
         held = self._core.log.term_at(index)
         if held is not None and term and index <= self.store.applied_index and held != term:
@@ -124,10 +124,10 @@ class ReadLevels(ReplicaRequests):
             self._wake()
 
 
-class _TokenSlot:
+class _TokenCompletion:
     """Completion that returns a token for the moment at which a read would be served."""
 
-    def __init__(self, replica: ReadLevels, completion: Slot) -> None:
+    def __init__(self, replica: ReadLevels, completion: Completion) -> None:
         self._replica = replica
         self._completion = completion
 

@@ -22,7 +22,7 @@ from raftkv.engine.ready import (
     SnapshotRecord,
 )
 from raftkv.errors import ProtocolError
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.snapshots.corruption_check import check_not_diverged
@@ -168,7 +168,7 @@ def load_store(disk: Disk, snapshots: SnapshotStore, meta: SnapshotMeta) -> KvSt
     Raises:
         DamagedDataError: A checksum or the hash of the data does not match.
     """
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     reader = snapshots.reader(meta)
     try:
         for piece in reader:

@@ -47,18 +47,18 @@ from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership, PendingChange
-from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.disk_space import DiskSpaceGuard, needed_bytes
 from raftkv.replica.log.durability import Durability
-from raftkv.replica.log.group_commit import BARRIER_RETURN_MS, GATHER_CLIENTS_MIN, GroupCommit
-from raftkv.replica.log.inbox import ARRIVALS_BYTES_MAX, Inbox
+from raftkv.replica.log.group_commit import BARRIER_RETURN_MS, GROUP_COMMIT_CLIENTS_MIN, GroupCommit
+from raftkv.replica.log.inbox import INBOX_BYTES_MAX, Inbox
 from raftkv.replica.log.outbox import Outbox
 from raftkv.replica.log.reader import LogReader
 from raftkv.replica.ports import (
     Collector,
-    Listener,
     RandomSource,
+    ReplicaListener,
     Stopped,
     Stopwatches,
     stopped_by,
@@ -75,10 +75,10 @@ from raftkv.replica.snapshots import transfer
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.tracing import Tracer
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
-from raftkv.replica.writes.history_compaction import HistoryBounds
+from raftkv.replica.writes.history_compaction import HistoryCompaction
 from raftkv.replica.writes.maxmemory import MaxmemoryProposal
 from raftkv.replica.writes.proposals import Batch, Batches
-from raftkv.replica.writes.script_barrier import ScriptStops
+from raftkv.replica.writes.script_barrier import ScriptBarrier
 from raftkv.seams import (
     DISCARDED,
     NOT_LEADER,
@@ -131,10 +131,10 @@ class Replica(ReadLevels):
         wake: Callable[[], None],
         on_stop: Callable[[Stopped], None],
         on_configuration: Callable[[Configuration], None],
-        gather_clients_min: int = GATHER_CLIENTS_MIN,
-        arrivals_bytes_max: int = ARRIVALS_BYTES_MAX,
+        group_commit_clients_min: int = GROUP_COMMIT_CLIENTS_MIN,
+        inbox_bytes_max: int = INBOX_BYTES_MAX,
         collector: Collector | None = None,
-        newest_level: int = cluster_version.NEWEST,
+        newest_cluster_version: int = cluster_version.NEWEST,
         stopwatches: Stopwatches | None = None,
     ) -> None:
         """Build the replica's parts from the recovered state.
@@ -151,11 +151,11 @@ class Replica(ReadLevels):
             wake: Requests a turn soon.
             on_stop: Called once if this replica stops itself.
             on_configuration: Called with the nodes to keep links with, whenever they change.
-            gather_clients_min: Number of clients in flight from which group commit delays new
+            group_commit_clients_min: Number of clients in flight from which group commit delays new
                 requests.
-            arrivals_bytes_max: Bytes of peer messages per turn, not counting the last message.
+            inbox_bytes_max: Bytes of peer messages per turn, not counting the last message.
             collector: Notified before and after large batches are applied.
-            newest_level: Newest cluster version that this node claims to support.
+            newest_cluster_version: Newest cluster version that this node claims to support.
             stopwatches: Receive latency measurements.
         """
         syncer = GuardedWorker(syncer, self.fail)
@@ -177,18 +177,18 @@ class Replica(ReadLevels):
         self._was_accepting = True
         self._draining = False
         self.stopped: Stopped | None = None
-        self.listener: Listener | None = None
-        self._init_log(syncer, background, arrivals_bytes_max)
-        self._init_cluster(recovered.identity, newest_level)
+        self.listener: ReplicaListener | None = None
+        self._init_log(syncer, background, inbox_bytes_max)
+        self._init_cluster(recovered.identity, newest_cluster_version)
         self._init_time(background)
-        self._init_reads(gather_clients_min, stopwatches)
+        self._init_reads(group_commit_clients_min, stopwatches)
         self._init_snapshots(recovered, background)
-        self._init_writes(random, gather_clients_min, stopwatches)
+        self._init_writes(random, group_commit_clients_min, stopwatches)
 
-    def _init_log(self, syncer: Worker, background: Worker, arrivals_bytes_max: int) -> None:
+    def _init_log(self, syncer: Worker, background: Worker, inbox_bytes_max: int) -> None:
         core, wal, clock, fail = self._core, self._wal, self._clock, self.fail
         settings = self._config.durability
-        self._arrivals = Inbox(arrivals_bytes_max)
+        self._inbox = Inbox(inbox_bytes_max)
         self._outbox = Outbox(self._network, core.log.synced)
         self._durability = Durability(
             settings=settings,
@@ -207,20 +207,20 @@ class Replica(ReadLevels):
         )
         self._tracer = Tracer(core, waits_for_syncs=settings.sync == "always")
 
-    def _init_cluster(self, identity: Identity, newest_level: int) -> None:
+    def _init_cluster(self, identity: Identity, newest_cluster_version: int) -> None:
         config, core, observer = self._config, self._core, self._observer
         self._admission = Admission(self._disk, identity, self._wal, observer)
-        self._handover = LeaderTransfer(core, config.timing.request_timeout_ms)
+        self._leader_transfer = LeaderTransfer(core, config.timing.request_timeout_ms)
         self._membership = Membership(core, observer, config.timing.request_timeout_ms)
         own = next((member for member in config.members if member.id == config.node.id), None)
         self._address_check = AddressCheck(own, observer)
         self._address_check.compare(core.committed_configuration)
         # No peer is linked yet, and every hello will carry the result.
         self._address_check.take_unannounced()
-        self._levels = LevelSwitch(
-            config.node.id, observer, newest_level, config.limits, core.log.last_index
+        self._version_upgrade = VersionUpgrade(
+            config.node.id, observer, newest_cluster_version, config.limits, core.log.last_index
         )
-        self._agreement = CorruptionCheck(
+        self._corruption_check = CorruptionCheck(
             node_id=config.node.id,
             disk=self._disk,
             network=self._network,
@@ -247,10 +247,10 @@ class Replica(ReadLevels):
             core, clock, self._network, self._observer, self._election_ms, scripts_ms
         )
 
-    def _init_reads(self, gather_clients_min: int, stopwatches: Stopwatches) -> None:
+    def _init_reads(self, group_commit_clients_min: int, stopwatches: Stopwatches) -> None:
         timeout_ms = self._config.timing.request_timeout_ms
         self._reads = Reads(timeout_ms, stopwatches.read)
-        self._read_group_commit = GroupCommit(gather_clients_min)
+        self._read_group_commit = GroupCommit(group_commit_clients_min)
         self._follower_reads = FollowerReads(timeout_ms)
         self._incremental = IncrementalWork()
 
@@ -262,7 +262,7 @@ class Replica(ReadLevels):
             network=self._network,
             background=background,
             observer=self._observer,
-            corruption_check=self._agreement,
+            corruption_check=self._corruption_check,
             space=self._space,
             step_now=self._step_now,
             discard=self._incremental.retire,
@@ -271,7 +271,7 @@ class Replica(ReadLevels):
         )
 
     def _init_writes(
-        self, random: RandomSource, gather_clients_min: int, stopwatches: Stopwatches
+        self, random: RandomSource, group_commit_clients_min: int, stopwatches: Stopwatches
     ) -> None:
         config, core, limits = self._config, self._core, self._config.limits
         self._batches = Batches(
@@ -281,13 +281,13 @@ class Replica(ReadLevels):
             make_number=lambda: random.getrandbits(63),
             wake=self._wake,
         )
-        self._batch_group_commit = GroupCommit(gather_clients_min)
-        self._scripts = ScriptStops(config, core, self._batches, self._clock, random)
+        self._batch_group_commit = GroupCommit(group_commit_clients_min)
+        self._scripts = ScriptBarrier(config, core, self._batches, self._clock, random)
         self._scripts.serve(self.store)
         self._leader_proposals = (
             self._snapshots.checkpoints,
-            self._levels,
-            HistoryBounds(limits),
+            self._version_upgrade,
+            HistoryCompaction(limits),
             MaxmemoryProposal(limits.maxmemory),
         )
         self._proposer = Proposer(
@@ -296,8 +296,8 @@ class Replica(ReadLevels):
             batch_clock=self._batch_clock,
             group_commit=self._batch_group_commit,
             scripts=self._scripts,
-            leader_transfer=self._handover,
-            version_upgrade=self._levels,
+            leader_transfer=self._leader_transfer,
+            version_upgrade=self._version_upgrade,
             random=random,
         )
         self._applier = Applier(
@@ -306,10 +306,10 @@ class Replica(ReadLevels):
             observer=self._observer,
             batches=self._batches,
             snapshots=self._snapshots,
-            corruption_check=self._agreement,
+            corruption_check=self._corruption_check,
             admission=self._admission,
             address_check=self._address_check,
-            version_upgrade=self._levels,
+            version_upgrade=self._version_upgrade,
             time_keeper=self._time_keeper,
             collector=self._collector,
             stopwatches=stopwatches,
@@ -322,10 +322,10 @@ class Replica(ReadLevels):
         if hello.skipped and hello.skipped != self._admission.identity.skipped:
             self._adopt_skipped(node, hello)
         self._membership.linked(node)
-        self._levels.linked(node, hello)
+        self._version_upgrade.linked(node, hello)
         self._time_keeper.note_old(hello.last_index)
         self._address_check.linked(node, hello)
-        self._arrivals.add(PeerUp(node, hello))
+        self._inbox.add(PeerUp(node, hello))
         self._wake()
 
     def _adopt_skipped(self, node: NodeId, hello: PeerHello) -> None:
@@ -342,15 +342,15 @@ class Replica(ReadLevels):
         except StorageError as error:
             self.fail(error)
             return
-        for other in self._levels.linked_nodes:
+        for other in self._version_upgrade.linked_nodes:
             self._network.drop(other, "this node has adopted the entries that its cluster skips")
 
     def peer_down(self, node: NodeId) -> None:
         """Called when a link to a member is lost."""
         self._outbox.forget(node)
-        self._levels.lost(node)
+        self._version_upgrade.lost(node)
         self._address_check.lost(node)
-        self._arrivals.add(PeerDown(node))
+        self._inbox.add(PeerDown(node))
         self._wake()
 
     def peer_refused(self, node: NodeId, reason: RefusalReason) -> None:
@@ -366,7 +366,7 @@ class Replica(ReadLevels):
             ProtocolError: The frame is invalid; the link should be closed.
         """
         if kind == PEER_RAFT:
-            self._arrivals.add(PeerMessage(node, body))
+            self._inbox.add(PeerMessage(node, body))
             # Nothing waits for the last follower's reply, so it needs no turn of its own. The next
             # heartbeat will bring one soon.
             core = self._core
@@ -375,14 +375,14 @@ class Replica(ReadLevels):
         elif kind == PEER_BUSY:
             busy = decode_busy(node, body)
             self.stalls.note_peer(busy)
-            self._arrivals.add(busy)
+            self._inbox.add(busy)
             self._wake()
         elif kind == PEER_SNAPSHOT:
             message = transfer.decode(body)
             if self.stopped is None:
                 self._snapshots.receive(node, message)
         elif kind == PEER_STATE:
-            self._agreement.received(node, body)
+            self._corruption_check.received(node, body)
             self._upkeep_ms = 0
             self._wake()
         else:
@@ -395,7 +395,7 @@ class Replica(ReadLevels):
 
         The delay is always short, and never applies while input from a member is waiting.
         """
-        if self._arrivals:
+        if self._inbox:
             return False
         now_ms = self._clock.now_ms()
         return self._batch_group_commit.grows(
@@ -524,8 +524,8 @@ class Replica(ReadLevels):
             self._wake()
 
     def _take_inbox(self, proposals: list[Proposal]) -> list[Inbound]:
-        inbox = self._arrivals.take()
-        if self._arrivals:
+        inbox = self._inbox.take()
+        if self._inbox:
             self._wake()
         if self._space.check(needed_bytes(inbox, proposals)):
             inbox.insert(0, DiskSpace(self._space.full))
@@ -557,7 +557,7 @@ class Replica(ReadLevels):
         if self._tracer.followed:
             self._tracer.synced(sequence)
         self._outbox.release(sequence)
-        self._arrivals.add(Synced(sequence))
+        self._inbox.add(Synced(sequence))
         self._network.flush()
         # Otherwise the engine can learn of it in the next turn: the waiting messages are sent.
         if self._core.sync_may_commit():
@@ -587,10 +587,10 @@ class Replica(ReadLevels):
     def _install(self, meta: SnapshotMeta) -> None:
         """Replace the store with the one loaded from this snapshot."""
         store = self._snapshots.take_loaded(meta)
-        if store.level != self.store.level:
-            self._levels.raised(store.level, meta.index)
+        if store.cluster_version != self.store.cluster_version:
+            self._version_upgrade.raised(store.cluster_version, meta.index)
         self._incremental.retire(self.store)
-        store.count_on(self.store.counts)
+        store.inherit_counts(self.store.counts)
         self.store = store
         store.await_keys(self._awaited)
         self._scripts.serve(store)
@@ -657,8 +657,8 @@ class Replica(ReadLevels):
         self._snapshots.snapshotter.turn(store, now_ms)
         self._durability.mark_if_quiet(now_ms)
         self._time_keeper.turn(now_ms)
-        self._handover.turn(now_ms)
-        self._address_check.turn(core, self._network, self._handover, now_ms)
+        self._leader_transfer.turn(now_ms)
+        self._address_check.turn(core, self._network, self._leader_transfer, now_ms)
         self._snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
         if leads:
             self._batch_clock.steer(now_ms)
@@ -666,23 +666,23 @@ class Replica(ReadLevels):
                 command = kind.take(store, core.configuration, now_ms)
                 if command is not None:
                     self.propose((command,), kind)
-        for node in self._levels.take_outdated(store.level):
+        for node in self._version_upgrade.take_outdated(store.cluster_version):
             self._network.drop(node, RefusalReason.TOO_OLD.text)
-        self._agreement.turn(
+        self._corruption_check.turn(
             now_ms,
             store.applied_index,
             core.configuration,
             commit_index=core.commit_index,
-            image_format=cluster_version.image_format(store.level),
+            image_format=cluster_version.snapshot_format(store.cluster_version),
         )
 
     def _entries_read(self, read: EntriesRead) -> None:
-        self._arrivals.add(read)
+        self._inbox.add(read)
         self._wake()
 
     def _step_now(self, item: Inbound) -> bool:
         """Run a turn with `item` as its first input; return False if the node has stopped."""
-        self._arrivals.add_first(item)
+        self._inbox.add_first(item)
         self.turn()
         return self.stopped is None
 
@@ -740,7 +740,7 @@ class Replica(ReadLevels):
         self.stalls.close()
         self._snapshots.snapshotter.close(SHUTTING_DOWN)
         self._incremental.close(SHUTTING_DOWN)
-        self._handover.close(SHUTTING_DOWN)
+        self._leader_transfer.close(SHUTTING_DOWN)
         self._membership.close(SHUTTING_DOWN)
         self._follower_reads.close(SHUTTING_DOWN)
         self._snapshots.sender.stop()

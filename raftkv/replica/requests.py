@@ -12,7 +12,7 @@ from typing import Any
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership
-from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.ports import Stopped
@@ -21,8 +21,8 @@ from raftkv.replica.tracing import Tracer
 from raftkv.replica.views import ReplicaViews
 from raftkv.replica.writes.delivery import deliver
 from raftkv.replica.writes.proposals import Batches
-from raftkv.replica.writes.script_barrier import ScriptStops
-from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Failure, Slot
+from raftkv.replica.writes.script_barrier import ScriptBarrier
+from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Completion, Failure
 from raftkv.types import MembershipChange, NodeId
 
 Command = tuple[Any, ...]
@@ -37,10 +37,10 @@ class ReplicaRequests(ReplicaViews):
     _reads: Reads
     _batch_group_commit: GroupCommit
     _read_group_commit: GroupCommit
-    _handover: LeaderTransfer
+    _leader_transfer: LeaderTransfer
     _membership: Membership
-    _levels: LevelSwitch
-    _scripts: ScriptStops
+    _version_upgrade: VersionUpgrade
+    _scripts: ScriptBarrier
     _tracer: Tracer
     _incremental: IncrementalWork
     _wake: Callable[[], None]
@@ -48,7 +48,7 @@ class ReplicaRequests(ReplicaViews):
     _awaited: Container[bytes] = ()
     stopped: Stopped | None
 
-    def propose(self, commands: Sequence[Command], completion: Slot) -> None:
+    def propose(self, commands: Sequence[Command], completion: Completion) -> None:
         """Propose a run of commands, to be executed in order through the log.
 
         Reads in the run are evaluated at their position. The completion is called exactly once.
@@ -61,8 +61,8 @@ class ReplicaRequests(ReplicaViews):
             completion.fail(SHUTTING_DOWN)
         elif self._batches.uncommitted_bytes > self._config.limits.uncommitted_bytes_max:
             completion.fail(OVERLOADED)
-        elif self.store.level < self._levels.newest and (
-            refusals := self._levels.refusals(commands, self.store.level)
+        elif self.store.cluster_version < self._version_upgrade.newest and (
+            refusals := self._version_upgrade.refusals(commands, self.store.cluster_version)
         ):
             self._refuse(commands, refusals, completion)
         else:
@@ -81,7 +81,7 @@ class ReplicaRequests(ReplicaViews):
         self._batches.expect_large(self._clock.now_ms())
 
     def _refuse(
-        self, commands: Sequence[Command], refusals: list[ErrorReply], completion: Slot
+        self, commands: Sequence[Command], refusals: list[ErrorReply], completion: Completion
     ) -> None:
         """Reject commands that some members do not support.
 
@@ -91,16 +91,16 @@ class ReplicaRequests(ReplicaViews):
         fences = [
             (int(Opcode.OUTCOME), *command[1:3]) for command in commands if command[0] == _ONCE
         ]
-        if not fences or self._levels.refusals(fences, self.store.level):
+        if not fences or self._version_upgrade.refusals(fences, self.store.cluster_version):
             completion.resolve(refusals)
             return
         self.propose(fences, _Refusal(commands, refusals, completion))
 
-    def read(self, commands: Sequence[Command], completion: Slot) -> None:
+    def read(self, commands: Sequence[Command], completion: Completion) -> None:
         """Evaluate reads linearizably on the leader. The caller must not modify `commands`."""
         self._add_read(Read(commands, completion, False))  # a keyword takes twice as long
 
-    def read_sliced(self, command: Command, completion: Slot, *, linearizable: bool) -> None:
+    def read_sliced(self, command: Command, completion: Completion, *, linearizable: bool) -> None:
         """Evaluate a read of the whole store in slices, and complete with its one result."""
         read = Read([command], completion, sliced=True)
         if linearizable:
@@ -121,7 +121,7 @@ class ReplicaRequests(ReplicaViews):
         """Return the awaited keys that have received elements since the last call."""
         return self.store.take_ready()
 
-    def take_snapshot(self, completion: Slot) -> None:
+    def take_snapshot(self, completion: Completion) -> None:
         """Write a snapshot of this node's store, and complete with its index."""
         if self.stopped is not None:
             completion.fail(SHUTTING_DOWN)
@@ -129,15 +129,15 @@ class ReplicaRequests(ReplicaViews):
         self._snapshots.snapshotter.request(completion)
         self._wake()
 
-    def transfer_leadership(self, target: NodeId | None, completion: Slot) -> None:
+    def transfer_leadership(self, target: NodeId | None, completion: Completion) -> None:
         """Transfer leadership to another voter, and complete with the new leader's id.
 
         Proposals wait during the transfer, so it never loses one or leaves its outcome unknown.
         """
-        self._handover.begin(target, completion)
+        self._leader_transfer.begin(target, completion)
         self._wake()
 
-    def change_membership(self, change: MembershipChange, completion: Slot) -> None:
+    def change_membership(self, change: MembershipChange, completion: Completion) -> None:
         """Change one member, and complete with `["OK"]` once the change is committed.
 
         An invalid change completes with an `ErrorReply`. One that cannot be made yet fails with a
@@ -162,7 +162,7 @@ class ReplicaRequests(ReplicaViews):
     def _execute(self, reads: Sequence[Read]) -> None:
         """Evaluate the reads of a round. Single GETs share one call into the store."""
         gets: list[Command] = []
-        completions: list[Slot] = []
+        completions: list[Completion] = []
         others: list[Read] = []
         for read in reads:
             commands, completion, _ = read
@@ -188,7 +188,7 @@ class _Refusal:
     """Completion that delivers version errors once the rejected numbered writes are fenced."""
 
     def __init__(
-        self, commands: Sequence[Command], refusals: list[ErrorReply], completion: Slot
+        self, commands: Sequence[Command], refusals: list[ErrorReply], completion: Completion
     ) -> None:
         self._commands = commands
         self._refusals = refusals

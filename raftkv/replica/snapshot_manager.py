@@ -60,7 +60,7 @@ class SnapshotManager:
         """
         self._core: RaftCore = recovered.core
         self._clock = clock
-        self._agreement = corruption_check
+        self._corruption_check = corruption_check
         self._step_now = step_now
         self._discard = discard
         self._loaded: tuple[SnapshotMeta, KvStore] | None = None
@@ -128,7 +128,7 @@ class SnapshotManager:
 
     def note_installed(self, meta: SnapshotMeta) -> None:
         """Drop the hashes and counters that belonged to the replaced store."""
-        self._agreement.forget()
+        self._corruption_check.forget()
         self.checkpoints.forget()
         self.snapshotter.note_installed(meta)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
 from raftkv.replica.log.disk_space import DiskSpaceGuard
-from raftkv.types import Index, NodeId, Saving, Status
+from raftkv.types import Index, NodeId, SnapshotStats, Status
 
 
 def build_status(
@@ -15,7 +15,7 @@ def build_status(
     store: KvStore,
     snapshot_index: Index,
     space: DiskSpaceGuard,
-    saving: Saving,
+    saving: SnapshotStats,
     leader_commit_index: int,
     upgrade_waits_for: tuple[NodeId, ...] = (),
     clock_error_ms: int = 0,
@@ -64,7 +64,7 @@ def build_status(
         peers=core.peer_statuses(),
         log_memory_bytes=log.memory_bytes,
         log_memory_entries=log.memory_count,
-        level=store.level,
+        level=store.cluster_version,
         upgrade_waits_for=upgrade_waits_for,
         clock_error_ms=clock_error_ms,
         address_warning=address_warning,

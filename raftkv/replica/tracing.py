@@ -15,7 +15,7 @@ from raftkv.engine.ready import Proposal, Ready
 from raftkv.replica.reads.linearizable import Read
 from raftkv.replica.writes.chunked_proposals import asker_of
 from raftkv.replica.writes.proposals import Batch
-from raftkv.seams import Slot
+from raftkv.seams import Completion
 from raftkv.types import NodeId, WriteSequence
 
 # Called with the name of a stage and a detail.
@@ -53,7 +53,7 @@ class Tracer:
         else:
             self.followed[asker] = _Trace(on_stage)
 
-    def _of(self, completions: Iterable[Slot]) -> list[_Trace]:
+    def _of(self, completions: Iterable[Completion]) -> list[_Trace]:
         return [self.followed[asker] for asker in self.followed.keys() & map(asker_of, completions)]
 
     def batched(self, proposals: list[Proposal]) -> None:

@@ -14,7 +14,7 @@ from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership
-from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.log.durability import Durability
 from raftkv.replica.log.tail import LogTail, log_tail
@@ -32,13 +32,13 @@ class ReplicaViews:
     _config: Config
     _core: RaftCore
     _admission: Admission
-    _agreement: CorruptionCheck
+    _corruption_check: CorruptionCheck
     _batches: Batches
     _applier: Applier
     _snapshots: SnapshotManager
     _durability: Durability
-    _handover: LeaderTransfer
-    _levels: LevelSwitch
+    _leader_transfer: LeaderTransfer
+    _version_upgrade: VersionUpgrade
     _address_check: AddressCheck
     _membership: Membership
     _space: DiskSpaceGuard
@@ -76,7 +76,7 @@ class ReplicaViews:
     @property
     def accepting(self) -> bool:
         """False while the server should stop reading from clients, because input would pile up."""
-        return not self._batches.is_full and not self._handover.pending
+        return not self._batches.is_full and not self._leader_transfer.pending
 
     @property
     def dataset_is_full(self) -> bool:
@@ -121,32 +121,32 @@ class ReplicaViews:
     def hello(self) -> PeerHello:
         """Return this node's state for the handshake of a new link."""
         return self._core.hello()._replace(
-            level=self._levels.newest,
+            cluster_version=self._version_upgrade.newest,
             misplaced=bool(self._address_check.warning),
             skipped=self._admission.identity.skipped,
         )
 
     @property
-    def level_required(self) -> int:
+    def required_cluster_version(self) -> int:
         """Cluster version that a peer must support to be linked."""
-        return self._levels.required(self.store.level)
+        return self._version_upgrade.required(self.store.cluster_version)
 
     @property
-    def is_raising_level(self) -> bool:
+    def is_raising_cluster_version(self) -> bool:
         """Whether the cluster version is about to rise, as it does just after bootstrap."""
-        level, upgrade = self.store.level, self._levels
-        if level == cluster_version.UNKNOWN and not self._core.is_leader:
+        version, upgrade = self.store.cluster_version, self._version_upgrade
+        if version == cluster_version.UNKNOWN and not self._core.is_leader:
             # Members may still be starting; a leader does not wait for those that are down.
             return upgrade.linked_support_newest
-        return level < upgrade.newest and not upgrade.held_back_by(level, self.configuration)
+        return version < upgrade.newest and not upgrade.held_back_by(version, self.configuration)
 
     def follows(self, node: NodeId) -> bool:
         """Whether `node` is this node's leader."""
         return self._core.leader_id == node
 
-    def is_news(self, hello: PeerHello) -> bool:
+    def may_be_new_member(self, hello: PeerHello) -> bool:
         """Whether an unknown peer may be a member that was added by entries this node lacks."""
-        return self._core.is_news(hello)
+        return self._core.may_be_new_member(hello)
 
     def log_tail(self, count_max: int) -> LogTail:
         """Return the newest entries of this node's log, without their contents."""
@@ -161,11 +161,13 @@ class ReplicaViews:
             snapshot_index=self._snapshots.snapshotter.snapshot_index,
             space=self._space,
             saving=self._snapshots.snapshotter.saving(self.store.revision),
-            leader_commit_index=self._agreement.commit_index_of(self._core.leader_id),
+            leader_commit_index=self._corruption_check.commit_index_of(self._core.leader_id),
             clock_error_ms=self._time_keeper.error_ms(self._clock.now_ms()),
             waits_to_be_added=self._membership.waits_to_be_added,
             address_warning=self._address_check.warning,
             certificate_warning=self.certificate_warning,
             password_warning=self.password_warning,
-            upgrade_waits_for=self._levels.held_back_by(self.store.level, self.configuration),
+            upgrade_waits_for=self._version_upgrade.held_back_by(
+                self.store.cluster_version, self.configuration
+            ),
         )

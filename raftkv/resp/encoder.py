@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from operator import length_hint
 from typing import Any
 
-from raftkv.types import Couples, Decimals, Members, NoList, Pairs, Table
+from raftkv.types import Decimals, Members, NullArray, PairList, Pairs, Table
 
 # Bulk strings of at least this size are not copied. The threshold is low enough that an MGET which
 # repeats one key as often as allowed cannot cause gigabytes of copies.
@@ -267,7 +267,7 @@ def _encode_rare_into(value: object, protocol: int, parts: list[bytes]) -> None:
 def _encode_list_into(value: Sequence[object], resp3: bool, parts: list[bytes]) -> None:
     """Encode a list subclass that has its own RESP3 representation."""
     protocol, size = (3 if resp3 else 2), len(value)
-    if isinstance(value, NoList):
+    if isinstance(value, NullArray):
         parts.append(NULL_3 if resp3 else b"*-1\r\n")
     elif isinstance(value, Series):
         _encode_elements(b"", value, protocol, parts)
@@ -279,7 +279,7 @@ def _encode_list_into(value: Sequence[object], resp3: bool, parts: list[bytes]) 
             _encode_elements(b"*2\r\n", value[position : position + 2], protocol, parts)
     elif resp3 and isinstance(value, (Pairs, Table)):
         _encode_elements(b"%%%d\r\n" % (size // 2), value, protocol, parts)
-    elif resp3 and isinstance(value, Couples):
+    elif resp3 and isinstance(value, PairList):
         parts.append(b"*%d\r\n" % (size // 2))
         for position in range(0, size, 2):
             _encode_elements(b"*2\r\n", value[position : position + 2], protocol, parts)

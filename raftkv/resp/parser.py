@@ -19,7 +19,7 @@ import re
 
 import hiredis
 
-from raftkv.encoding.byte_buffer import GrowingBytes
+from raftkv.encoding.byte_buffer import ByteAssembler
 from raftkv.resp.inline import UnbalancedQuotesError, split_inline
 
 Request = list[bytes]
@@ -97,7 +97,7 @@ class RequestParser:
         self._arguments: Request = []
         self._missing = 0  # arguments still to come
         self._bytes_left = 0  # remaining size budget
-        self._value: GrowingBytes | None = None  # a partly received bulk string
+        self._value: ByteAssembler | None = None  # a partly received bulk string
         self._skip = 0  # bytes of CRLF still to skip after a bulk string
         self._tail = b""  # an unterminated line
 
@@ -259,7 +259,7 @@ class RequestParser:
             self._arguments.append(data[position:end])
             self._skip = end + 2 - len(data)
             return -1
-        self._value = GrowingBytes(length)
+        self._value = ByteAssembler(length)
         self._value.add(data[position:])
         return -1
 

@@ -19,7 +19,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH, Refusal
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.logins import WRONG_PASSWORD, Login
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.service import Service
 
 # The command that reveals the same information on the client port.
@@ -29,7 +29,7 @@ _CACHE_MS: Final = 60_000
 _CACHE_MAX: Final = 1000
 
 
-class Visit:
+class AdminLogin:
     """An admin port user, whose permissions are checked again on every access.
 
     Attributes:
@@ -38,7 +38,9 @@ class Visit:
 
     __slots__ = ("_accounts", "_record", "_session", "used_ms")
 
-    def __init__(self, accounts: Accounts, session: Session, record: bytes | None = None) -> None:
+    def __init__(
+        self, accounts: Accounts, session: ClientSession, record: bytes | None = None
+    ) -> None:
         """`record` is the hash of the password that was used, or None if none was needed."""
         self._accounts = accounts
         self._session = session
@@ -51,7 +53,11 @@ class Visit:
         session = self._session
         if not self._accounts.admit(session) or not self._has_valid_password():
             return Refusal(AUTH, session.user)
-        return None if session.judge is None else session.judge.refusal(_EQUIVALENT_COMMAND)
+        return (
+            None
+            if session.acl_checker is None
+            else session.acl_checker.refusal(_EQUIVALENT_COMMAND)
+        )
 
     @property
     def may_see(self) -> bool:
@@ -69,19 +75,19 @@ class Visit:
         )
 
 
-class Visitors:
-    """Authenticates admin port users; implements `observe.login.Visitors`."""
+class AdminLogins:
+    """Authenticates admin port users; implements `observe.login.AdminLogins`."""
 
     def __init__(self, service: Service[Any]) -> None:
         self._service = service
         self._key = secrets.token_bytes(32)
-        self._cache: OrderedDict[bytes, Visit] = OrderedDict()
+        self._cache: OrderedDict[bytes, AdminLogin] = OrderedDict()
 
-    def without_login(self) -> Visit:
+    def without_login(self) -> AdminLogin:
         """Return the access of a request without credentials."""
-        return Visit(self._service.accounts, Session(self._service.config))
+        return AdminLogin(self._service.accounts, ClientSession(self._service.config))
 
-    async def log_in(self, name: str, password: str, *, client: str, path: str) -> Visit:
+    async def log_in(self, name: str, password: str, *, client: str, path: str) -> AdminLogin:
         """Check a user's password and permission.
 
         Args:
@@ -110,7 +116,9 @@ class Visitors:
         text = b"%d/%b/%b" % (len(user), user, password)
         return hashlib.blake2b(text, key=self._key, digest_size=32).digest()
 
-    async def _authenticate(self, user: bytes, password: bytes, client: str, path: str) -> Visit:
+    async def _authenticate(
+        self, user: bytes, password: bytes, client: str, path: str
+    ) -> AdminLogin:
         service = self._service
         checked: asyncio.Future[int | CommandError] = asyncio.get_running_loop().create_future()
 
@@ -125,9 +133,9 @@ class Visitors:
         outcome = await checked
         if isinstance(outcome, CommandError):
             raise outcome
-        session = Session(service.config)
+        session = ClientSession(service.config)
         service.accounts.log_in(session, user, outcome)
-        access = Visit(service.accounts, session, service.logins.record_of(user, password))
+        access = AdminLogin(service.accounts, session, service.logins.record_of(user, password))
         refusal = access.refusal
         if refusal is not None:
             self._log_denial(refusal, user, client, path)

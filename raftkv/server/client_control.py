@@ -17,16 +17,16 @@ from raftkv.kv.acl.checker import AUTH, Refusal
 from raftkv.kv.acl.users import DEFAULT
 from raftkv.resp.encoder import encode_error
 from raftkv.server.auth.accounts import Accounts
-from raftkv.server.auth.acl_log import Denials
+from raftkv.server.auth.acl_log import AclLog
 from raftkv.server.auth.logins import WRONG_PASSWORD, Login, Logins
 from raftkv.server.auth.quotas import Quotas
 from raftkv.server.auth.rate_limiter import Limited
 from raftkv.server.blocking.blocked_clients import BlockedClients
-from raftkv.server.clients.client_pause import Paused, Pauses
-from raftkv.server.clients.flush_queue import Agenda
-from raftkv.server.clients.registry import Clients, OpenClient
-from raftkv.server.clients.reply_queue import Replies
-from raftkv.server.clients.runs import Later, Run
+from raftkv.server.clients.client_pause import ClientPause, PausableClient
+from raftkv.server.clients.flush_queue import FlushQueue
+from raftkv.server.clients.registry import ClientRegistry, OpenClient
+from raftkv.server.clients.reply_queue import ReplyQueue
+from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.command_table import CommandTable
 from raftkv.server.diagnostics.client_info import ListedConnection, describe
 from raftkv.server.diagnostics.traces import Step, Trace
@@ -40,7 +40,7 @@ NO_PASSWORD_SET: Final = (
 )
 
 
-class ManagedConnection(OpenClient, ListedConnection, Limited, Paused, Protocol):
+class ManagedConnection(OpenClient, ListedConnection, Limited, PausableClient, Protocol):
     """What the service and `ClientHandle` need from `net.connection.ClientConnection`."""
 
     certificate_name: str
@@ -63,16 +63,16 @@ class ManagedConnection(OpenClient, ListedConnection, Limited, Paused, Protocol)
 class ClientServices:
     """The node-wide components that hold state about clients. Handlers never see this object."""
 
-    clients: Clients[Any]
+    clients: ClientRegistry[Any]
     accounts: Accounts
     logins: Logins
-    denials: Denials
+    denials: AclLog
     quotas: Quotas
     blocked: BlockedClients
     monitors: Monitors
-    pauses: Pauses
+    pauses: ClientPause
     tracking: Tracking
-    agenda: Agenda
+    flush_queue: FlushQueue
     table: CommandTable
 
     def assign_initial_user(self, connection: ManagedConnection) -> None:
@@ -101,8 +101,8 @@ class ClientServices:
         )
 
     def _last_command(self, connection: ManagedConnection) -> bytes:
-        name = connection.last_word.lower()
-        return name if name in self.table.by_word else b"NULL"
+        name = connection.last_command.lower()
+        return name if name in self.table.by_command else b"NULL"
 
 
 def close_after_replies(connection: ManagedConnection) -> None:
@@ -152,15 +152,15 @@ class ClientHandle:
         self._connection.select(database)
 
     @property
-    def reply_mode(self) -> type[Replies]:
+    def reply_mode(self) -> type[ReplyQueue]:
         """The class of the reply queue, which CLIENT REPLY selects."""
         return type(self._connection.stream.replies)
 
-    def set_reply_mode(self, mode: type[Replies]) -> None:
+    def set_reply_mode(self, mode: type[ReplyQueue]) -> None:
         """Replace the reply queue. No earlier request may still be waiting for its result."""
         stream = self._connection.stream
         before = stream.replies
-        if type(before) is mode is Replies:
+        if type(before) is mode is ReplyQueue:
             return
         if before.ready:
             self._connection.send(before.take_ready())
@@ -173,7 +173,7 @@ class ClientHandle:
         self.mailbox.clear()
         services.monitors.remove(connection, [*services.clients.all()])
         services.tracking.end(connection)
-        self.set_reply_mode(Replies)
+        self.set_reply_mode(ReplyQueue)
         self.transaction.discard()
         self.session.reset()
         services.assign_initial_user(connection)
@@ -225,12 +225,12 @@ class ClientHandle:
         """The CLIENT TRACKING state; None while tracking is off."""
         return self._services.tracking.of(self._connection)
 
-    def start_tracking(self, modes: Modes, prefixes: list[bytes]) -> Later:
+    def start_tracking(self, modes: Modes, prefixes: list[bytes]) -> DeferredResult:
         """Return the deferred result that turns tracking on or changes its modes."""
         connection, tracking = self._connection, self._services.tracking
         # Reads that arrive together with a SELECT must be registered by their stored names.
         connection.translate_keys()
-        return Later(lambda slot: tracking.begin(connection, modes, prefixes, slot))
+        return DeferredResult(lambda slot: tracking.begin(connection, modes, prefixes, slot))
 
     def stop_tracking(self) -> None:
         self._services.tracking.end(self._connection)
@@ -265,7 +265,7 @@ class ClientHandle:
         if run is None:
             return False
         self._services.blocked.end(run, result)
-        self._services.agenda.flush_soon()
+        self._services.flush_queue.flush_soon()
         return True
 
     def quit(self) -> None:

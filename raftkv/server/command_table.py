@@ -15,10 +15,10 @@ from copy import copy
 from typing import Any
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.audited_commands import acts_inside
+from raftkv.kv.acl.audited_commands import nested_audited_commands
 from raftkv.kv.catalog.acl_categories import categories_of
 from raftkv.kv.catalog.arguments import Parser, RunParser
-from raftkv.kv.catalog.key_specs import ONCE_WORDS
+from raftkv.kv.catalog.key_specs import ONCE_ARGS
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS, Row
 
@@ -196,7 +196,7 @@ def _kind_of(row: Row) -> Kind:
     return Kind.READ if "readonly" in row.flags or "read" in row.traits else Kind.LOCAL
 
 
-def check_inside(spec: CommandSpec) -> None:
+def check_allowed_in_transaction(spec: CommandSpec) -> None:
     """Reject a command that is not allowed in a transaction.
 
     Local commands do not go through the log, and commands that scan many keys would stall every
@@ -214,16 +214,16 @@ def check_inside(spec: CommandSpec) -> None:
 
 
 # Sentinel for an invalid request, used where raising an error would be inconvenient.
-WRONG = CommandSpec(ROWS[0]._replace(name="WRONG", flags=(), logged=(), arity=-1))
+INVALID_SPEC = CommandSpec(ROWS[0]._replace(name="WRONG", flags=(), logged=(), arity=-1))
 
 
 class CommandTable:
     """All commands of one server, with their parsers and handlers.
 
     Attributes:
-        by_word: Specs by command name, in upper and in lower case. Mixed case goes through
+        by_command: Specs by command name, in upper and in lower case. Mixed case goes through
             `resolve`.
-        in_runs: `by_word` without the audited commands.
+        in_runs: `by_command` without the audited commands.
         top: Top-level commands, in catalog order.
     """
 
@@ -241,7 +241,7 @@ class CommandTable:
             handlers: By lower-case name (`client|id`).
             run_parsers: By upper-case name, for some of `parsers`.
         """
-        self.by_word: dict[bytes, CommandSpec] = {}
+        self.by_command: dict[bytes, CommandSpec] = {}
         self.top: list[CommandSpec] = []
         # Containers come before their subcommands.
         for row in sorted(ROWS, key=lambda row: "|" in row.name):
@@ -259,24 +259,24 @@ class CommandTable:
                     spec.make_long_form()
             self._add(spec)
         self._once = self.find([b"kv", b"once"])
-        self.in_runs = {name: spec for name, spec in self.by_word.items() if not spec.is_audited}
+        self.in_runs = {name: spec for name, spec in self.by_command.items() if not spec.is_audited}
         for name, run_parser in run_parsers.items():
-            self.by_word[name].parse_run = run_parser
+            self.by_command[name].parse_run = run_parser
 
     def _add(self, spec: CommandSpec) -> None:
         container, _, subcommand = spec.name.partition("|")
         if subcommand:
-            parent = self.by_word[container.encode()]
+            parent = self.by_command[container.encode()]
             parent.subcommands[subcommand.encode()] = spec
             parent.high = 0
         else:
             self.top.append(spec)
-            self.by_word[container.encode()] = spec
-            self.by_word[container.upper().encode()] = spec
+            self.by_command[container.encode()] = spec
+            self.by_command[container.upper().encode()] = spec
 
     def find(self, args: list[bytes]) -> CommandSpec | None:
         """Return the spec of a command or subcommand, without checking the arity."""
-        spec = self.by_word.get(args[0].lower())
+        spec = self.by_command.get(args[0].lower())
         if spec is not None and spec.subcommands and len(args) > 1:
             return spec.subcommands.get(args[1].lower())
         return spec
@@ -288,7 +288,7 @@ class CommandTable:
             CommandError: Redis' text for an unknown command or subcommand, or a wrong arity.
         """
         command = arguments[0].lower()
-        spec = self.by_word.get(command)
+        spec = self.by_command.get(command)
         if spec is None:
             raise CommandError(_unknown_command(arguments))
         if spec.subcommands:
@@ -312,13 +312,13 @@ class CommandTable:
 
     def _once_form(self, once: CommandSpec, arguments: list[bytes]) -> CommandSpec:
         """Return the `KV ONCE` spec whose calls count toward the wrapped command."""
-        inner = self.by_word.get(arguments[ONCE_WORDS])
+        inner = self.by_command.get(arguments[ONCE_ARGS])
         if inner is None or inner.subcommands:
-            inner = self.find(arguments[ONCE_WORDS:])
+            inner = self.find(arguments[ONCE_ARGS:])
             if inner is None:
                 return once
             if inner.name in _TRANSACTIONS:
-                inner = _audited_form(inner, arguments[ONCE_WORDS:])
+                inner = _audited_form(inner, arguments[ONCE_ARGS:])
         if inner.once_form is None:
             inner.once_form = copy(once)
             inner.once_form.calls = 0
@@ -328,7 +328,7 @@ class CommandTable:
     def count(self, requests: list[list[bytes]]) -> None:
         """Count the commands of a transaction that is being executed."""
         for args in requests:
-            spec = self.by_word.get(args[0])
+            spec = self.by_command.get(args[0])
             if spec is None or spec.subcommands:
                 spec = self.find(args)
             if spec is not None:
@@ -355,7 +355,7 @@ def _audited_form(spec: CommandSpec, arguments: list[bytes]) -> CommandSpec:
 
     Requests built by EXEC are list subclasses that already record this, and are skipped.
     """
-    if type(arguments) is not list or not acts_inside(arguments):
+    if type(arguments) is not list or not nested_audited_commands(arguments):
         return spec
     if spec.audited_form is None:
         form = copy(spec)

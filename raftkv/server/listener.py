@@ -26,7 +26,7 @@ from raftkv.server.net.tls_recheck import CertificateRecheck
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.service import Service
 from raftkv.server.statistics import Statistics
-from raftkv.transport.listener import Listener
+from raftkv.transport.listener import SocketListener
 from raftkv.types import NodeId
 
 TICK_S = 0.05
@@ -72,10 +72,10 @@ class ClientListener:
         )
         replica.listener = self.service
         self._server: asyncio.Server | None = None
-        self.encrypted: Listener | None = None
+        self.encrypted: SocketListener | None = None
         self._certificate_recheck: CertificateRecheck | None = None
         if tls is not None:
-            self.encrypted = Listener(
+            self.encrypted = SocketListener(
                 config.listen.client_tls,
                 lambda: TlsConnection(self.service),
                 observer,
@@ -121,8 +121,8 @@ class ClientListener:
         """
         loop = asyncio.get_running_loop()
         service = self.service
-        service.agenda.call_soon = loop.call_soon
-        service.agenda.call_later = loop.call_later
+        service.flush_queue.call_soon = loop.call_soon
+        service.flush_queue.call_later = loop.call_later
         if service.config.listen.client:
             host, _, port = service.config.listen.client.rpartition(":")
             self._server = await loop.create_server(
@@ -189,7 +189,7 @@ class ClientListener:
 
     def peer_up(self, node: NodeId, client_tls: str = "", *, is_tls_only: bool = False) -> None:
         """Record a new peer link and the TLS client address that the peer advertised."""
-        self.service.situation.addresses.learn(node, client_tls, is_plain=not is_tls_only)
+        self.service.leader_tracker.addresses.learn(node, client_tls, is_plain=not is_tls_only)
         self.service.peer_up(node)
 
     def peer_down(self, node: NodeId) -> None:

@@ -2,7 +2,8 @@
 
 Types only. The real replica is in `raftkv.replica`, and a fake for tests and benchmarks in
 tests/support/server/fake_replica.py. All calls happen on the thread that owns the state. Each
-`Slot` is resolved or failed exactly once, during the call that received it or at any later time.
+`Completion` is resolved or failed exactly once, during the call that received it or at any later
+time.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any, Protocol
 from raftkv.kv.acl.checker import Refusal
 from raftkv.kv.acl.users import Users
 from raftkv.kv.state.history import History
-from raftkv.seams import Network, Slot
+from raftkv.seams import Completion, Network
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
 
 # A store command as defined in `kv.catalog.opcodes`: (opcode, *arguments).
@@ -41,7 +42,7 @@ class PeerLinks(Network, Protocol):
         """Return the bytes queued for `node` that the operating system has not yet accepted."""
         ...
 
-    def has_signed(self, text: bytes, proof: bytes) -> bool:
+    def verify_signature(self, text: bytes, proof: bytes) -> bool:
         """Whether `proof` is a valid signature of `text` under a peer secret."""
         ...
 
@@ -61,7 +62,7 @@ class ReplicaListener(Protocol):
         """Called after all results of a turn are delivered, to flush each connection once."""
         ...
 
-    def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
+    def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
         """Called when an entry proposed by another node contained these forwarded requests."""
         ...
 
@@ -79,7 +80,7 @@ class Store(Protocol):
         ...
 
     @property
-    def level(self) -> int:
+    def cluster_version(self) -> int:
         """The cluster version; see `kv.catalog.cluster_version`."""
         ...
 
@@ -129,27 +130,27 @@ class ReplicaControl(Protocol):
         """Return an upper bound on the staleness of this node's store; None if unknown."""
         ...
 
-    def take_token(self, slot: Slot, *, ask: bool) -> None:
+    def take_token(self, slot: Completion, *, ask: bool) -> None:
         """Resolve with a token that covers all replies so far; with `ask`, query the leader."""
         ...
 
-    def await_token(self, term: Term, index: Index, slot: Slot) -> None:
+    def await_token(self, term: Term, index: Index, slot: Completion) -> None:
         """Resolve once the log position of a token is applied."""
         ...
 
-    def read_sliced(self, command: Command, slot: Slot, *, linearizable: bool) -> None:
+    def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
         """Evaluate a read of the whole store in slices; resolves with one result."""
         ...
 
-    def take_snapshot(self, slot: Slot) -> None:
+    def take_snapshot(self, slot: Completion) -> None:
         """Write a snapshot; resolves with its index."""
         ...
 
-    def transfer_leadership(self, target: NodeId | None, slot: Slot) -> None:
+    def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
         """Transfer leadership; resolves with the id of the new leader."""
         ...
 
-    def change_membership(self, change: MembershipChange, slot: Slot) -> None:
+    def change_membership(self, change: MembershipChange, slot: Completion) -> None:
         """Propose a membership change; resolves with one result once it is committed."""
         ...
 
@@ -195,7 +196,7 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     @property
-    def is_raising_level(self) -> bool:
+    def is_raising_cluster_version(self) -> bool:
         """Whether the cluster version is about to rise, as it does in a new cluster."""
         ...
 
@@ -212,15 +213,15 @@ class Replica(ReplicaControl, Protocol):
         """Check the size of each write for a while, because a large one is arriving."""
         ...
 
-    def propose(self, commands: Sequence[Command], slot: Slot) -> None:
+    def propose(self, commands: Sequence[Command], slot: Completion) -> None:
         """Propose a run of commands, which may include reads, to the log."""
         ...
 
-    def read(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read(self, commands: Sequence[Command], slot: Completion) -> None:
         """Evaluate reads on the leader, linearizably."""
         ...
 
-    def read_leased(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read_leased(self, commands: Sequence[Command], slot: Completion) -> None:
         """Evaluate reads linearizably on the leader, at once if its read lease is valid."""
         ...
 
@@ -229,7 +230,7 @@ class Replica(ReplicaControl, Protocol):
         """Whether `read_by_index` is worth trying."""
         ...
 
-    def read_by_index(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read_by_index(self, commands: Sequence[Command], slot: Completion) -> None:
         """Evaluate reads linearizably on a follower, using a read index from the leader."""
         ...
 

@@ -1,8 +1,9 @@
 """Builds the components of a node's server and receives the replica's callbacks.
 
-Only `Service` knows all components. Each gets just what it needs: request pipelines a `Context`,
-command handlers a `CommandContext`. The replica reports here (`ports.ReplicaListener`) once per
-turn, not once per command. This module does no I/O; `listener` owns the sockets and the timer.
+Only `Service` knows all components. Each gets just what it needs: request pipelines a
+`PipelineContext`, command handlers a `CommandContext`. The replica reports here
+(`ports.ReplicaListener`) once per turn, not once per command. This module does no I/O; `listener`
+owns the sockets and the timer.
 
 Called only on the thread that owns the state.
 """
@@ -14,12 +15,12 @@ from typing import Generic, TypeVar, cast
 
 from raftkv.config.schema import Config
 from raftkv.errors import CommandError, format_traceback
-from raftkv.kv.acl.audited_commands import ScriptAct
+from raftkv.kv.acl.audited_commands import AuditedScriptCommand
 from raftkv.kv.state.history import Change, History
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Clock, Observer
 from raftkv.server.auth.accounts import Accounts
-from raftkv.server.auth.acl_log import Denials
-from raftkv.server.auth.initial_password import FirstPassword, open_address
+from raftkv.server.auth.acl_log import AclLog
+from raftkv.server.auth.initial_password import InitialPassword, open_address
 from raftkv.server.auth.logins import Logins
 from raftkv.server.auth.quotas import Quotas
 from raftkv.server.blocking.blocked_clients import BlockedClients
@@ -30,38 +31,38 @@ from raftkv.server.client_control import (
     ManagedConnection,
     close_after_replies,
 )
-from raftkv.server.clients.client_pause import Pauses
-from raftkv.server.clients.flush_queue import Agenda
-from raftkv.server.clients.memory_budget import Allowance
+from raftkv.server.clients.client_pause import ClientPause
+from raftkv.server.clients.flush_queue import FlushQueue
+from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.clients.multi import Transaction
-from raftkv.server.clients.redirect_close import Parting
-from raftkv.server.clients.registry import Clients
-from raftkv.server.clients.reply_sink import Client
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.redirect_close import RedirectedClients
+from raftkv.server.clients.registry import ClientRegistry
+from raftkv.server.clients.reply_sink import ReplySink
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.cluster.bgsave import SaveTracker
-from raftkv.server.cluster.leader_tracker import Situation
+from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters, ParameterOwners
 from raftkv.server.commands.context import CommandContext, NodeContext
 from raftkv.server.diagnostics.node_info import ClientGauges, NodeInfo
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
-from raftkv.server.pipeline.acl_reset import Resets
-from raftkv.server.pipeline.acl_setuser import ChangesOfUsers
+from raftkv.server.pipeline.acl_reset import PasswordResets
+from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import note_script
-from raftkv.server.pipeline.context import Context
+from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.dispatch import RequestDispatcher
 from raftkv.server.pipeline.forwarding import Forwarder
-from raftkv.server.pipeline.leader_wait import Holding
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.pipeline.leader_wait import LeaderWait
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.push.acl_recheck import first_refusal
 from raftkv.server.push.client_tracking import Tracking
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.keyspace_events import KeyspaceEvents
-from raftkv.server.push.mailbox import Senders
+from raftkv.server.push.mailbox import PushSources
 from raftkv.server.push.monitor import Monitors
 from raftkv.server.push.pubsub import Subscriptions
-from raftkv.server.push.pubsub_relay import Publications
+from raftkv.server.push.pubsub_relay import PubSubRelay
 from raftkv.server.push.sentinel_events import SentinelEvents
 from raftkv.server.statistics import Statistics
 from raftkv.types import NodeId
@@ -74,12 +75,12 @@ class Service(Generic[C]):
 
     Attributes:
         clients: Open connections.
-        situation: Leadership and drain state of this node.
-        agenda: Pipelines with replies to flush.
+        leader_tracker: Leadership and drain state of this node.
+        flush_queue: Pipelines with replies to flush.
         holding: Requests waiting for a leader.
-        parting: Clients to close because they were redirected after a leader change.
+        redirected_clients: Clients to close because they were redirected after a leader change.
         blocked: Clients blocked on keys.
-        allowance: Memory budget for MULTI queues, watched keys and subscriptions.
+        memory_budget: Memory budget for MULTI queues, watched keys and subscriptions.
         subscriptions: Pub/Sub subscribers by channel.
         watches: KV WATCH registrations.
         senders: The components that mailboxes use.
@@ -91,7 +92,7 @@ class Service(Generic[C]):
         resets: Resets passwords, authorized by the peer secret.
         quotas: Per-user and per-address limits.
         saves: Snapshots requested by SAVE and BGSAVE.
-        slow_runs: Feeds SLOWLOG and LATENCY.
+        slow_requests: Feeds SLOWLOG and LATENCY.
         monitors: MONITOR clients.
         tracking: CLIENT TRACKING clients.
         pauses: CLIENT PAUSE state.
@@ -119,9 +120,9 @@ class Service(Generic[C]):
         self.table = table
         self._ticked_ms = clock.now_ms()
         self.saves = SaveTracker(replica, clock)
-        self.slow_runs = SlowlogSampler(clock)
+        self.slow_requests = SlowlogSampler(clock)
         self.monitors = Monitors(table, clock)
-        self.pauses = Pauses(table)
+        self.pauses = ClientPause(table)
         self.statistics = Statistics()
         self.info = NodeInfo(
             run_id=run_id,
@@ -131,29 +132,29 @@ class Service(Generic[C]):
             client_gauges=self._client_gauges,
         )
         timing, limits = config.timing, config.limits
-        self.agenda = Agenda(self.turn_ended)
-        self.situation = Situation(replica, clock, timing.election_timeout_ms[1])
-        self.holding = Holding(self.situation, timing.request_timeout_ms)
-        self.parting = Parting(clock)
-        self.allowance = Allowance(limits.uncommitted_bytes_max)
-        self._first_password = FirstPassword(config.security.password_file, replica, observer)
+        self.flush_queue = FlushQueue(self.turn_ended)
+        self.leader_tracker = LeaderTracker(replica, clock, timing.election_timeout_ms[1])
+        self.holding = LeaderWait(self.leader_tracker, timing.request_timeout_ms)
+        self.redirected_clients = RedirectedClients(clock)
+        self.memory_budget = MemoryBudget(limits.uncommitted_bytes_max)
+        self._first_password = InitialPassword(config.security.password_file, replica, observer)
         self.accounts = Accounts(replica, self._first_password)
         self.accounts.on_change = self._recheck_clients
-        self.denials = Denials(clock, self.statistics)
+        self.denials = AclLog(clock, self.statistics)
         self.logins = Logins(
             accounts=self.accounts,
             replica=replica,
             clock=clock,
-            agenda=self.agenda,
+            flush_queue=self.flush_queue,
             leader_wait_ms=timing.leader_wait_ms,
         )
         self.quotas = Quotas(
             limits, table=table, clock=clock, statistics=self.statistics, observer=observer
         )
-        self.clients: Clients[C] = Clients(
+        self.clients: ClientRegistry[C] = ClientRegistry(
             limits,
             seconds=self.info.started_ms // 1000,
-            agenda=self.agenda,
+            flush_queue=self.flush_queue,
             statistics=self.statistics,
             observer=observer,
         )
@@ -170,51 +171,53 @@ class Service(Generic[C]):
             self.replica,
             self.clients.by_number,
             behind_ms=self.config.timing.election_timeout_ms[1],
-            wake=self.agenda.flush_soon,
+            wake=self.flush_queue.flush_soon,
             used=self._route_changes,
         )
         self.watches.on_gap = self.tracking.changes_missed
         self._watches_paused = False
         self._keyspace_events = KeyspaceEvents(self.subscriptions)
         self._sentinel_events = SentinelEvents(
-            self.replica, self.situation.addresses, self.subscriptions
+            self.replica, self.leader_tracker.addresses, self.subscriptions
         )
-        self.senders = Senders(
+        self.senders = PushSources(
             subscriptions=self.subscriptions,
             watches=self.watches,
-            allowance=self.allowance,
+            memory_budget=self.memory_budget,
             limits=self.config.limits,
             statistics=self.statistics,
             observer=self.observer,
         )
 
     def _build_pipelines(self, network: PeerLinks) -> None:
-        self._context = Context(
+        self._context = PipelineContext(
             replica=self.replica,
             config=self.config,
             clock=self.clock,
             observer=self.observer,
             table=self.table,
             statistics=self.statistics,
-            situation=self.situation,
-            agenda=self.agenda,
+            leader_tracker=self.leader_tracker,
+            flush_queue=self.flush_queue,
             holding=self.holding,
             accounts=self.accounts,
             denials=self.denials,
         )
-        self.resets = Resets(
-            self.config, network, self.denials, self.open_stream, self.agenda.flush_soon
+        self.resets = PasswordResets(
+            self.config, network, self.denials, self.open_pipeline, self.flush_queue.flush_soon
         )
-        self.publications = Publications(self._context, self.subscriptions, network)
-        self.forwarder = Forwarder(self._context, network, self.open_stream)
-        self.blocked = BlockedClients(self.situation, self.config.limits, self.forwarder.cancel)
+        self.publications = PubSubRelay(self._context, self.subscriptions, network)
+        self.forwarder = Forwarder(self._context, network, self.open_pipeline)
+        self.blocked = BlockedClients(
+            self.leader_tracker, self.config.limits, self.forwarder.cancel
+        )
         self._dispatcher = RequestDispatcher(
             self._context,
             forwards=self.forwarder,
             blocked=self.blocked,
-            parting=self.parting,
-            publish=self.publications.publish_words,
-            changes_of_users=ChangesOfUsers(self.accounts, self.logins, self.agenda),
+            redirected_clients=self.redirected_clients,
+            publish=self.publications.publish_request,
+            user_changes=UserChanges(self.accounts, self.logins, self.flush_queue),
             command_context=self._command_context,
         )
 
@@ -229,7 +232,7 @@ class Service(Generic[C]):
             monitors=self.monitors,
             pauses=self.pauses,
             tracking=self.tracking,
-            agenda=self.agenda,
+            flush_queue=self.flush_queue,
             table=self.table,
         )
         owners = ParameterOwners(
@@ -237,7 +240,7 @@ class Service(Generic[C]):
             replica=self.replica,
             clients=self.clients,
             quotas=self.quotas,
-            slow_runs=self.slow_runs,
+            slow_requests=self.slow_requests,
             info=self.info,
             keyspace_events=self._keyspace_events,
             set_notify_flags=self._set_notify_flags,
@@ -247,28 +250,28 @@ class Service(Generic[C]):
             clock=self.clock,
             table=self.table,
             replica=self.replica,
-            situation=self.situation,
+            leader_tracker=self.leader_tracker,
             clients=ClientControl(self.client_services),
             parameters=ConfigParameters(owners),
             info=self.info,
             subscriptions=self.subscriptions,
             publications=self.publications,
-            slow_runs=self.slow_runs,
+            slow_requests=self.slow_requests,
             saves=self.saves,
             denials=self.denials,
             resets=self.resets,
         )
 
-    def _command_context(self, client: Client) -> CommandContext:
+    def _command_context(self, client: ReplySink) -> CommandContext:
         # The router rejects local commands in forwarded requests, so this is a connection.
         handle = ClientHandle(cast(ManagedConnection, client), self.client_services)
         return CommandContext(handle, self._node_context)
 
-    def open_stream(
-        self, client: Client, session: Session, transaction: Transaction | None = None
-    ) -> RequestStream:
+    def open_pipeline(
+        self, client: ReplySink, session: ClientSession, transaction: Transaction | None = None
+    ) -> RequestPipeline:
         """Create the request pipeline for a local client or for one forwarded by another node."""
-        return RequestStream(self._context, self._dispatcher, client, session, transaction)
+        return RequestPipeline(self._context, self._dispatcher, client, session, transaction)
 
     def connected(self, client: C) -> None:
         """Assign a new client its user, and include it in an active pause or MONITOR."""
@@ -306,8 +309,10 @@ class Service(Generic[C]):
             refusal = first_refusal(client, monitors=client in self.monitors, tracked=tracked)
             if refusal is not None:
                 close_after_replies(client)
-            elif (run := client.stream.blocked) is not None and client.session.judge is not None:
-                refusal = client.session.judge.refusal(run.requests[run.first])
+            elif (
+                run := client.stream.blocked
+            ) is not None and client.session.acl_checker is not None:
+                refusal = client.session.acl_checker.refusal(run.requests[run.first])
                 if refusal is not None:
                     self.blocked.end(run, CommandError(refusal.message))
 
@@ -321,7 +326,7 @@ class Service(Generic[C]):
             held=len(self.holding.streams),
             tracking=len(self.tracking),
             watches=self.watches.count,
-            queued_bytes=self.allowance.used_bytes,
+            queued_bytes=self.memory_budget.used_bytes,
             buffer_bytes=self.clients.memory.held_bytes,
         )
 
@@ -370,12 +375,15 @@ class Service(Generic[C]):
 
     def _end_turn(self) -> None:
         for user, refusal in self.replica.store.take_denied():
-            self.denials.add_from_store(refusal, user=user, leads=self.situation.leads)
-        if self.situation.is_catching_up and self.situation.catch_up():
+            self.denials.add_from_store(refusal, user=user, leads=self.leader_tracker.leads)
+        if self.leader_tracker.is_catching_up and self.leader_tracker.catch_up():
             self.forwarder.take_early()
             self.holding.retry()
-        if self.situation.awaits_level and not self.replica.is_raising_level:
-            self.situation.awaits_level = False
+        if (
+            self.leader_tracker.awaits_cluster_version
+            and not self.replica.is_raising_cluster_version
+        ):
+            self.leader_tracker.awaits_cluster_version = False
             self.holding.retry()
         if self.forwarder.lost:
             self.forwarder.settle()
@@ -387,16 +395,16 @@ class Service(Generic[C]):
             self._disconnect(error, lambda client: client.stream.blocked is not None)
         if self.tracking.clients:
             self._send_invalidations()
-        if self.slow_runs.slow_ms is not None and self.agenda.dirty:
-            self.slow_runs.look(self.agenda.dirty)
-        self.agenda.write_all()
+        if self.slow_requests.slow_ms is not None and self.flush_queue.dirty:
+            self.slow_requests.look(self.flush_queue.dirty)
+        self.flush_queue.write_all()
         if self.tracking.clients:
             self.tracking.make_room()
 
-    def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
+    def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
         """Record the results of applied requests that this node forwarded."""
         try:
-            self.forwarder.lost.carried_out(marks, results)
+            self.forwarder.lost.on_forwards_applied(marks, results)
         except Exception as error:
             # Otherwise these clients might later be told that their requests were not executed.
             self._disconnect(error, lambda client: not client.stream.is_idle)
@@ -405,16 +413,16 @@ class Service(Generic[C]):
         """Publish the messages of applied scripts, and log their audited commands."""
         for args in messages:
             try:
-                if isinstance(args, ScriptAct):
+                if isinstance(args, AuditedScriptCommand):
                     note_script(self.observer, args)
                 else:
-                    self.publications.publish_words(args)
+                    self.publications.publish_request(args)
             except Exception as error:
                 self._disconnect(error, lambda client: client.session.is_subscribed)
 
     def leader_changed(self) -> None:
         """Retry held requests; after stepping down, close clients that must be redirected."""
-        if self.situation.leader_changed():
+        if self.leader_tracker.leader_changed():
             self.forwarder.take_early()
             self.blocked.end_all(NOT_LEADER)
             for client in self.clients.all():
@@ -466,30 +474,30 @@ class Service(Generic[C]):
         """Schedule a turn for the watches, after a delay of `pause_s` seconds."""
         if pause_s:
             self._watches_paused = True
-            self.agenda.call_later(pause_s, self._resume_watches)
+            self.flush_queue.call_later(pause_s, self._resume_watches)
         else:
-            self.agenda.flush_soon()
+            self.flush_queue.flush_soon()
 
     def _resume_watches(self) -> None:
         self._watches_paused = False
-        self.agenda.flush_soon()
+        self.flush_queue.flush_soon()
 
     # ------------------------------------------------------------ from the listener
 
     def peer_up(self, node: NodeId) -> None:
-        self.situation.peer_up(node)
+        self.leader_tracker.peer_up(node)
         self._sentinel_events.peer_up(node)
         self.holding.retry()
         self.forwarder.peer_up(node)
 
     def peer_down(self, node: NodeId) -> None:
-        self.situation.peer_down(node)
+        self.leader_tracker.peer_down(node)
         self._sentinel_events.peer_down(node)
         self.forwarder.peer_down(node)
 
     def drain(self) -> None:
         """Accept no new requests, and close each connection after its last reply."""
-        self.situation.draining = True
+        self.leader_tracker.draining = True
         self.pauses.end()
         self.holding.retry()
         self.blocked.end_all(SHUTTING_DOWN)
@@ -507,7 +515,7 @@ class Service(Generic[C]):
         self.holding.retry()
         self.holding.refuse_late(now_ms)
         self.logins.tick(now_ms)
-        self._first_password.tick(leads=self.situation.leads)
+        self._first_password.tick(leads=self.leader_tracker.leads)
         self.blocked.tick(now_ms)
         self.clients.tick()
         self.quotas.tick(now_ms, self.clients.memory.holders)
@@ -516,7 +524,7 @@ class Service(Generic[C]):
         self.tracking.tick()
         self.watches.tick(now_ms - self._ticked_ms)
         self._ticked_ms = now_ms
-        if self.agenda.dirty:
+        if self.flush_queue.dirty:
             self.turn_ended()
         if now_ms // 1000 != self.clients.seconds:
             commands = sum(spec.total_calls for spec in self.table.all())
@@ -526,7 +534,7 @@ class Service(Generic[C]):
 
     def _close_redirected(self, now_ms: int) -> None:
         """Close recently redirected clients, unless this node has become the leader."""
-        due = self.parting.take_due(now_ms)
+        due = self.redirected_clients.take_due(now_ms)
         if due and not self.replica.is_leader:
             for client in self.clients.all():
                 if client.stream in due:

@@ -25,7 +25,7 @@ _FIXED = struct.Struct("<HxxQQQ")
 _BOOT_BYTES_MAX = 64
 
 
-class Anchor(NamedTuple):
+class ClockAnchor(NamedTuple):
     """Simultaneous readings of three clocks.
 
     Attributes:
@@ -41,7 +41,7 @@ class Anchor(NamedTuple):
     boot: str
 
 
-def load_anchor(disk: Disk) -> Anchor | None:
+def load_anchor(disk: Disk) -> ClockAnchor | None:
     """Read the last anchor; return None if it is missing or unusable."""
     try:
         file = disk.open(ANCHOR_NAME)
@@ -58,10 +58,12 @@ def load_anchor(disk: Disk) -> Anchor | None:
     if len(body) < _FIXED.size or int.from_bytes(body[:2], "little") != VERSION:
         return None
     _, log_time_ms, boot_ms, wall_ms = _FIXED.unpack_from(body)
-    return Anchor(log_time_ms, boot_ms, wall_ms, body[_FIXED.size :].decode("ascii", "replace"))
+    return ClockAnchor(
+        log_time_ms, boot_ms, wall_ms, body[_FIXED.size :].decode("ascii", "replace")
+    )
 
 
-def save_anchor(disk: Disk, anchor: Anchor) -> None:
+def save_anchor(disk: Disk, anchor: ClockAnchor) -> None:
     """Replace the anchor without syncing. Blocks.
 
     Raises:

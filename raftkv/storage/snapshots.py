@@ -212,7 +212,7 @@ class SnapshotStore:
             DiskFullError: There is too little space for the remainder.
             DiskFailedError: The node must stop.
         """
-        check_announced(content, size)
+        check_snapshot_offer(content, size)
         name = f"{DIRECTORY}/{self._disk.keys.hide(content)}{_PART_SUFFIX}"
         for other in self._parts():
             if other != name or not self._is_current(other):
@@ -432,7 +432,7 @@ class SnapshotWriter:
         self._position += len(frame)
 
 
-def check_announced(content: str, size: int) -> None:
+def check_snapshot_offer(content: str, size: int) -> None:
     """Validate the content id and size of a snapshot that a peer offers.
 
     Raises:

@@ -128,7 +128,7 @@ class LocalHello:
     """This node's state as sent in a hello; see `engine.ready.PeerHello`.
 
     Attributes:
-        level_required: Minimum cluster version that a peer must support, or 0. Not sent.
+        required_cluster_version: Minimum cluster version that a peer must support, or 0. Not sent.
         client_tls: Address for TLS clients, or empty.
         is_tls_only: Whether clients can connect only with TLS.
     """
@@ -140,8 +140,8 @@ class LocalHello:
     founding: bool
     admitted: bool
     refusal_ms: int = 0
-    level: int = 0
-    level_required: int = 0
+    cluster_version: int = 0
+    required_cluster_version: int = 0
     version: str = ""
     misplaced: bool = False
     skipped: tuple[EntryId, ...] = ()
@@ -187,8 +187,8 @@ class LocalIdentity(NamedTuple):
         incarnation: 16 random bytes, generated at process start.
         hello: Called at the last moment, so that term and index are current.
         is_member: Whether a node id may link with this node.
-        is_news: Whether a non-member may link anyway. Its term or log is ahead of this node's, so
-            it may have joined by a change that this node missed.
+        may_be_new_member: Whether a non-member may link anyway. Its term or log is ahead of this
+            node's, so it may have joined by a change that this node missed.
     """
 
     node_id: NodeId
@@ -196,7 +196,7 @@ class LocalIdentity(NamedTuple):
     incarnation: bytes
     hello: Callable[[], LocalHello]
     is_member: Callable[[NodeId], bool]
-    is_news: Callable[[PeerHello], bool] = lambda _hello: False
+    may_be_new_member: Callable[[PeerHello], bool] = lambda _hello: False
     other_secrets: tuple[bytes, ...] = ()
 
 
@@ -246,7 +246,7 @@ class Handshake:
         self._local = local
         self._target = target
         # An older peer that is refused in the challenge reports why itself, and keeps retrying.
-        has_switched = local.hello().level_required > 0
+        has_switched = local.hello().required_cluster_version > 0
         self._version_min = _VERSION_WITH_CLUSTER_VERSION if has_switched else PROTOCOL_VERSION_MIN
         if is_side_link:
             self._version_min = _VERSION_WITH_SIDE_LINKS
@@ -345,7 +345,7 @@ class Handshake:
         if hello.target != own_id or (self._target is not None and node_id != self._target):
             return RefusalReason.WRONG_TARGET
         own = self._local.hello()
-        if hello.identity.hello.level < own.level_required:
+        if hello.identity.hello.cluster_version < own.required_cluster_version:
             return RefusalReason.TOO_OLD
         own_cluster_id = own.cluster_id
         theirs = hello.identity.cluster_id
@@ -356,7 +356,7 @@ class Handshake:
         if not self._local.is_member(node_id):
             # A node that is ahead of us may dial in either direction, since we do not know its
             # address.
-            is_ahead = self._local.is_news(hello.identity.hello)
+            is_ahead = self._local.may_be_new_member(hello.identity.hello)
             return None if is_ahead else RefusalReason.UNKNOWN_NODE
         if self.side is Side.ACCEPTOR and node_id < own_id:
             return RefusalReason.WRONG_DIRECTION
@@ -454,7 +454,7 @@ def _encode_hello(
         parts.append(_HELLO_2.pack(local.refusal_ms))
     if version >= _VERSION_WITH_CLUSTER_VERSION:
         program = local.version.encode()
-        parts += (_HELLO_3.pack(local.level), bytes((len(program),)), program)
+        parts += (_HELLO_3.pack(local.cluster_version), bytes((len(program),)), program)
     if version >= _VERSION_WITH_TLS:
         address = local.client_tls.encode()
         parts += (bytes((len(address),)), address)
@@ -479,13 +479,13 @@ def _decode_hello(payload: bytes) -> _Hello | None:
         for _ in range(4):
             name, position = _text_at(payload, position)
             names.append(name)
-        refusal_ms = level = 0
+        refusal_ms = cluster_version = 0
         program = client_tls = ""
         if version >= 2:
             (refusal_ms,) = _HELLO_2.unpack_from(payload, position)
             position += _HELLO_2.size
         if version >= _VERSION_WITH_CLUSTER_VERSION:
-            (level,) = _HELLO_3.unpack_from(payload, position)
+            (cluster_version,) = _HELLO_3.unpack_from(payload, position)
             program, position = _text_at(payload, position + _HELLO_3.size)
         if version >= _VERSION_WITH_TLS:
             client_tls, position = _text_at(payload, position)
@@ -504,7 +504,7 @@ def _decode_hello(payload: bytes) -> _Hello | None:
         founding=bool(flags & _FLAG_FOUNDING),
         admitted=bool(flags & _FLAG_ADMITTED),
         refusal_ms=refusal_ms,
-        level=level,
+        cluster_version=cluster_version,
         version=program,
         misplaced=bool(flags & _FLAG_MISPLACED),
         skipped=skipped,

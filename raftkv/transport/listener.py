@@ -54,7 +54,7 @@ _LOGGED_REASONS_MAX: Final = 100
 TLS_FIRST_BYTE: Final = b"\x16"
 
 
-class Listener:
+class SocketListener:
     """The listening sockets of one address.
 
     Attributes:

@@ -43,7 +43,7 @@ from raftkv.transport.handshake import (
     Side,
 )
 from raftkv.transport.link import PeerLink
-from raftkv.transport.listener import Listener
+from raftkv.transport.listener import SocketListener
 from raftkv.transport.peer_secret import PeerSecrets, sign
 from raftkv.transport.side_links import SideLinks
 from raftkv.transport.statistics import LinkTotals
@@ -151,7 +151,7 @@ class PeerMesh:
         random_source: random.Random,
         tls: TlsContexts | None = None,
         timing: MeshTiming | None = None,
-        is_news: Callable[[PeerHello], bool] = lambda _hello: False,
+        may_be_new_member: Callable[[PeerHello], bool] = lambda _hello: False,
     ) -> None:
         """Set up the mesh; nothing is bound or dialed before `start`.
 
@@ -170,8 +170,8 @@ class PeerMesh:
             random_source: Random generator for backoff jitter; never used for nonces.
             tls: TLS contexts, or None for plain TCP.
             timing: Link timeouts; the defaults suit production.
-            is_news: Whether a non-member may be a member that this node has not learned of yet, and
-                may therefore link.
+            may_be_new_member: Whether a non-member may be a member that this node has not learned
+                of yet, and may therefore link.
 
         Raises:
             ConfigError: There is no secret, and `listen` is not a loopback address.
@@ -186,7 +186,7 @@ class PeerMesh:
             incarnation=secrets.token_bytes(INCARNATION_SIZE),
             hello=hello,
             is_member=lambda peer: peer in self._members,
-            is_news=is_news,
+            may_be_new_member=may_be_new_member,
         )
         self._on_up = on_up
         self._on_down = on_down
@@ -201,7 +201,7 @@ class PeerMesh:
             # The TLS handshake comes first, and may be queued at the acceptor.
             dial_ticks = max(self._timing.dial_ticks, self._timing.accept_ticks)
             self._timing = replace(self._timing, dial_ticks=dial_ticks)
-        self._listener = Listener(
+        self._listener = SocketListener(
             listen,
             self._make_accepted,
             observer,
@@ -287,7 +287,7 @@ class PeerMesh:
     def set_secrets(self, known: PeerSecrets) -> None:
         """Set the accepted secrets, and close links that authenticated with any other."""
         self._secrets = known
-        accepted = known.accepted_at(self._local.hello().level_required)
+        accepted = known.accepted_at(self._local.hello().required_cluster_version)
         self._local = self._local._replace(secret=accepted[0], other_secrets=accepted[1:])
         self._secret_attempts.clear()
         self._renew([link for link in self._up.values() if link.handshake.secret not in accepted])
@@ -295,11 +295,11 @@ class PeerMesh:
     def _follow_cluster_version(self) -> None:
         """Accept comment lines as secrets only while the cluster is at 0.2.0's version."""
         if self._secrets.comments:
-            accepted = self._secrets.accepted_at(self._local.hello().level_required)
+            accepted = self._secrets.accepted_at(self._local.hello().required_cluster_version)
             if accepted[1:] != self._local.other_secrets:
                 self.set_secrets(self._secrets)
 
-    def has_signed(self, text: bytes, proof: bytes) -> bool:
+    def verify_signature(self, text: bytes, proof: bytes) -> bool:
         """Whether `proof` is a signature of `text` with one of the peer secrets."""
         known = filter(None, self._secrets.known)
         return any(hmac.compare_digest(sign(secret, text), proof) for secret in known)
@@ -432,7 +432,7 @@ class PeerMesh:
         peer = link.handshake.peer
         assert peer is not None
         node_id = peer.node_id
-        known = node_id in self._members or self._local.is_news(peer.hello)
+        known = node_id in self._members or self._local.may_be_new_member(peer.hello)
         if not known or not self._running:
             self._close_soon(link, "no longer a member")
         old = self._up.get(node_id)

@@ -35,7 +35,7 @@ class PeerSecrets:
 
     def accepted_at(self, cluster_version: int) -> tuple[bytes, ...]:
         """Return the accepted secrets, including comments only at 0.2.0's cluster version."""
-        return self.known + self.comments if cluster_version == levels.SAID else self.known
+        return self.known + self.comments if cluster_version == levels.VERSION_3 else self.known
 
 
 def load_secrets(path: str) -> PeerSecrets:
@@ -82,7 +82,7 @@ def sign(secret: bytes, text: bytes) -> bytes:
     return hmac.digest(secret, text, "sha256").hex().encode()
 
 
-def text_of_reset(challenge: bytes, user: bytes, record: bytes) -> bytes:
+def reset_message(challenge: bytes, user: bytes, record: bytes) -> bytes:
     """Return the message to sign for a password reset, bound to one connection to one node.
 
     User names contain no NUL byte, and no peer handshake proof has this prefix, so a signature

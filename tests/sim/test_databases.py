@@ -64,7 +64,7 @@ def test_a_wandering_counter_loses_nothing(seed):
     cluster.start()
     cluster.versions.upgrade_all(cluster.nodes.values())
     cluster.run(10_000)
-    assert cluster.leader().replica.store.level == cluster_version.NEWEST
+    assert cluster.leader().replica.store.cluster_version == cluster_version.NEWEST
     assert answer(cluster, LOAD) == b"counters"
     assert answer(cluster, qualify([b"SET", b"n", b"0"], 1)) == "OK"
     nemesis, chance, asked = Nemesis(cluster), random.Random(seed), []

@@ -114,7 +114,7 @@ def test_nothing_follows_a_sync_that_failed(leads: bool, quiet: bool) -> None:
 
     def watched_turn() -> None:
         # Each turn has something to send.
-        node.replica._agreement._urgent = True
+        node.replica._corruption_check._urgent = True
         turn()
 
     node.replica._network.send = watched_send  # type: ignore[method-assign]

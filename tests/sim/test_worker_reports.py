@@ -6,8 +6,8 @@ from typing import Any, NoReturn
 
 import pytest
 
-from raftkv.kv.snapshot_loader import ImageLoader
-from raftkv.kv.snapshot_writer import Image
+from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot_writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import EXIT_INTERNAL
 from raftkv.storage.wal import Wal
@@ -37,23 +37,25 @@ def test_while_a_snapshot_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = healthy()
     write(cluster)
     node = leader_of(cluster)
-    store, start_image, slices = node.replica.store, KvStore.start_image, Image.slices
+    store, start_snapshot, slices = node.replica.store, KvStore.start_snapshot, StateSnapshot.slices
     # Other nodes make images, too, for their checkpoints.
-    own: list[Image] = []
+    own: list[StateSnapshot] = []
 
-    def noted(of: KvStore) -> Image:
-        image = start_image(of)
+    def noted(of: KvStore) -> StateSnapshot:
+        image = start_snapshot(of)
         if of is store:
             own.append(image)
         return image
 
-    def cut_off(image: Image) -> Any:
+    def cut_off(image: StateSnapshot) -> Any:
         # The first piece is taken in the turn, the next in the report on it.
         yield next(slices(image))
         no_memory()
 
-    monkeypatch.setattr(KvStore, "start_image", noted)
-    monkeypatch.setattr(Image, "slices", lambda image: (cut_off if image in own else slices)(image))
+    monkeypatch.setattr(KvStore, "start_snapshot", noted)
+    monkeypatch.setattr(
+        StateSnapshot, "slices", lambda image: (cut_off if image in own else slices)(image)
+    )
     node.guarded(lambda: node.replica.take_snapshot(SimSlot(lambda *_: None)))
     comes_back_after_a_stop(cluster, node, monkeypatch)
 
@@ -65,7 +67,7 @@ def test_while_a_snapshot_is_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
     while "snapshot_taken" not in cluster.events:
         write(cluster, bytes(4096))
     node.start()
-    monkeypatch.setattr(ImageLoader, "feed", no_memory)
+    monkeypatch.setattr(SnapshotLoader, "feed", no_memory)
     comes_back_after_a_stop(cluster, node, monkeypatch)
 
 

@@ -138,7 +138,7 @@ def _operands(handler: object) -> str:
 
 def opcodes() -> str:
     """List the layouts of the commands in the log, which are the docstrings of their handlers."""
-    handlers: dict[Opcode, object] = {Opcode.WHOLE: chunked_commands.whole_with({})}
+    handlers: dict[Opcode, object] = {Opcode.WHOLE: chunked_commands.whole_handler({})}
     for family in (registry, transactions, exactly_once, chunked_commands, forward_markers):
         handlers.update(family.HANDLERS)
     handlers.update(registry.SLICED_HANDLERS)

@@ -18,7 +18,7 @@ from raftkv import node
 from raftkv.config.loader import load_config
 from raftkv.config.schema import Config
 from raftkv.deploy.cluster_files import write_cluster
-from raftkv.observe.event_log import Journal
+from raftkv.observe.event_log import EventLog
 from raftkv.observe.logs import LogObserver
 from raftkv.seams import PEER_RAFT
 from tests.support.free_ports import free_base_port
@@ -129,7 +129,7 @@ class Follower:
     ],
 )
 def test_only_a_small_read_from_the_leader_hurries_the_turn(config, peer, sizes, hurries):
-    journal = Journal(lambda: 0)
+    journal = EventLog(lambda: 0)
     subject = node.Node(config, LogObserver(logging.getLogger("test"), journal=journal), journal)
     subject.replica = subject._scheduler = follower = Follower()
     subject._on_frames(peer, [(PEER_RAFT, bytes(size)) for size in sizes])

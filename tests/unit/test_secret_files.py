@@ -78,16 +78,18 @@ def test_a_peer_proves_itself_by_a_comment_only_until_the_upgrade_is_complete(tm
 
     async def scenario():
         hello = dataclasses.replace(
-            HELLO, level=cluster_version.VERSION_4, level_required=cluster_version.SAID
+            HELLO,
+            cluster_version=cluster_version.VERSION_4,
+            required_cluster_version=cluster_version.VERSION_3,
         )
         node = Node("n1", free_port(), hello=hello)
         old = Node("n2", free_port(), secret=COMMENT, hello=hello)
         node.mesh.set_secrets(secrets)
         async with Cluster(node, old) as cluster:
             await cluster.linked()
-            assert node.mesh.has_signed(b"reset", sign(SECRET, b"reset"))
-            assert not node.mesh.has_signed(b"reset", sign(COMMENT, b"reset"))
-            object.__setattr__(hello, "level_required", cluster_version.VERSION_4)
+            assert node.mesh.verify_signature(b"reset", sign(SECRET, b"reset"))
+            assert not node.mesh.verify_signature(b"reset", sign(COMMENT, b"reset"))
+            object.__setattr__(hello, "required_cluster_version", cluster_version.VERSION_4)
             await until(lambda: old.observer.named("peer_link_refused"))
             assert old.observer.named("peer_link_refused")[0]["reason"] == "wrong secret"
             assert not node.linked()

@@ -99,7 +99,7 @@ def _send_reset(config: Config, known: Sequence[bytes], user: bytes, password: b
     """
     from raftkv.client._sync.connection import open_connection
     from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
-    from raftkv.transport.peer_secret import sign, text_of_reset
+    from raftkv.transport.peer_secret import reset_message, sign
 
     record = derive(redis_hash(password), secrets.token_bytes(SALT_BYTES))
     address, tls = _local_endpoint(config)
@@ -112,7 +112,7 @@ def _send_reset(config: Config, known: Sequence[bytes], user: bytes, password: b
         challenge = _exchange(connection, b"RAFT", b"RESETUSER")
         # A node on an older version may know only the last secret.
         for secret in known:
-            proof = sign(secret, text_of_reset(challenge, user, record))
+            proof = sign(secret, reset_message(challenge, user, record))
             try:
                 _exchange(connection, b"RAFT", b"RESETUSER", user, record, proof)
                 return

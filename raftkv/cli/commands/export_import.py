@@ -233,11 +233,11 @@ def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Cli
             yield open_clients(target, stack, exactly_once=False)
         return
     from raftkv.cli.migrate.offline_client import StoreClient
-    from raftkv.replica.offline.data_dir_reader import salvage
+    from raftkv.replica.offline.data_dir_reader import read_data_dir
     from raftkv.storage.encryption_keys import load_data_keys
 
     try:
-        found = salvage(data_dir, load_data_keys(key_file))
+        found = read_data_dir(data_dir, load_data_keys(key_file))
     except ConfigError as error:
         problem = error.problems[0].replace("security.data_key_file:", "--data-key-file:")
         raise click.UsageError(problem) from error

@@ -48,7 +48,7 @@ _EXIT_MEANINGS = {
     7: "refused by the cluster",
 }
 
-Say = Callable[[str], None]
+Reporter = Callable[[str], None]
 
 _DIRECTORY = click.option(
     "--dir", "directory", default=DIRECTORY_DEFAULT, show_default=True, metavar="DIR",
@@ -219,7 +219,7 @@ class _View:
         self._threads.shutdown(cancel_futures=True)
         self._client.close()
 
-    def refresh(self, say: Say) -> None:
+    def refresh(self, say: Reporter) -> None:
         """Query every node and report what changed since the last call."""
         self.statuses = list(self._threads.map(self._ask, self.cluster.nodes))
         for node, code in self.cluster.ended():
@@ -236,7 +236,7 @@ class _View:
     def _ask(self, node: LocalNode) -> NodeStatus:
         return self._client.node_status(node.client)
 
-    def _report_exit(self, node: LocalNode, code: int, say: Say) -> None:
+    def _report_exit(self, node: LocalNode, code: int, say: Reporter) -> None:
         colour = "green" if code == 0 else "red"
         say(click.style(f"{node.node_id} ended ({exit_meaning(code)})", fg=colour))
         if code != 0:

@@ -15,7 +15,7 @@ from raftkv import Client
 from raftkv.cli.migrate.jsonl import Command
 from raftkv.cli.options import Target
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
-from raftkv.kv.catalog.key_specs import key_places
+from raftkv.kv.catalog.key_specs import key_positions
 
 # Returns the client of a database.
 Clients: TypeAlias = Callable[[int], Client[bytes]]
@@ -43,7 +43,7 @@ def located_command(command: Command, database: int) -> tuple[Command, int]:
     """Like `located_key`, for a command; one that spans databases is left for the server."""
     if database or not any(map(prefix_in, command)):
         return command, database
-    positions = set(key_places(command))
+    positions = set(key_positions(command))
     databases = {located_key(command[position], 0)[1] for position in positions}
     if len(databases) != 1:
         return command, 0

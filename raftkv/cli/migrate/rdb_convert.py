@@ -9,14 +9,19 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.cli.migrate.rdb_values import FIELD_TTL_TYPES, STREAM_4, skip_string, skip_value
-from raftkv.kv.rdb.hash_expire import MORTAL_HASH, MORTAL_HASHES, PACKED_MORTAL_HASH, TIME_BYTES
+from raftkv.kv.rdb.hash_expire import (
+    EXPIRING_HASH,
+    EXPIRING_HASHES,
+    PACKED_EXPIRING_HASH,
+    TIME_BYTES,
+)
 from raftkv.kv.rdb.reader import STREAM_3, VERY_LONG, Reader, read_length
 
 # Valkey's RDB version numbers start here.
 VERSION_OF_VALKEY_MIN: Final = 80
 
-_RC_HASH, _RC_PACKED_HASH = sorted(set(FIELD_TTL_TYPES) - MORTAL_HASHES)
-_HEAD: Final = bytes((MORTAL_HASH,))
+_RC_HASH, _RC_PACKED_HASH = sorted(set(FIELD_TTL_TYPES) - EXPIRING_HASHES)
+_HEAD: Final = bytes((EXPIRING_HASH,))
 # Base time of a converted hash. Deadlines are stored as deadline - base + 1.
 _BASE_MS: Final = (1).to_bytes(TIME_BYTES, "little")
 
@@ -39,7 +44,7 @@ def to_supported_encoding(value: bytes, *, of_valkey: bool) -> bytes:
         skip_value(STREAM_3, reader)
         return bytes((STREAM_3,)) + value[1 : reader.position]
     if code == _RC_PACKED_HASH:
-        return bytes((PACKED_MORTAL_HASH,)) + bytes(TIME_BYTES) + value[1:]
+        return bytes((PACKED_EXPIRING_HASH,)) + bytes(TIME_BYTES) + value[1:]
     if code != _RC_HASH:
         return value
     # Release candidates stored absolute times, which equal relative ones for a base of 1.

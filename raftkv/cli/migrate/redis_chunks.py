@@ -13,7 +13,7 @@ from raftkv.cli.migrate.jsonl import PART_BYTES, PART_ELEMENTS, Command, Kind, P
 from raftkv.cli.migrate.redis_records import Record, kind_of
 from raftkv.kv.commands.stream_value import LOWEST
 from raftkv.kv.rdb.dump_restore import VERSION_MAX, seal
-from raftkv.kv.rdb.hash_expire import MORTAL_HASHES, read_mortal_hash
+from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import Reader, groups_of
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
@@ -36,8 +36,8 @@ def parts_of(record: Record) -> Iterator[Part]:
     elements: Iterable[tuple[Any, ...]]
     if kind == "stream":
         elements = _commands_of(read_stream(code, reader))
-    elif code in MORTAL_HASHES:
-        elements = _tuples(read_mortal_hash(code, reader), 3)
+    elif code in EXPIRING_HASHES:
+        elements = _tuples(read_expiring_hash(code, reader), 3)
     else:
         items = (item for group in groups_of(code, reader) for item in group)
         elements = _tuples(items, _WIDTHS.get(kind, 1))
@@ -48,7 +48,7 @@ def parts_of(record: Record) -> Iterator[Part]:
             yield before
             number += 1
         field_deadlines = tuple(
-            (one[0], one[2]) for one in piece if code in MORTAL_HASHES and one[2]
+            (one[0], one[2]) for one in piece if code in EXPIRING_HASHES and one[2]
         )
         args = flat_commands(piece) if kind == "stream" else _joined(piece)
         before = Part(record.key, kind, args, 0, number, more=True, field_deadlines=field_deadlines)

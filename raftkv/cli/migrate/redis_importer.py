@@ -27,7 +27,7 @@ from raftkv.errors import CommandError, ProtocolError, RaftKvError, RequestError
 from raftkv.kv.catalog.databases import RESERVED_NAME
 from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_MAX, seal
-from raftkv.kv.rdb.hash_expire import MORTAL_HASHES, read_mortal_hash
+from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import STRING, TOO_LARGE, TOO_MANY, Reader, read_string
 
 # Larger values are sent in parts, because a node decodes a RESTORE payload in one go and stalls its
@@ -233,11 +233,11 @@ class RedisImporter:
 def _all_fields_expired(record: Record, now_ms: int) -> bool:
     """Whether a value is a hash whose fields have all expired."""
     code = record.value[0]
-    if code not in MORTAL_HASHES:
+    if code not in EXPIRING_HASHES:
         return False
     reader = Reader(record.value, bytes_max=1 << 62, items_max=1 << 62)
     reader.take(1)
-    return all(0 < one <= now_ms for one in read_mortal_hash(code, reader)[2::3])
+    return all(0 < one <= now_ms for one in read_expiring_hash(code, reader)[2::3])
 
 
 def _repeated(ask: Callable[[], Any]) -> Any:

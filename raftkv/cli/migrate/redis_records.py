@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Protocol
 
 from raftkv.cli.terminal import count_of, printable
 from raftkv.kv.catalog.databases import DATABASES
-from raftkv.kv.rdb.hash_expire import MORTAL_HASHES
+from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES
 from raftkv.kv.rdb.reader import KINDS, MODULE
 
 # Limits of one batch of small keys.
@@ -110,7 +110,7 @@ class Source(Protocol):
 
 def kind_of(code: int) -> str | None:
     """Return the TYPE name for an RDB type code; None if it cannot be imported."""
-    return "hash" if code in MORTAL_HASHES else KINDS.get(code)
+    return "hash" if code in EXPIRING_HASHES else KINDS.get(code)
 
 
 def skip_reason(code: int) -> str | None:

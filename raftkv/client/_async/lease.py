@@ -16,7 +16,7 @@ from raftkv.client._async.driver import AsyncCallRunner, drive
 from raftkv.client._async.waiting import Event, Wakeup, Worker
 from raftkv.client.commands import Text
 from raftkv.client.conversations import repeat
-from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id
+from raftkv.client.environment import REAL_ENV, boot_s, new_lease_id
 from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
 from raftkv.client.leases import LeaseState, grant, ttl_to_ms
 from raftkv.client.recipes.locks import Claim, verify_claims
@@ -76,7 +76,7 @@ class AsyncLease:
         """Grant a lease and start renewing it; see `AsyncClient.lease`."""
         steps = grant(
             new_lease_id(), ttl_to_ms(ttl_s),
-            end_s=boot_s() + client.deadline_s, outside=OUTSIDE,
+            end_s=boot_s() + client.deadline_s, env=REAL_ENV,
         )  # fmt: skip
         return cls(client, await drive(client, steps), on_lost)
 
@@ -142,7 +142,7 @@ class AsyncLease:
         self.stop()
         steps = repeat(
             build_lease_revoke(self.id),
-            end_s=boot_s() + self._client.deadline_s, outside=OUTSIDE,
+            end_s=boot_s() + self._client.deadline_s, env=REAL_ENV,
         )  # fmt: skip
         try:
             await drive(self._client, steps)
@@ -178,7 +178,7 @@ class AsyncLease:
         for held in tuple(self._held.values()):
             by_client.setdefault(held.client, []).append(held)
         for client, keys in by_client.items():
-            steps = verify_claims([held.claim for held in keys], end_s=end_s, outside=OUTSIDE)
+            steps = verify_claims([held.claim for held in keys], end_s=end_s, env=REAL_ENV)
             with suppress(RequestError):
                 await drive(client.in_background(), steps)
             for held in keys:
@@ -187,7 +187,7 @@ class AsyncLease:
 
     async def _keep(self) -> None:
         try:
-            steps = self._tenure.keep(OUTSIDE)
+            steps = self._tenure.keep(REAL_ENV)
             await drive(self._client.in_background(), steps, self._between_renewals)
         finally:
             self._tenure.ended = True

@@ -20,7 +20,7 @@ from raftkv.client._async.waiting import Worker, caller
 from raftkv.client.collection_commands import build_llen, build_rpush
 from raftkv.client.commands import Text, build_delete, build_get, build_incrby, build_set
 from raftkv.client.conversations import Steps
-from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id, new_mark
+from raftkv.client.environment import REAL_ENV, boot_s, new_lease_id, new_mark
 from raftkv.client.leases import ttl_to_ms
 from raftkv.client.protocol import Argument, encode_arguments
 from raftkv.client.recipes.barriers import until_gone, until_holder_changes
@@ -80,7 +80,7 @@ class _Holder:
         end_s = _end_s(self.wait_s if wait_s is None else wait_s)
         claim = self._new_claim(value)
         try:
-            while not await self._drive(claim.take(end_s=end_s, outside=OUTSIDE)):
+            while not await self._drive(claim.take(end_s=end_s, env=REAL_ENV)):
                 if end_s is not None:
                     return False
                 # The outcome of the last request is unknown. A new lease keeps a late copy from
@@ -143,7 +143,7 @@ class _Holder:
         try:
             self._claim = self._lease = None
             lease._unwatch_claim(claim)
-            steps = claim.release(end_s=self._end_of_request_s, outside=OUTSIDE)
+            steps = claim.release(end_s=self._end_of_request_s, env=REAL_ENV)
             if lease is self._shared:
                 lease.tell(self, None)
                 return lease.remaining() > 0 and await self._drive(steps) and was_held
@@ -353,7 +353,7 @@ class AsyncElection(_Holder, Generic[V]):
         """
         self.check()
         assert self._claim is not None
-        if not await self._drive(self._claim.change(value, outside=OUTSIDE)):
+        if not await self._drive(self._claim.change(value, env=REAL_ENV)):
             raise LeaseLostError(f"{_shown(self._keys[0])} is not held")
 
     async def resign(self) -> bool:
@@ -374,7 +374,7 @@ class AsyncElection(_Holder, Generic[V]):
         known: Holding[bytes] | None = None
         while True:
             end_s = _end_s(wait_s)
-            steps = until_holder_changes(self._keys[0], known, end_s=end_s, outside=OUTSIDE)
+            steps = until_holder_changes(self._keys[0], known, end_s=end_s, env=REAL_ENV)
             known = await self._drive(steps)
             if known is None:
                 return
@@ -404,7 +404,7 @@ class AsyncBarrier:
 
     async def wait(self, *, wait_s: float | None = None) -> bool:
         """Wait until the barrier is open; return False on timeout."""
-        steps = until_gone(self._name, end_s=_end_s(wait_s), outside=OUTSIDE)
+        steps = until_gone(self._name, end_s=_end_s(wait_s), env=REAL_ENV)
         return await drive(self._client, steps)
 
 
@@ -434,7 +434,7 @@ class AsyncQueue(Generic[V]):
     def __init__(self, client: AsyncCallRunner, name: str) -> None:
         self._client = client
         self._name = name
-        self._steps = QueueSteps(name, request_s_max=client.deadline_s, outside=OUTSIDE)
+        self._steps = QueueSteps(name, request_s_max=client.deadline_s, env=REAL_ENV)
 
     async def put(self, value: Argument) -> None:
         """Append an item.
@@ -535,7 +535,7 @@ class AsyncRecipes(Generic[V]):
 async def _release_claim(client: AsyncCallRunner, claim: Claim) -> None:
     """Release a key that may be held; on failure it expires with its lease."""
     with suppress(RaftKvError):
-        await drive(client, claim.abandon(OUTSIDE))
+        await drive(client, claim.abandon(REAL_ENV))
 
 
 async def _notify(on_lost: OnLost, lease: AsyncLease) -> None:

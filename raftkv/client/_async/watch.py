@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Generic, Self, TypeVar
 from raftkv.client._async.connection import AsyncChannel, open_channel
 from raftkv.client._async.waiting import INTERRUPTIONS, sleep
 from raftkv.client.retry_policy import CLOSED, CONNECT_S_MAX
-from raftkv.client.watching import Change, Watching
+from raftkv.client.watching import Change, WatchState
 from raftkv.errors import ConnectFailedError
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ class AsyncWatch(Generic[V]):
     leader only causes a pause.
     """
 
-    def __init__(self, watching: Watching[V], tls: Tls | None = None) -> None:
+    def __init__(self, watching: WatchState[V], tls: Tls | None = None) -> None:
         self._watching = watching
         self._tls = tls
         self._channel: AsyncChannel | None = None

@@ -44,7 +44,7 @@ from raftkv.client.sessions import Outcome, Sessions
 from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply
 from raftkv.client.topology import Route
 from raftkv.client.transactions import QueueCommands, Transaction, transact
-from raftkv.client.watching import Watching
+from raftkv.client.watching import WatchState
 from raftkv.errors import ConnectFailedError, ConnectionLostError, RequestError
 
 T = TypeVar("T")
@@ -272,7 +272,7 @@ class Client(Methods[V], Recipes[V]):
         end_s = time.monotonic() + self._deadline_s
         steps = transact(
             watched,
-            end_s=end_s, clock=time.monotonic, chance=self._random.random,
+            end_s=end_s, clock=time.monotonic, rand=self._random.random,
             decode=self.decode, raise_first=raise_first,
         )  # fmt: skip
         value: object = None
@@ -314,7 +314,7 @@ class Client(Methods[V], Recipes[V]):
         self._pool.check_loop()
         if self._pool.is_closed:
             raise ConnectFailedError(retry_policy.CLOSED)
-        watching: Watching[V] = Watching(
+        watching: WatchState[V] = WatchState(
             self._route,
             key=key,
             prefix=prefix,
@@ -322,7 +322,7 @@ class Client(Methods[V], Recipes[V]):
             prev=prev,
             decode=self.decode,
             reach_s_max=self._reach_s_max or self._deadline_s,
-            chance=self._random.random,
+            rand=self._random.random,
         )
         if from_revision is None and not self._route.pinned:
             # The node that serves the watch may not have applied this client's writes yet.
@@ -420,7 +420,7 @@ class Client(Methods[V], Recipes[V]):
             return once.converse(
                 self._sessions, self._reading, self._route, requests,
                 end_s=end_s, reach_s_max=self._reach_s_max or self._deadline_s,
-                clock=time.monotonic, chance=self._random.random, caller=me,
+                clock=time.monotonic, rand=self._random.random, caller=me,
             )  # fmt: skip
 
         try:

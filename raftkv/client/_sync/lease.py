@@ -17,7 +17,7 @@ from raftkv.client._sync.driver import CallRunner, drive
 from raftkv.client._sync.waiting import Event, Wakeup, Worker
 from raftkv.client.commands import Text
 from raftkv.client.conversations import repeat
-from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id
+from raftkv.client.environment import REAL_ENV, boot_s, new_lease_id
 from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
 from raftkv.client.leases import LeaseState, grant, ttl_to_ms
 from raftkv.client.recipes.locks import Claim, verify_claims
@@ -77,7 +77,7 @@ class Lease:
         """Grant a lease and start renewing it; see `Client.lease`."""
         steps = grant(
             new_lease_id(), ttl_to_ms(ttl_s),
-            end_s=boot_s() + client.deadline_s, outside=OUTSIDE,
+            end_s=boot_s() + client.deadline_s, env=REAL_ENV,
         )  # fmt: skip
         return cls(client, drive(client, steps), on_lost)
 
@@ -141,7 +141,7 @@ class Lease:
         self.stop()
         steps = repeat(
             build_lease_revoke(self.id),
-            end_s=boot_s() + self._client.deadline_s, outside=OUTSIDE,
+            end_s=boot_s() + self._client.deadline_s, env=REAL_ENV,
         )  # fmt: skip
         try:
             drive(self._client, steps)
@@ -177,7 +177,7 @@ class Lease:
         for held in tuple(self._held.values()):
             by_client.setdefault(held.client, []).append(held)
         for client, keys in by_client.items():
-            steps = verify_claims([held.claim for held in keys], end_s=end_s, outside=OUTSIDE)
+            steps = verify_claims([held.claim for held in keys], end_s=end_s, env=REAL_ENV)
             with suppress(RequestError):
                 drive(client.in_background(), steps)
             for held in keys:
@@ -186,7 +186,7 @@ class Lease:
 
     def _keep(self) -> None:
         try:
-            steps = self._tenure.keep(OUTSIDE)
+            steps = self._tenure.keep(REAL_ENV)
             drive(self._client.in_background(), steps, self._between_renewals)
         finally:
             self._tenure.ended = True

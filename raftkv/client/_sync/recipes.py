@@ -21,7 +21,7 @@ from raftkv.client._sync.waiting import Worker, caller
 from raftkv.client.collection_commands import build_llen, build_rpush
 from raftkv.client.commands import Text, build_delete, build_get, build_incrby, build_set
 from raftkv.client.conversations import Steps
-from raftkv.client.environment import OUTSIDE, boot_s, new_lease_id, new_mark
+from raftkv.client.environment import REAL_ENV, boot_s, new_lease_id, new_mark
 from raftkv.client.leases import ttl_to_ms
 from raftkv.client.protocol import Argument, encode_arguments
 from raftkv.client.recipes.barriers import until_gone, until_holder_changes
@@ -81,7 +81,7 @@ class _Holder:
         end_s = _end_s(self.wait_s if wait_s is None else wait_s)
         claim = self._new_claim(value)
         try:
-            while not self._drive(claim.take(end_s=end_s, outside=OUTSIDE)):
+            while not self._drive(claim.take(end_s=end_s, env=REAL_ENV)):
                 if end_s is not None:
                     return False
                 # The outcome of the last request is unknown. A new lease keeps a late copy from
@@ -144,7 +144,7 @@ class _Holder:
         try:
             self._claim = self._lease = None
             lease._unwatch_claim(claim)
-            steps = claim.release(end_s=self._end_of_request_s, outside=OUTSIDE)
+            steps = claim.release(end_s=self._end_of_request_s, env=REAL_ENV)
             if lease is self._shared:
                 lease.tell(self, None)
                 return lease.remaining() > 0 and self._drive(steps) and was_held
@@ -354,7 +354,7 @@ class Election(_Holder, Generic[V]):
         """
         self.check()
         assert self._claim is not None
-        if not self._drive(self._claim.change(value, outside=OUTSIDE)):
+        if not self._drive(self._claim.change(value, env=REAL_ENV)):
             raise LeaseLostError(f"{_shown(self._keys[0])} is not held")
 
     def resign(self) -> bool:
@@ -375,7 +375,7 @@ class Election(_Holder, Generic[V]):
         known: Holding[bytes] | None = None
         while True:
             end_s = _end_s(wait_s)
-            steps = until_holder_changes(self._keys[0], known, end_s=end_s, outside=OUTSIDE)
+            steps = until_holder_changes(self._keys[0], known, end_s=end_s, env=REAL_ENV)
             known = self._drive(steps)
             if known is None:
                 return
@@ -405,7 +405,7 @@ class Barrier:
 
     def wait(self, *, wait_s: float | None = None) -> bool:
         """Wait until the barrier is open; return False on timeout."""
-        steps = until_gone(self._name, end_s=_end_s(wait_s), outside=OUTSIDE)
+        steps = until_gone(self._name, end_s=_end_s(wait_s), env=REAL_ENV)
         return drive(self._client, steps)
 
 
@@ -435,7 +435,7 @@ class Queue(Generic[V]):
     def __init__(self, client: CallRunner, name: str) -> None:
         self._client = client
         self._name = name
-        self._steps = QueueSteps(name, request_s_max=client.deadline_s, outside=OUTSIDE)
+        self._steps = QueueSteps(name, request_s_max=client.deadline_s, env=REAL_ENV)
 
     def put(self, value: Argument) -> None:
         """Append an item.
@@ -534,7 +534,7 @@ class Recipes(Generic[V]):
 def _release_claim(client: CallRunner, claim: Claim) -> None:
     """Release a key that may be held; on failure it expires with its lease."""
     with suppress(RaftKvError):
-        drive(client, claim.abandon(OUTSIDE))
+        drive(client, claim.abandon(REAL_ENV))
 
 
 def _notify(on_lost: OnLost, lease: Lease) -> None:

@@ -21,7 +21,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from raftkv.client.calls import Call
 from raftkv.client.commands import Text, build_delex, make_call
-from raftkv.client.conversations import Ask, Outside, Steps, poll, repeat, run
+from raftkv.client.conversations import Ask, Environment, Steps, poll, repeat, run
 from raftkv.client.lease_commands import (
     Args,
     TxnResult,
@@ -124,12 +124,12 @@ class Claim:
         self._revision = 0
         self._is_released = False
 
-    def take(self, *, end_s: float | None, outside: Outside) -> Steps[bool]:
+    def take(self, *, end_s: float | None, env: Environment) -> Steps[bool]:
         """Wait until a key is acquired or the deadline passes.
 
         Args:
             end_s: Deadline on the clock; None to wait forever.
-            outside: Clock and random generator.
+            env: Clock and random generator.
 
         Returns:
             False if no key was acquired. If the last request's outcome is unknown, a key may stay
@@ -140,34 +140,34 @@ class Claim:
         """
 
         def look() -> Steps[bool | None]:
-            key = yield from self._choose(outside)
-            return None if key is None else (yield from self._try(key, outside))
+            key = yield from self._choose(env)
+            return None if key is None else (yield from self._try(key, env))
 
         try:
-            return (yield from poll(look, end_s=end_s, outside=outside)) is not None
+            return (yield from poll(look, end_s=end_s, env=env)) is not None
         except IndefiniteError:
-            yield from self.abandon(outside)
+            yield from self.abandon(env)
             return False
 
-    def abandon(self, outside: Outside) -> Steps[None]:
+    def abandon(self, env: Environment) -> Steps[None]:
         """Try to release a key that may be held; on failure it expires with its lease."""
         with suppress(RequestError):
             if self.token:
-                yield from self.release(end_s=outside.clock() + _CLEANUP_S, outside=outside)
+                yield from self.release(end_s=env.clock() + _CLEANUP_S, env=env)
             elif self._own_ttl_ms is None:
                 yield Ask(build_delex(self.key, ifeq=self._value), _CLEANUP_S)
             else:
                 yield Ask(build_lease_revoke(self._lease_id), _CLEANUP_S)
 
-    def _choose(self, outside: Outside) -> Steps[Text | None]:
+    def _choose(self, env: Environment) -> Steps[Text | None]:
         """Return a key to try, or None if all are taken."""
         if len(self._keys) == 1:
             return self._keys[0]
         revisions: list[int] = yield Ask(make_call(_to_integers, "KV", "REVISIONS", *self._keys))
         free = [key for key, one in zip(self._keys, revisions, strict=True) if not one]
-        return free[int(outside.chance() * len(free)) % len(free)] if free else None
+        return free[int(env.rand() * len(free)) % len(free)] if free else None
 
-    def _try(self, key: Text, outside: Outside) -> Steps[bool | None]:
+    def _try(self, key: Text, env: Environment) -> Steps[bool | None]:
         """Try to create a key; return None if another claim holds it."""
         write: list[Argument] = ["KV", "SET", key, self._value, "LEASE", self._lease_id]
         taking: list[list[Argument]] = [write]
@@ -175,9 +175,9 @@ class Claim:
             taking.insert(0, ["KV", "LEASE", "GRANT", self._own_ttl_ms, "ID", self._lease_id])
         self.key = key
         call = txn_call([(key, "CREATE", "=", 0)], taking, [["KV", "GET", key]])
-        sent_s = outside.clock()
+        sent_s = env.clock()
         # Safe to retry: if the first attempt was executed, the retry finds its own value.
-        decided = yield from repeat(call, end_s=sent_s + self._request_s_max, outside=outside)
+        decided = yield from repeat(call, end_s=sent_s + self._request_s_max, env=env)
         token = decided.revision
         if not decided.holds:
             holding = to_holding(decided.replies[0])
@@ -190,7 +190,7 @@ class Claim:
             self.tenure = LeaseState(self._lease_id, self._own_ttl_ms / 1000, sent_s)
         return True
 
-    def release(self, *, end_s: float, outside: Outside) -> Steps[bool]:
+    def release(self, *, end_s: float, env: Environment) -> Steps[bool]:
         """Delete the key if it has this claim's value, and revoke the claim's own lease.
 
         Returns:
@@ -203,25 +203,23 @@ class Claim:
         indefinite_errors: list[IndefiniteError] = []
         decided = yield from self._if_held(
             commands,
-            lambda call: repeat(
-                call, end_s=end_s, outside=outside, indefinite_errors=indefinite_errors
-            ),
+            lambda call: repeat(call, end_s=end_s, env=env, indefinite_errors=indefinite_errors),
         )
         if decided.holds:
             return True
         # After a lost reply, the earlier attempt may be what removed key and lease.
         self.is_lost = self.is_lost or not indefinite_errors
-        yield from self._detach_foreign_value(decided, end_s=end_s, outside=outside)
+        yield from self._detach_foreign_value(decided, end_s=end_s, env=env)
         if self.tenure is not None:
             try:
-                yield from repeat(build_lease_revoke(self._lease_id), end_s=end_s, outside=outside)
+                yield from repeat(build_lease_revoke(self._lease_id), end_s=end_s, env=env)
             except CommandError as error:
                 if error.code != NO_LEASE_CODE:
                     raise
                 return not self.is_lost
         return False
 
-    def change(self, value: Argument, *, outside: Outside) -> Steps[bool]:
+    def change(self, value: Argument, *, env: Environment) -> Steps[bool]:
         """Replace the value if the key is still held, keeping its lease."""
         (text,) = encode_arguments((value,))
         write: Args = ["SET", self.key, self._mark_of(text) + text, "KEEPTTL"]
@@ -229,22 +227,22 @@ class Claim:
         if decided.holds:
             self._revision = decided.revision
         else:
-            end_s = outside.clock() + self._request_s_max
-            yield from self._lose(decided, end_s=end_s, outside=outside)
+            end_s = env.clock() + self._request_s_max
+            yield from self._lose(decided, end_s=end_s, env=env)
         return decided.holds
 
-    def verify(self, revision: int | None, *, end_s: float, outside: Outside) -> Steps[None]:
+    def verify(self, revision: int | None, *, end_s: float, env: Environment) -> Steps[None]:
         """Set `is_lost` if the key was deleted or overwritten.
 
         Args:
             revision: The key's modify revision, if just read. If unchanged, no request is sent.
             end_s: Deadline on the clock.
-            outside: Clock and random generator.
+            env: Clock and random generator.
         """
         if revision != self._revision:
-            decided = yield from self._if_held([], partial(repeat, end_s=end_s, outside=outside))
+            decided = yield from self._if_held([], partial(repeat, end_s=end_s, env=env))
             if not decided.holds and not self._is_released:
-                yield from self._lose(decided, end_s=end_s, outside=outside)
+                yield from self._lose(decided, end_s=end_s, env=env)
 
     def _if_held(
         self, commands: Sequence[Args], send: Callable[[Call[TxnResult]], Steps[TxnResult]]
@@ -271,17 +269,17 @@ class Claim:
             value == self._value or value[:MARK_BYTES] == self._mark_of(value[MARK_BYTES:])
         )
 
-    def _lose(self, decided: TxnResult, *, end_s: float, outside: Outside) -> Steps[None]:
+    def _lose(self, decided: TxnResult, *, end_s: float, env: Environment) -> Steps[None]:
         self.is_lost = True
         # `release` retries this.
         with suppress(RequestError):
-            yield from self._detach_foreign_value(decided, end_s=end_s, outside=outside)
+            yield from self._detach_foreign_value(decided, end_s=end_s, env=env)
 
     def _detach_foreign_value(
-        self, decided: TxnResult, *, end_s: float, outside: Outside
+        self, decided: TxnResult, *, end_s: float, env: Environment
     ) -> Steps[None]:
         """Detach a key modified by APPEND or SET KEEPTTL, so that the lease does not delete it."""
-        send = partial(repeat, end_s=end_s, outside=outside)
+        send = partial(repeat, end_s=end_s, env=env)
         found = _fields_of(decided.replies[0] or {})
         if found.get(b"create_revision") != self.token:
             return
@@ -299,7 +297,7 @@ class Claim:
             yield from send(txn_call([same_key], [["KV", "LEASE", "DETACH", self.key]]))
 
 
-def verify_claims(claims: Sequence[Claim], *, end_s: float, outside: Outside) -> Steps[None]:
+def verify_claims(claims: Sequence[Claim], *, end_s: float, env: Environment) -> Steps[None]:
     """Mark the claims whose keys were deleted or overwritten; normally this is one read."""
     for start in range(0, len(claims), _KEYS_PER_READ):
         some = claims[start : start + _KEYS_PER_READ]
@@ -307,9 +305,9 @@ def verify_claims(claims: Sequence[Claim], *, end_s: float, outside: Outside) ->
         revisions: Sequence[int | None] = [None] * len(some)
         # A user that may take locks may still lack permission for KV REVISIONS.
         with suppress(CommandError):
-            revisions = yield from repeat(call, end_s=end_s, outside=outside)
+            revisions = yield from repeat(call, end_s=end_s, env=env)
         for claim, revision in zip(some, revisions, strict=True):
-            yield from claim.verify(revision, end_s=end_s, outside=outside)
+            yield from claim.verify(revision, end_s=end_s, env=env)
 
 
 def _to_integers(reply: Any) -> list[int]:

@@ -17,7 +17,7 @@ from raftkv.client.collection_commands import build_lrange
 from raftkv.client.commands import build_delex, make_call
 from raftkv.client.conversations import (
     Ask,
-    Outside,
+    Environment,
     Steps,
     poll,
     poll_pause_s,
@@ -58,14 +58,14 @@ class QueueSteps:
     Args:
         name: Key of the queue's list.
         request_s_max: Seconds to retry a request whose outcome is unknown.
-        outside: Clock and random generator.
+        env: Clock and random generator.
     """
 
-    def __init__(self, name: str, *, request_s_max: float, outside: Outside) -> None:
+    def __init__(self, name: str, *, request_s_max: float, env: Environment) -> None:
         self._list_key = name
         self._claim_prefix = name.encode() + b"/claim/"
         self._request_s_max = request_s_max
-        self._outside = outside
+        self._outside = env
 
     def take(
         self, lease_id: int, mark: bytes, *, end_s: float | None
@@ -90,7 +90,7 @@ class QueueSteps:
                     return taken
             return None
 
-        return (yield from poll(look, end_s=end_s, outside=self._outside))
+        return (yield from poll(look, end_s=end_s, env=self._outside))
 
     def _free(self, elements: Sequence[bytes]) -> Steps[list[bytes]]:
         """Return the unclaimed elements."""
@@ -144,7 +144,7 @@ class QueueSteps:
                 if self._outside.clock() >= end_s:
                     raise unknown from None
             pauses += 1
-            yield Pause(poll_pause_s(pauses, self._outside.chance()))
+            yield Pause(poll_pause_s(pauses, self._outside.rand()))
 
     def put_back(self, taken: Taken[Any]) -> Steps[bool]:
         """Release the claim on an item, if this worker still holds it."""
@@ -154,7 +154,7 @@ class QueueSteps:
 
     def _repeat(self, call: Any) -> Steps[Any]:
         end_s = self._outside.clock() + self._request_s_max
-        return (yield from repeat(call, end_s=end_s, outside=self._outside))
+        return (yield from repeat(call, end_s=end_s, env=self._outside))
 
     def _claim_key(self, element: bytes) -> bytes:
         return self._claim_prefix + element[:ID_BYTES]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from raftkv.kv.catalog.key_specs import CONDITION_WORDS, name_of, transaction_parts
+from raftkv.kv.catalog.key_specs import CONDITION_ARGS, name_of, transaction_parts
 from raftkv.kv.catalog.table import ROWS
 
 NESTABLE_AUDITED: Final = frozenset(
@@ -22,7 +22,7 @@ _NAMES: Final = frozenset(name.rpartition(b"|")[2] for name in NESTABLE_AUDITED)
 _NAME_BYTES_MAX: Final = max(map(len, _NAMES))
 
 
-class ScriptAct(list[bytes]):
+class AuditedScriptCommand(list[bytes]):
     """An audited command that a script executed; queued among the script's published messages.
 
     Attributes:
@@ -36,7 +36,7 @@ class ScriptAct(list[bytes]):
         self.asker = asker
 
 
-class ActInside(NamedTuple):
+class NestedAuditedCommand(NamedTuple):
     """An audited command inside a KV EXEC or KV TXN.
 
     Attributes:
@@ -48,16 +48,16 @@ class ActInside(NamedTuple):
     branch: int | None
 
 
-def acts_inside(words: Sequence[bytes]) -> list[ActInside]:
+def nested_audited_commands(words: Sequence[bytes]) -> list[NestedAuditedCommand]:
     """Return the audited commands in a client's KV EXEC or KV TXN request."""
     if not any(len(word) <= _NAME_BYTES_MAX and word.upper() in _NAMES for word in words):
         return []
     name = name_of(words)
-    if name not in CONDITION_WORDS:
+    if name not in CONDITION_ARGS:
         return []
     branches = transaction_parts(name, words).branches
     return [
-        ActInside(words[command], branch)
+        NestedAuditedCommand(words[command], branch)
         for branch, commands in zip((1, 0) if len(branches) > 1 else (None,), branches, strict=True)
         for command in commands
         if name_of(words[command]) in NESTABLE_AUDITED

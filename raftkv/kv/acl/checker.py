@@ -1,8 +1,8 @@
 """Checks a request against a user's permissions, and produces Redis' error for a denial.
 
-A `Judge` is built each time a user changes. It precomputes the commands whose arguments need no
-check. Other requests are analyzed by `requests_in` and `key_uses`, which follow the command table,
-so a new command is checked without further code.
+A `AclChecker` is built each time a user changes. It precomputes the commands whose arguments need
+no check. Other requests are analyzed by `requests_in` and `key_uses`, which follow the command
+table, so a new command is checked without further code.
 
 KEYS and SCAN name no keys in the request, so their results are filtered to the keys that the user
 may read. Other requests that can reveal keys (KV RANGE, a watch on a prefix) must be covered
@@ -21,8 +21,8 @@ from raftkv.kv.acl.requests import (
     PATTERNS,
     WITHOUT_LOGIN,
     ReadByStoredName,
+    read_ranges,
     requests_in,
-    wide_reads,
 )
 from raftkv.kv.acl.selectors import Selector, Use
 from raftkv.kv.acl.users import User
@@ -88,7 +88,7 @@ class KeyRules(NamedTuple):
 
     Attributes:
         uses: See `key_uses`.
-        ranges: See `wide_reads`.
+        ranges: See `read_ranges`.
         name: Converts a stored key to the name that is matched against patterns.
     """
 
@@ -97,7 +97,7 @@ class KeyRules(NamedTuple):
     name: Callable[[bytes], bytes]
 
 
-_KEY_RULES: Final = KeyRules(key_uses, wide_reads, client_name)
+_KEY_RULES: Final = KeyRules(key_uses, read_ranges, client_name)
 
 
 class _Denial(NamedTuple):
@@ -156,7 +156,7 @@ class _CompiledSelector:
             allowed & uses == uses and matches(key) for matches, allowed in self._keys
         )
 
-    def beginnings(self, uses: int) -> list[bytes]:
+    def key_prefixes(self, uses: int) -> list[bytes]:
         """Return the literal key prefixes that allow all of `uses`; other patterns are ignored."""
         if self.has_all_keys:
             return [b""]
@@ -213,28 +213,28 @@ def _ends_inside(end: bytes, last: bytes) -> bool:
     return not last or b"" < end <= last
 
 
-class Judge:
+class AclChecker:
     """Checks requests against the permissions of one user.
 
     Attributes:
         is_free: The user may do everything.
-        beginnings: Maps each command whose only key is its first argument to allowed key prefixes.
-            A request that matches is allowed; any other must go through `refusal`.
+        key_prefixes: Maps each command whose only key is its first argument to allowed key
+            prefixes. A request that matches is allowed; any other must go through `refusal`.
     """
 
-    __slots__ = ("_key_rules", "_plain", "_selectors", "beginnings", "is_free")
+    __slots__ = ("_key_rules", "_plain", "_selectors", "is_free", "key_prefixes")
 
     def __init__(self, user: User, key_rules: KeyRules = _KEY_RULES) -> None:
         self._key_rules = key_rules
         own = user.selectors[0]
         self.is_free = own.commands == (b"+@all",) and own.has_all_keys and own.has_all_channels
         self._selectors = [_CompiledSelector(selector) for selector in user.selectors]
-        self.beginnings: dict[bytes, tuple[bytes, ...]] = {}
+        self.key_prefixes: dict[bytes, tuple[bytes, ...]] = {}
         for name, uses in USES_OF_ONE_KEY.items():
             allowing = [one for one in self._selectors if name in one.commands]
-            found = tuple(literal for one in allowing for literal in one.beginnings(uses))
+            found = tuple(literal for one in allowing for literal in one.key_prefixes(uses))
             if found:
-                self.beginnings[name] = self.beginnings[name.lower()] = found
+                self.key_prefixes[name] = self.key_prefixes[name.lower()] = found
         # Commands that are allowed with any arguments.
         self._plain = frozenset().union(
             *(one.commands for one in self._selectors if one.has_all_keys and one.has_all_channels)
@@ -250,7 +250,7 @@ class Judge:
         if name in WITHOUT_LOGIN:
             return None
         for inner_name, inner in requests_in(name, args):
-            allowed = self.beginnings.get(inner_name)
+            allowed = self.key_prefixes.get(inner_name)
             if allowed and len(inner) > 1 and inner[1].startswith(allowed):
                 continue
             if inner_name not in self._plain:
@@ -293,7 +293,7 @@ class Judge:
         return any(one.allows_range(b"", b"") for one in self._selectors)
 
 
-class Stranger(Judge):
+class UnauthenticatedChecker(AclChecker):
     """The checker for a client that must log in and has not done so."""
 
     __slots__ = ()

@@ -5,11 +5,11 @@ The server has one cache for its clients, and each store has one for its scripts
 
 from __future__ import annotations
 
-from raftkv.kv.acl.checker import Judge
-from raftkv.kv.acl.users import NOBODY, Users
+from raftkv.kv.acl.checker import AclChecker
+from raftkv.kv.acl.users import NO_USERS, Users
 
 
-class Judges:
+class CheckerCache:
     """The checker of each user, by user number.
 
     Attributes:
@@ -17,9 +17,9 @@ class Judges:
     """
 
     def __init__(self) -> None:
-        self.users = NOBODY
+        self.users = NO_USERS
         self._names: dict[int, bytes] = {}
-        self._checkers: dict[int, Judge] = {}
+        self._checkers: dict[int, AclChecker] = {}
 
     def follow(self, users: Users) -> bool:
         """Switch to `users`, dropping the cache if they changed; return whether they did."""
@@ -34,11 +34,11 @@ class Judges:
         """Return a user's name, or None if the user was deleted."""
         return self._names.get(number)
 
-    def find(self, number: int) -> Judge | None:
+    def find(self, number: int) -> AclChecker | None:
         """Return a user's checker, or None if the user was deleted."""
         if number not in self._checkers:
             name = self._names.get(number)
             if name is None:
                 return None
-            self._checkers[number] = Judge(self.users.by_name[name])
+            self._checkers[number] = AclChecker(self.users.by_name[name])
         return self._checkers[number]

@@ -1,7 +1,7 @@
 """Determines whether a request reads or writes each key that it names.
 
 The key flags in the command table describe the first key. For the other keys, the access follows
-from their names in the syntax. `key_places` finds the positions.
+from their names in the syntax. `key_positions` finds the positions.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.acl.selectors import Use
-from raftkv.kv.catalog.key_specs import has_one_key, key_places
+from raftkv.kv.catalog.key_specs import has_one_key, key_positions
 from raftkv.kv.catalog.table import ROWS, Row
 
 _READS: Final = frozenset(("access",))
@@ -56,7 +56,7 @@ def key_uses(name: bytes, args: Sequence[bytes]) -> Iterator[KeyUse]:
         name: The command name in upper case; a subcommand is `CONTAINER|SUBCOMMAND`.
         args: The request.
     """
-    positions = key_places(args)
+    positions = key_positions(args)
     special = _SPECIAL.get(name)
     if special is not None:
         yield from special(args, positions)
@@ -96,7 +96,7 @@ def _with_store(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]
 
 
 def _of_watch(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
-    """KV WATCH KEY reads its key. A prefix is checked as a range, by `wide_reads`."""
+    """KV WATCH KEY reads its key. A prefix is checked as a range, by `read_ranges`."""
     for position in positions:
         yield KeyUse(position, int(Use.READ))
 

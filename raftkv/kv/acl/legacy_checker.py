@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import Judge, KeyRules, Refusal
+from raftkv.kv.acl.checker import AclChecker, KeyRules, Refusal
 from raftkv.kv.acl.key_flags import KeyUse, key_uses
-from raftkv.kv.acl.requests import MALFORMED, wide_reads
+from raftkv.kv.acl.requests import MALFORMED, read_ranges
 from raftkv.kv.acl.selectors import Use
 from raftkv.kv.acl.users import User
 from raftkv.kv.algorithms.prefixes import prefix_end
@@ -40,14 +40,14 @@ def _wide_reads(name: bytes, args: Sequence[bytes]) -> Iterable[tuple[bytes, byt
         return [(bare(args[2 + is_prefix]), bare(_end(args) if is_prefix else args[3]))]
     if name == b"KV|WATCH" and is_prefix:
         return [(bare(args[3]), _end(args))]
-    return wide_reads(name, args)
+    return read_ranges(name, args)
 
 
 def _end(args: Sequence[bytes]) -> bytes:
     return prefix_end(bare(args[3]))
 
 
-class Level3Judge(Judge):
+class LegacyAclChecker(AclChecker):
     """Gives the same results as the checker of release 0.2.0."""
 
     __slots__ = ()

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import client_name, prefix_in
-from raftkv.kv.catalog.key_specs import CONDITION_WORDS, ONCE_WORDS, name_of, transaction_parts
+from raftkv.kv.catalog.key_specs import CONDITION_ARGS, ONCE_ARGS, name_of, transaction_parts
 from raftkv.kv.catalog.table import ROWS
 
 # A request and its command name in upper case.
@@ -74,8 +74,8 @@ def _of_script(args: Sequence[bytes], depth: int) -> Iterator[Named]:
 
 def _of_once(args: Sequence[bytes], depth: int) -> Iterator[Named]:
     """KV ONCE session number lowest command ..."""
-    yield b"KV|ONCE", args[:ONCE_WORDS]
-    yield from _named(args[ONCE_WORDS:], depth)
+    yield b"KV|ONCE", args[:ONCE_ARGS]
+    yield from _named(args[ONCE_ARGS:], depth)
 
 
 def _of_transaction(args: Sequence[bytes], depth: int) -> Iterator[Named]:
@@ -84,7 +84,7 @@ def _of_transaction(args: Sequence[bytes], depth: int) -> Iterator[Named]:
     is_exec = name == b"KV|EXEC"
     yield (b"EXEC", (b"EXEC",)) if is_exec else (name, args[:2])
     count = parse_integer(args[2]) if len(args) > 2 else None
-    if (count or 0) * CONDITION_WORDS[name] > sys.maxsize:
+    if (count or 0) * CONDITION_ARGS[name] > sys.maxsize:
         yield MALFORMED, ()
         return
     conditions, branches = transaction_parts(name, args)
@@ -109,7 +109,7 @@ _WRAPPERS: Final[dict[bytes, Callable[[Sequence[bytes], int], Iterator[Named]]]]
 }
 
 
-def wide_reads(name: bytes, args: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
+def read_ranges(name: bytes, args: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
     """Yield the key ranges that a request can reveal without naming their keys.
 
     Each range is an inclusive start and an exclusive end; an empty end is unbounded.

@@ -204,7 +204,7 @@ def joined_selectors(rules: Iterable[bytes]) -> Iterator[bytes]:
         raise CommandError(f"ERR {text}")
 
 
-NOBODY: Final = Users({}, size=0)
+NO_USERS: Final = Users({}, size=0)
 
 pack_user: Final = msgspec.msgpack.Encoder().encode
 unpack_user: Final = msgspec.msgpack.Decoder(tuple[bytes, User]).decode

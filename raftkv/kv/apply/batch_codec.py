@@ -72,7 +72,7 @@ def encode_batch(
     return bytes(buffer)
 
 
-def decodes_alike(commands: Sequence[Command]) -> bool:
+def round_trips(commands: Sequence[Command]) -> bool:
     """Whether the commands survive encoding and decoding unchanged.
 
     All parser output does. An enum member, for example, would come back as a plain integer.
@@ -88,7 +88,7 @@ def decode_batch(payload: bytes | memoryview, commands: Sequence[Command] | None
 
     Args:
         payload: The output of `encode_batch`.
-        commands: The original commands, to skip decoding; they must satisfy `decodes_alike`.
+        commands: The original commands, to skip decoding; they must satisfy `round_trips`.
 
     Raises:
         ProtocolError: The payload is not a batch, or has an unsupported version.

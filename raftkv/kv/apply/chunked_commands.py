@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from raftkv.encoding.byte_buffer import GrowingBytes
+from raftkv.encoding.byte_buffer import ByteAssembler
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
@@ -44,7 +44,7 @@ class ChunkAssembler:
 
     def __init__(self) -> None:
         self._args: list[Any] = []
-        self._long: GrowingBytes | None = None
+        self._long: ByteAssembler | None = None
 
     def add(self, chunk: Command) -> None:
         """Append the next chunk.
@@ -64,7 +64,7 @@ class ChunkAssembler:
             self._long = None
         if missing:
             arg = args.pop()
-            self._long = GrowingBytes(len(arg) + missing)
+            self._long = ByteAssembler(len(arg) + missing)
             self._long.add(arg)
         self._args += args
 
@@ -130,7 +130,7 @@ def keep(keyspace: Keyspace, command: Command, ends_ms: int) -> None:
     keyspace.system.chunks = {**others, number: (ends_ms, (*chunks, command), assembler)}
 
 
-def forget_late(keyspace: Keyspace) -> None:
+def discard_overdue(keyspace: Keyspace) -> None:
     """Discard incomplete commands whose time has run out."""
     now_ms = keyspace.log_time_ms
     if any(ends_ms <= now_ms for ends_ms, *_ in keyspace.system.chunks.values()):
@@ -139,7 +139,7 @@ def forget_late(keyspace: Keyspace) -> None:
         }
 
 
-def whole_with(handlers: Mapping[int, Handler]) -> Handler:
+def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
     """Return the handler of WHOLE, which executes a reassembled command through `handlers`."""
 
     def execute(keyspace: Keyspace, command: Command) -> object:

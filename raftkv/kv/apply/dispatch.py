@@ -21,7 +21,7 @@ def handler_table() -> dict[int, Handler]:
     table = {int(opcode): handler for opcode, handler in by_opcode.items()}
     table |= {int(opcode): _unsliced(opcode) for opcode in SLICED_OPCODES}
     table[MALFORMED[0]] = _fail_malformed
-    table[int(Opcode.WHOLE)] = chunked_commands.whole_with(table)
+    table[int(Opcode.WHOLE)] = chunked_commands.whole_handler(table)
     return table
 
 

@@ -44,8 +44,8 @@ from raftkv.kv.catalog.utf8 import utf8_result
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, Session, size_of
-from raftkv.types import NoList, Pairs
+from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, OnceSession, size_of
+from raftkv.types import NullArray, Pairs
 
 EXPIRED: Final = "UNKNOWN session expired"
 NOT_THE_OWNER: Final = "NOPERM this session belongs to another user"
@@ -177,7 +177,7 @@ def outcome(keyspace: Keyspace, command: Command) -> object:
     return ["applied", kept[0]]
 
 
-def _own_session(keyspace: Keyspace, field: object) -> Session | None:
+def _own_session(keyspace: Keyspace, field: object) -> OnceSession | None:
     """Return the live session that a command names, if any.
 
     A session whose owner was deleted counts as expired, so that a client logged in as a new user of
@@ -199,7 +199,7 @@ def _own_session(keyspace: Keyspace, field: object) -> Session | None:
     return None
 
 
-def _renewed(keyspace: Keyspace, field: object) -> Session:
+def _renewed(keyspace: Keyspace, field: object) -> OnceSession:
     """Return a live session after restarting its TTL.
 
     Raises:
@@ -213,7 +213,7 @@ def _renewed(keyspace: Keyspace, field: object) -> Session:
     return session
 
 
-def _answer_of(session: Session, number: int) -> tuple[object, int] | None:
+def _answer_of(session: OnceSession, number: int) -> tuple[object, int] | None:
     """Return the stored result and size for a write number, or None if the number is new.
 
     Raises:
@@ -268,7 +268,7 @@ def session_info(keyspace: Keyspace, command: Command) -> object:
     else:
         session = keyspace.system.sessions.find(field, keyspace.lease_time_ms)
     if session is None:
-        return NoList()
+        return NullArray()
     answers = session.answers.values()
     fenced = sum(kept[0] is FENCED for kept in answers)
     return Pairs(

@@ -48,7 +48,7 @@ COLLECTIONS: Final[dict[int, type[Collection]]] = {
     family.type_code: family
     for family in (
         hashes.Hash,
-        hash_expire_value.MortalHash,
+        hash_expire_value.ExpiringHash,
         lists.List,
         sets.Set,
         sorted_sets.SortedSet,

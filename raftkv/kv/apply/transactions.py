@@ -40,7 +40,7 @@ from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import UNLIMITED
 from raftkv.kv.state.sessions import unpack_result
-from raftkv.types import NoList
+from raftkv.types import NullArray
 
 _COMPARISONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     Comparison.EQUAL: operator.eq,
@@ -86,7 +86,7 @@ def execute(keyspace: Keyspace, command: Command) -> object:
     watched_end = 2 + 2 * command[1]
     for position in range(2, watched_end, 2):
         if _modify_revision(keyspace.find(command[position])) != command[position + 1]:
-            return NoList()
+            return NullArray()
     commands, _ = _commands_at(command, watched_end)
     return _run_within_limits(keyspace, commands)
 
@@ -107,7 +107,9 @@ def execute_branch(keyspace: Keyspace, command: Command) -> object:
     return [int(holds), results, keyspace.revision]
 
 
-def repeat_script(keyspace: Keyspace, command: Command, *, is_inside: bool = False) -> object:
+def apply_script_effects(
+    keyspace: Keyspace, command: Command, *, is_inside: bool = False
+) -> object:
     """(packed result in MessagePack, commands)
 
     *commands* as in EXEC: the effects of a script that the leader ran as a dry run. The client gets
@@ -328,7 +330,7 @@ def _answer(_keyspace: Keyspace, command: Command) -> object:
 HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.EXEC: execute,
     Opcode.TXN: execute_branch,
-    Opcode.SCRIPTED: repeat_script,
+    Opcode.SCRIPTED: apply_script_effects,
     Opcode.REVISIONS: revisions,
     Opcode.ANSWER: _answer,
 }
@@ -337,4 +339,4 @@ _INSIDE: Final[dict[int, Handler]] = {
     int(opcode): handler
     for opcode, handler in {**FAMILIES, **HANDLERS}.items()
     if opcode not in _NEVER_INSIDE
-} | {_SCRIPTED: partial(repeat_script, is_inside=True)}
+} | {_SCRIPTED: partial(apply_script_effects, is_inside=True)}

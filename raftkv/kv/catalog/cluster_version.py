@@ -22,11 +22,11 @@ from raftkv.kv.catalog.opcodes import Opcode
 # No log entry has determined the version yet.
 UNKNOWN: Final = 0
 # Batch format 1, snapshot format 1.
-WITHOUT_HISTORY: Final = 1
+VERSION_1: Final = 1
 # Adds the history of revisions: batch format 2, snapshot format 2.
-WITH_HISTORY: Final = 2
+VERSION_2: Final = 2
 # Adds SET_LEVEL, and snapshot format 3, which records the cluster version.
-SAID: Final = 3
+VERSION_3: Final = 3
 # Release 0.3.0, with snapshot format 4. docs/reference/store-formats.md lists the changes.
 VERSION_4: Final = 4
 
@@ -61,12 +61,12 @@ EVAL EVAL_RO SCRIPTED SCRIPT_LOAD SCRIPT_EXISTS SCRIPT_FLUSH FUNCTION_LOAD FUNCT
 FUNCTION_FLUSH FUNCTION_LIST FUNCTION_DUMP FUNCTION_STATS ACL_SETUSER ACL_DELUSER ACL_GETUSER
 ACL_LIST ACL_USERS ACL_DRYRUN PART WHOLE MARK
 """
-_RELEASED: Final = dict.fromkeys(_OPCODES_V2.split(), WITH_HISTORY) | dict.fromkeys(
-    _OPCODES_V3.split(), SAID
+_RELEASED: Final = dict.fromkeys(_OPCODES_V2.split(), VERSION_2) | dict.fromkeys(
+    _OPCODES_V3.split(), VERSION_3
 )
 
 # The version that introduced each opcode, the newest by default. Version 1 opcodes are omitted.
-BEGAN: Final[dict[int, int]] = {
+INTRODUCED_IN: Final[dict[int, int]] = {
     int(opcode): _RELEASED.get(opcode.name, NEWEST)
     for opcode in Opcode
     if opcode.name not in _OPCODES_V1.split()
@@ -75,9 +75,9 @@ BEGAN: Final[dict[int, int]] = {
 
 def batch_version(version: int) -> int:
     """Return the batch format that a leader writes at this cluster version."""
-    return 1 if version == WITHOUT_HISTORY else 2
+    return 1 if version == VERSION_1 else 2
 
 
-def image_format(version: int) -> int:
+def snapshot_format(version: int) -> int:
     """Return the snapshot format that every node writes at this cluster version."""
     return 2 if version == UNKNOWN else min(version, 4)

@@ -1,6 +1,6 @@
 """Finds the positions of the keys in a request.
 
-ACL checks, databases, tracking, redirects and COMMAND GETKEYS all rely on `key_places`. For most
+ACL checks, databases, tracking, redirects and COMMAND GETKEYS all rely on `key_positions`. For most
 commands the positions follow from the syntax in `table`. The others have a rule here, which reads
 options the way their parser does. Requests need not be valid: the parser reports their errors.
 """
@@ -15,9 +15,9 @@ from raftkv.kv.catalog.syntax import Shape, shape_of
 from raftkv.kv.catalog.table import ROWS
 
 # Number of arguments of KV ONCE before the command that it wraps.
-ONCE_WORDS: Final = 5
+ONCE_ARGS: Final = 5
 # Number of arguments per watched key (KV EXEC) or comparison (KV TXN).
-CONDITION_WORDS: Final = {b"KV|EXEC": 2, b"KV|TXN": 4}
+CONDITION_ARGS: Final = {b"KV|EXEC": 2, b"KV|TXN": 4}
 
 _CONTAINERS: Final = frozenset(row.name.encode() for row in ROWS if row.is_container)
 _SHAPES: Final[dict[bytes, Shape]] = {
@@ -39,7 +39,7 @@ def name_of(args: Sequence[bytes]) -> bytes:
     return name
 
 
-def key_places(args: Sequence[bytes]) -> list[int]:
+def key_positions(args: Sequence[bytes]) -> list[int]:
     """Return the positions of the keys of a request, including those of commands it wraps.
 
     Patterns, prefixes and range bounds are not keys.
@@ -108,7 +108,7 @@ class TransactionParts(NamedTuple):
 
 def transaction_parts(name: bytes, args: Sequence[bytes]) -> TransactionParts:
     """Split a KV EXEC or KV TXN into its parts, as far as its counts are valid."""
-    width, end = CONDITION_WORDS[name], len(args)
+    width, end = CONDITION_ARGS[name], len(args)
     position = min(3 + width * _count(args, 2), end)
     parts = TransactionParts(range(3, position, width), [])
     for _ in range(2 if name == b"KV|TXN" else 1):
@@ -176,7 +176,7 @@ def _of_watch(args: Sequence[bytes]) -> list[int]:
 
 
 def _of_once(args: Sequence[bytes]) -> list[int]:
-    return _inside(args, slice(ONCE_WORDS, None))
+    return _inside(args, slice(ONCE_ARGS, None))
 
 
 def _of_transaction(args: Sequence[bytes]) -> list[int]:
@@ -193,12 +193,12 @@ def _inside(args: Sequence[bytes], command: slice) -> list[int]:
     inner = args[command]
     if not inner or not may_wrap(name_of(args), name_of(inner)):
         return []
-    return [command.start + at for at in key_places(inner)]
+    return [command.start + at for at in key_positions(inner)]
 
 
 def may_wrap(outer: bytes, inner: bytes) -> bool:
     """Whether the parser allows `inner` inside `outer`. This bounds the nesting depth."""
-    return inner != b"KV|ONCE" and (outer == b"KV|ONCE" or inner not in CONDITION_WORDS)
+    return inner != b"KV|ONCE" and (outer == b"KV|ONCE" or inner not in CONDITION_ARGS)
 
 
 _RULES: Final[dict[bytes, Callable[[Sequence[bytes]], list[int]]]] = {

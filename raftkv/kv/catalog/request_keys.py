@@ -14,10 +14,10 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import MARK, PREFIXES_END, RESERVED_NAME, prefix_in, prefix_of
 from raftkv.kv.catalog.key_specs import (
-    CONDITION_WORDS,
-    ONCE_WORDS,
+    CONDITION_ARGS,
+    ONCE_ARGS,
     has_one_key,
-    key_places,
+    key_positions,
     may_wrap,
     name_of,
     options_of,
@@ -59,8 +59,8 @@ def qualify(args: Args, database: int) -> Args:
         return [args[0], prefix_of(database) + args[1], *args[2:]]
     name = name_of(args)
     if name == b"KV|ONCE":
-        return args[:ONCE_WORDS] + _wrapped(name, args[ONCE_WORDS:], database)
-    if name in CONDITION_WORDS:
+        return args[:ONCE_ARGS] + _wrapped(name, args[ONCE_ARGS:], database)
+    if name in CONDITION_ARGS:
         return _transaction(name, args, database)
     if name in SCRIPTS_IN_DATABASE:
         return args
@@ -75,7 +75,7 @@ def qualify(args: Args, database: int) -> Args:
         return [b"KV", _SCRIPTS[name], b"%d" % database, name, *args[1:]]
     prefix = prefix_of(database)
     qualified = list(args)
-    for at in (*key_places(args), *_pattern_positions(name, args)):
+    for at in (*key_positions(args), *_pattern_positions(name, args)):
         qualified[at] = prefix + args[at]
     if name == b"SCAN" and len(args) > 1:
         # The last MATCH wins, so this one acts as the default.
@@ -95,7 +95,7 @@ def check_unprefixed(args: Args) -> None:
     name = name_of(args)
     if name in _SCRIPTS:
         return  # The script's own commands are checked instead.
-    for at in (*key_places(args), *_pattern_positions(name, args)):
+    for at in (*key_positions(args), *_pattern_positions(name, args)):
         arg = args[at]
         if arg.startswith(MARK) and (
             prefix_in(arg) or name in _CREATING or (name in _MOVING and at == 2)
@@ -108,7 +108,7 @@ def without_prefixes(args: Args, database: int) -> Args:
     name, prefix = name_of(args), prefix_of(database)
     positions = _range_positions(args) if name == b"KV|RANGE" else _pattern_positions(name, args)
     shown = list(args)
-    for at in (*key_places(args), *positions):
+    for at in (*key_positions(args), *positions):
         shown[at] = b"" if args[at] == prefix_end(prefix) else args[at].removeprefix(prefix)
     return shown
 

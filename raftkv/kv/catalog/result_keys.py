@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from raftkv.kv.catalog.databases import MARK, client_name, prefix_in, prefix_of
 from raftkv.kv.catalog.key_specs import (
-    CONDITION_WORDS,
-    ONCE_WORDS,
-    key_places,
+    CONDITION_ARGS,
+    ONCE_ARGS,
+    key_positions,
     may_wrap,
     name_of,
     transaction_parts,
@@ -64,10 +64,10 @@ def _of_list(name: bytes, args: Sequence[bytes], result: list[Any], database: in
     if name == b"KV|OUTCOME" and len(result) == 2 and isinstance(result[1], list):
         # The session has converted all other results already.
         return _replaced(result, 1, _of_lease(result[1], database))
-    if name == b"KV|ONCE" and len(args) > ONCE_WORDS:
-        inner = args[ONCE_WORDS:]
+    if name == b"KV|ONCE" and len(args) > ONCE_ARGS:
+        inner = args[ONCE_ARGS:]
         return client_result(inner, result, database) if may_wrap(name, name_of(inner)) else result
-    if name in CONDITION_WORDS and may_hold_keys(result):
+    if name in CONDITION_ARGS and may_hold_keys(result):
         branches = transaction_parts(name, args).branches
         return of_transaction(
             result,
@@ -80,7 +80,7 @@ def _of_list(name: bytes, args: Sequence[bytes], result: list[Any], database: in
 
 def _keys(args: Sequence[bytes]) -> dict[bytes, bytes]:
     """Map the stored names of a request's keys to the client's names."""
-    return {args[at]: client_name(args[at]) for at in key_places(args)}
+    return {args[at]: client_name(args[at]) for at in key_positions(args)}
 
 
 def _of_error(args: Sequence[bytes], error: ErrorReply) -> ErrorReply:

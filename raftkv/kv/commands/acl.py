@@ -10,8 +10,8 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import Judge
-from raftkv.kv.acl.legacy_checker import Level3Judge
+from raftkv.kv.acl.checker import AclChecker
+from raftkv.kv.acl.legacy_checker import LegacyAclChecker
 from raftkv.kv.acl.selectors import Selector
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import Parser
@@ -114,7 +114,9 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
         known = name_of(args).lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
     checker = (
-        Judge(user) if keyspace.cluster_version >= cluster_version.VERSION_4 else Level3Judge(user)
+        AclChecker(user)
+        if keyspace.cluster_version >= cluster_version.VERSION_4
+        else LegacyAclChecker(user)
     )
     refusal = checker.refusal(args)
     return "OK" if refusal is None else refusal.explanation

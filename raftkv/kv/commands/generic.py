@@ -32,7 +32,7 @@ from raftkv.kv.catalog.databases import (
 )
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
 from raftkv.kv.commands.strings import Handler
-from raftkv.kv.state.database_counts import held_keys
+from raftkv.kv.state.database_counts import stored_keys
 from raftkv.kv.state.entries import DEADLINE, VALUE, Value
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import bytes_of
@@ -199,7 +199,7 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     first, second = databases
     if first == second:
         return OK
-    names = [held_keys(keyspace, one) for one in databases]
+    names = [stored_keys(keyspace, one) for one in databases]
     live = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
     if sum(map(len, live)) > SWAPPED_MAX:
         raise CommandError(TOO_MANY_TO_SWAP)
@@ -332,7 +332,7 @@ def object_idletime(keyspace: Keyspace, command: Command) -> object:
     """
     if keyspace.find(command[1]) is None:
         return None
-    if keyspace.cluster_version < cluster_version.SAID:
+    if keyspace.cluster_version < cluster_version.VERSION_3:
         # Older members return this error, and results are part of the state hash.
         raise CommandError(NO_IDLE_TIME)
     return 0

@@ -39,7 +39,7 @@ from raftkv.kv.commands.sorted_sets import SortedSet, sorted_set_of
 from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler
 from raftkv.kv.state.collection import charge, store_result
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.types import Decimals, NoList
+from raftkv.types import Decimals, NullArray
 
 BAD_UNIT: Final = "ERR unsupported unit provided. please use M, KM, FT, MI"
 NO_MEMBER: Final = "ERR could not decode requested zset member"
@@ -114,7 +114,7 @@ def geopos(keyspace: Keyspace, command: Command) -> object:
     """Operands: key, member, ..."""
     value = sorted_set_of(keyspace.find(command[1]))
     scores = map(value.get, command[2:])
-    return [NoList() if score is None else _format_point(point_of(score)) for score in scores]
+    return [NullArray() if score is None else _format_point(point_of(score)) for score in scores]
 
 
 def _format_point(point: Point) -> Decimals:

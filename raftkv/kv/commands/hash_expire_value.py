@@ -46,7 +46,7 @@ def change_expiring(
     keyspace.revision = revision
 
 
-class MortalHash(Hash):
+class ExpiringHash(Hash):
     """A hash with field deadlines. `root` includes expired fields until the log removes them.
 
     Attributes:
@@ -80,7 +80,7 @@ class MortalHash(Hash):
     change = staticmethod(change_expiring)
 
     @classmethod
-    def empty(cls) -> MortalHash:
+    def empty(cls) -> ExpiringHash:
         return cls({}, 0, {}, [])
 
     # ------------------------------------------------------------ reading
@@ -98,10 +98,10 @@ class MortalHash(Hash):
         encoding = super().encoding
         return b"listpackex" if encoding == b"listpack" else encoding
 
-    def at(self, now_ms: int) -> MortalHash:
+    def at(self, now_ms: int) -> ExpiringHash:
         if now_ms < self.due_ms:
             return self
-        return MortalHash(
+        return ExpiringHash(
             self.root, self.content_bytes, self.times, self.order, self.key_deadline_ms, now_ms
         )
 
@@ -118,9 +118,9 @@ class MortalHash(Hash):
 
     # ------------------------------------------------------------ changing
 
-    def _with(self, changed: Hash) -> MortalHash:
+    def _with(self, changed: Hash) -> ExpiringHash:
         """Return a hash with the fields and values of `changed` and the deadlines of this one."""
-        return MortalHash(
+        return ExpiringHash(
             changed.root,
             changed.content_bytes,
             self.times,
@@ -171,13 +171,13 @@ class MortalHash(Hash):
     def own_deadline(self, _deadline_ms: int) -> int:
         return self.key_deadline_ms
 
-    def with_deadline(self, deadline_ms: int) -> tuple[MortalHash, int]:
+    def with_deadline(self, deadline_ms: int) -> tuple[ExpiringHash, int]:
         order = self.order
         if not self.due_ms:
             order = persistent_list.replaced([], 0, 0, in_order(order))  # type: ignore[arg-type]
             if not order:
                 raise ValueError("an expiring hash must have a field with a deadline")
-        held = MortalHash(self.root, self.content_bytes, self.times, order, deadline_ms)
+        held = ExpiringHash(self.root, self.content_bytes, self.times, order, deadline_ms)
         count = persistent_list.size_of(order)
         if count < persistent_map.size_of(self.root):
             return held, deadline_ms
@@ -193,7 +193,7 @@ class MortalHash(Hash):
                 for item in (field, value, self.deadline_of(field))
             ]
 
-    def extended(self, part: Part) -> MortalHash:
+    def extended(self, part: Part) -> ExpiringHash:
         """Add a part of a snapshot. Call `with_deadline` after the last part."""
         names, deadlines = part[::3], part[2::3]
         if not all(type(one) is int and one >= 0 for one in deadlines):
@@ -202,7 +202,9 @@ class MortalHash(Hash):
         whole = Hash(self.root, self.content_bytes).extended(pairs)
         times = {name: ms for name, ms in zip(names, deadlines, strict=True) if ms}
         content_bytes = whole.content_bytes + _DEADLINE_BYTES * len(times)
-        longer = MortalHash(whole.root, content_bytes, persistent_map.grown(self.times, times), [])
+        longer = ExpiringHash(
+            whole.root, content_bytes, persistent_map.grown(self.times, times), []
+        )
         self.order += [(ms, name) for name, ms in times.items()]  # type: ignore[operator]
         longer.order = self.order
         return longer
@@ -219,7 +221,7 @@ def with_times(value: Hash, deadlines: Mapping[bytes, int]) -> Hash:
     times: persistent_map.Node = {}
     order: persistent_list.Node = []
     key_deadline_ms = now_ms = 0
-    if isinstance(value, MortalHash):
+    if isinstance(value, ExpiringHash):
         times, order = value.times, value.order
         key_deadline_ms, now_ms = value.key_deadline_ms, value.now_ms
     before: dict[bytes, Any] = {}
@@ -242,6 +244,6 @@ def with_times(value: Hash, deadlines: Mapping[bytes, int]) -> Hash:
     grown = _DEADLINE_BYTES * (persistent_list.size_of(order) - count)
     if not order:
         return Hash(value.root, value.content_bytes + grown)
-    return MortalHash(
+    return ExpiringHash(
         value.root, value.content_bytes + grown, times, order, key_deadline_ms, now_ms
     )

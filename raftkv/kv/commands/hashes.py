@@ -48,7 +48,7 @@ from raftkv.kv.state.collection import (
 )
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.types import Couples, Pairs
+from raftkv.types import PairList, Pairs
 
 FIELD_NOT_AN_INTEGER: Final = "ERR hash value is not an integer"
 FIELD_NOT_A_FLOAT: Final = "ERR hash value is not a float"
@@ -318,7 +318,7 @@ def hrandfield(keyspace: Keyspace, command: Command) -> object:
     charge(keyspace, chosen * 2, chosen * (value.content_bytes // size))
     fields = persistent_map.keys_at(value.root, random_positions(seed, size, count))
     if with_values:
-        return Couples(item for field in fields for item in (field, value.get(field)))
+        return PairList(item for field in fields for item in (field, value.get(field)))
     return fields
 
 

@@ -19,7 +19,7 @@ from raftkv.kv.commands.strings import Handler, set_if, set_with
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.leases import LEASE_ID_MAX, Lease
-from raftkv.types import NoList, Pairs
+from raftkv.types import NullArray, Pairs
 
 NO_LEASE: Final = "NOLEASE no such lease"
 MAY_NOT_REVOKE: Final = "NOPERM this user has no permissions to write one of the keys of the lease"
@@ -93,7 +93,7 @@ def describe(keyspace: Keyspace, command: Command) -> object:
     _, lease_id, with_keys = command
     lease = keyspace.leases.find(lease_id, keyspace.lease_time_ms)
     if lease is None:
-        return NoList()
+        return NullArray()
     keys = keyspace.leases.keys_of(lease_id)
     fields: list[object] = [b"id", lease_id, b"ttl_ms", lease.ttl_ms]
     fields += [b"remaining_ms", lease.deadline_ms - keyspace.lease_time_ms]

@@ -35,7 +35,7 @@ from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part, change, charge, positions_of
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.types import NoList
+from raftkv.types import NullArray
 
 OUT_OF_RANGE: Final = "ERR index out of range"
 ZERO_RANK: Final = (
@@ -214,7 +214,7 @@ def pop(keyspace: Keyspace, command: Command) -> object:
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
     if entry is None:
-        return None if count is None else NoList()
+        return None if count is None else NullArray()
     if count == 0:
         return []
     elements, value = _popped(keyspace, before, 1 if count is None else count, end)
@@ -238,14 +238,14 @@ def lmpop(keyspace: Keyspace, command: Command) -> list[Any]:
             elements, value = _popped(keyspace, before, count, end)
             change(keyspace, key, entry, value)
             return [key, elements]
-    return NoList()
+    return NullArray()
 
 
 def pop_first(keyspace: Keyspace, command: Command) -> object:
     """Operands: end, key, ..."""
     _, end, *keys = command
     popped = lmpop(keyspace, (command[0], end, 1, *keys))
-    return [popped[0], popped[1][0]] if popped else NoList()
+    return [popped[0], popped[1][0]] if popped else NullArray()
 
 
 def parse_lmove(arguments: list[bytes], limits: Limits) -> Command:

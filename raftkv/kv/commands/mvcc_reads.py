@@ -22,7 +22,7 @@ from raftkv.kv.state.collection import Collection, charge
 from raftkv.kv.state.entries import VALUE, Entry, Value
 from raftkv.kv.state.history import CompactedError
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.types import Couples, Members, NoList, Pairs
+from raftkv.types import Members, NullArray, PairList, Pairs
 
 # Limit: changes examined per slice of a historical read; well below 1 ms.
 SLICE_CHANGES: Final = 8192
@@ -31,7 +31,7 @@ SLICE_CHANGES: Final = 8192
 _SHAPES: Final[dict[type[Collection], type[list[object]]]] = {
     List: list,
     Set: Members,
-    SortedSet: Couples,
+    SortedSet: PairList,
 }
 
 
@@ -59,7 +59,7 @@ def check_revision(keyspace: Keyspace, revision: int) -> None:
 def get(keyspace: Keyspace, command: Command) -> object:
     """Operands: key."""
     entry = keyspace.find(command[1])
-    if keyspace.cluster_version == cluster_version.WITHOUT_HISTORY:
+    if keyspace.cluster_version == cluster_version.VERSION_1:
         # The oldest members return this form, and results are part of the state hash.
         return _describe_legacy(entry)
     if entry is not None and isinstance(entry[VALUE], Collection):
@@ -81,7 +81,7 @@ def get_at(keyspace: Keyspace, command: Command) -> Generator[None, None, object
         # Add twice the revisions since the last slice, so that writes cannot outrun this loop.
         limit = SLICE_CHANGES + 2 * (keyspace.revision - newest)
         newest = keyspace.revision
-        changes = keyspace.history.stretch(seen, limit)
+        changes = keyspace.history.changes_after(seen, limit)
         for change in changes:
             if change[2] == key:
                 return _describe(change[3])
@@ -94,7 +94,7 @@ def get_at(keyspace: Keyspace, command: Command) -> Generator[None, None, object
 def _describe(entry: Entry | None, now_ms: int = 0) -> object:
     """Return an entry's value, revisions and type, or nil. `now_ms` is as in `value_result`."""
     if entry is None:
-        return NoList()
+        return NullArray()
     value, _, create_revision, modify_revision, version = entry
     return Pairs(
         (
@@ -110,7 +110,7 @@ def _describe(entry: Entry | None, now_ms: int = 0) -> object:
 def _describe_legacy(entry: Entry | None) -> object:
     """Return a string's value and revisions, in the format that predates the other types."""
     if entry is None:
-        return NoList()
+        return NullArray()
     _, _, create_revision, modify_revision, version = entry
     return Pairs(
         (

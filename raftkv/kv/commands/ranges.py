@@ -35,7 +35,7 @@ SLICE_KEYS: Final = 384
 SLICE_CHANGES: Final = 1024
 # Limit: expired keys that a count subtracts in one step. If more are awaiting removal, the count
 # walks the range instead.
-DEAD_KEYS_MAX: Final = 4096
+EXPIRED_KEYS_MAX: Final = 4096
 
 # Inclusive start key and exclusive end key; an empty end is unbounded.
 _Span: TypeAlias = tuple[bytes, bytes]
@@ -93,7 +93,7 @@ class _Past:
             # Add twice the revisions since the last slice, so that writes cannot outrun this loop.
             limit = SLICE_CHANGES + spare + 2 * (keyspace.revision - newest)
             newest = keyspace.revision
-            changes = keyspace.history.stretch(self.seen, limit)
+            changes = keyspace.history.changes_after(self.seen, limit)
             self._take_back(changes)
             if len(changes) < limit:
                 self.seen = keyspace.revision
@@ -189,7 +189,7 @@ def _count(keyspace: Keyspace, past: _Past) -> Generator[None, None, int]:
     """Count the keys of a range, by binary search where possible."""
     lists = yield from _lists(keyspace, past)
     expired = keyspace.due_count(past.now_ms) if past.now_ms else 0
-    if expired <= DEAD_KEYS_MAX and not past.lost:
+    if expired <= EXPIRED_KEYS_MAX and not past.lost:
         count = past.count
         for keys in lists[:BUCKET_COUNT]:
             for start, end in past.spans:

@@ -37,7 +37,7 @@ from raftkv.kv.state.buckets import BUCKET_COUNT, SLOT_SHIFT
 from raftkv.kv.state.database_counts import (
     expiring_count,
     flush_database,
-    has_others,
+    has_other_databases,
     key_counts,
 )
 from raftkv.kv.state.entries import DEADLINE, VALUE
@@ -105,7 +105,7 @@ def scan(keyspace: Keyspace, command: Command) -> object:
     hidden = _hidden_prefixes(keyspace, pattern)
     number, first_hash = cursor >> _HASH_BITS, cursor & _HASH_MASK
     now_ms = keyspace.log_time_ms
-    lease_expired = keyspace.leases.has_dead(keyspace.lease_time_ms)
+    lease_expired = keyspace.leases.has_expired(keyspace.lease_time_ms)
     found: list[bytes] = []
     room = min(count, SCAN_KEYS_MAX)
     hashed = 0
@@ -219,7 +219,7 @@ def parse_random_key(_arguments: list[bytes], _limits: Limits) -> Command:
 def random_key(keyspace: Keyspace, command: Command) -> object:
     """Operands: 64-bit seed, then optionally the database (default 0)."""
     state, *rest = command[1:]
-    if rest or has_others(keyspace):
+    if rest or has_other_databases(keyspace):
         choose = (
             _sampled_key
             if keyspace.cluster_version >= cluster_version.VERSION_4

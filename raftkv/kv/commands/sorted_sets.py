@@ -50,7 +50,7 @@ from raftkv.kv.state.collection import (
 )
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.types import Couples, NoList
+from raftkv.types import NullArray, PairList
 
 Ranked = tuple[float, bytes]
 
@@ -193,9 +193,9 @@ def sorted_set_of(entry: Entry | None) -> SortedSet:
     return value
 
 
-def couples(ranked: Iterable[Ranked]) -> Couples:
+def couples(ranked: Iterable[Ranked]) -> PairList:
     """Return a result of alternating members and scores."""
-    return Couples(item for score, member in ranked for item in (member, score))
+    return PairList(item for score, member in ranked for item in (member, score))
 
 
 def _parse_zadd(preset: int) -> Parser:
@@ -372,14 +372,14 @@ def zmpop(keyspace: Keyspace, command: Command) -> list[Any]:
             ranked, value = _popped(keyspace, before, count, end)
             change(keyspace, key, entry, value)
             return [key, [[member, score] for score, member in ranked]]
-    return NoList()
+    return NullArray()
 
 
 def zpop_first(keyspace: Keyspace, command: Command) -> object:
     """Operands: 0 for MIN or 1 for MAX, keys."""
     _, end, *keys = command
     popped = zmpop(keyspace, (command[0], end, 1, *keys))
-    return [popped[0], *popped[1][0]] if popped else NoList()
+    return [popped[0], *popped[1][0]] if popped else NullArray()
 
 
 # ---------------------------------------------------------------- reading

@@ -48,7 +48,7 @@ from raftkv.kv.commands.streams import (
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change, charge
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.types import NoList, Pairs, Table
+from raftkv.types import NullArray, Pairs, Table
 
 NO_GROUP: Final = "NOGROUP No such key '{key}' or consumer group '{group}'"
 NO_GROUP_TO_READ: Final = NO_GROUP + " in XREADGROUP with GROUP option"
@@ -199,7 +199,7 @@ def xreadgroup(keyspace: Keyspace, command: Command) -> object:
         if result or ms is not None:
             found += (key, result)
         change(keyspace, key, entry, stream.with_group(name, group), revision)
-    return found if found else NoList()
+    return found if found else NullArray()
 
 
 def _deliver_new(
@@ -240,7 +240,7 @@ def _redeliver_pending(
     entries = stream.entries(ids)
     _charge_each(keyspace, entries.values())
     result: list[list[object]] = [
-        [format_id(id_), list(entries[id_][2]) if id_ in entries else NoList()] for id_ in ids
+        [format_id(id_), list(entries[id_][2]) if id_ in entries else NullArray()] for id_ in ids
     ]
     held = list(group.deliveries(entries).values())
     now_ms = keyspace.log_time_ms
@@ -327,7 +327,7 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
     size = persistent_list.size_of(group.pending)
     if asked.max_count is None:
         if not size:
-            return [0, None, None, NoList()]
+            return [0, None, None, NullArray()]
         ends = [persistent_list.element_at(group.pending, index) for index in (0, size - 1)]
         holders = [
             [one, b"%d" % persistent_list.size_of(group.consumers[one].pending)]

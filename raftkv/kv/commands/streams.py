@@ -30,7 +30,7 @@ from raftkv.kv.commands.stream_value import HIGHEST, LOWEST, Id, Stream, StreamE
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change, charge
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.types import NoList, Table
+from raftkv.types import NullArray, Table
 
 BAD_ID: Final = "ERR Invalid stream ID specified as stream command argument"
 ID_IS_ZERO: Final = "ERR The ID specified in XADD must be greater than 0-0"
@@ -390,7 +390,7 @@ def xrange(keyspace: Keyspace, command: Command) -> object:
     if stream is None:
         return []
     if not max_count:
-        return NoList()
+        return NullArray()
     first = stream.rank_of((low_ms, low_number))
     end = _rank_after(stream, (high_ms, high_number))
     if max_count > 0 and reverse:
@@ -428,7 +428,7 @@ def xread(keyspace: Keyspace, command: Command) -> object:
             entries = entries_after(stream, (ms, number), max_count)
             if entries:
                 found += (key, entries_result(charged(keyspace, entries)))
-    return found if found else NoList()
+    return found if found else NullArray()
 
 
 class ReadRequest(NamedTuple):

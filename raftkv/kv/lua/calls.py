@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.acl.audited_commands import NESTABLE_AUDITED, ScriptAct
-from raftkv.kv.acl.checker import CHANNEL, COMMAND, KEY, Judge
-from raftkv.kv.acl.checker_cache import Judges
+from raftkv.kv.acl.audited_commands import NESTABLE_AUDITED, AuditedScriptCommand
+from raftkv.kv.acl.checker import CHANNEL, COMMAND, KEY, AclChecker
+from raftkv.kv.acl.checker_cache import CheckerCache
 from raftkv.kv.apply.registry import HANDLERS, PARSERS, SLICED_HANDLERS
 from raftkv.kv.catalog import cluster_version, request_keys, result_keys
 from raftkv.kv.catalog.arguments import Parser
@@ -141,8 +141,8 @@ class Calls:
         self._random_state = 0
         self._fatal: bytes | None = None
         self._table_from: Callable[[Any], Any] = dict
-        self._checkers = Judges()
-        self._checker: Judge | None = None
+        self._checkers = CheckerCache()
+        self._checker: AclChecker | None = None
         self._user = b""
         self.cluster_version = cluster_version.NEWEST
         self.messages: list[list[bytes]] = []
@@ -262,7 +262,7 @@ class Calls:
                 size += len(operand)
         self.size = size
         limit = self._limits.request_bytes_max
-        if self.cluster_version < cluster_version.SAID:
+        if self.cluster_version < cluster_version.VERSION_3:
             limit = min(limit, _OLD_EFFECTS_BYTES_MAX)
         if size > limit:
             raise StopScriptError(
@@ -353,7 +353,7 @@ class Calls:
     def _audit(self, spec: _CommandSpec, args: list[bytes]) -> None:
         """Queue an audit record, to be written once the script has taken effect."""
         if spec.is_audited:
-            self.messages.append(ScriptAct(args, self.asker))
+            self.messages.append(AuditedScriptCommand(args, self.asker))
 
     def _parse(self, spec: _CommandSpec, args: list[bytes]) -> Command:
         """Parse a request with stored key names into a command for the selected database."""
@@ -383,7 +383,7 @@ class Calls:
             raise CommandError(_ONLY_READS)
         if not self._may_grow:
             self._check_room(opcode)
-        if cluster_version.BEGAN.get(opcode, 0) > self.cluster_version:
+        if cluster_version.INTRODUCED_IN.get(opcode, 0) > self.cluster_version:
             raise CommandError(TOO_EARLY)
         random_state = keyspace.batch.random_state
         try:

@@ -120,7 +120,7 @@ def as_user(command: Command, user: int) -> Command:
     return command
 
 
-class Rehearsal:
+class DryRun:
     """Executes commands provisionally; `close` rolls them back."""
 
     def __init__(
@@ -157,7 +157,7 @@ class Rehearsal:
         keyspace.expire_due(keys_max)
         keyspace.system.sessions.expire_due(keyspace.lease_time_ms)
         keyspace.system.sessions.expired.clear()
-        chunked_commands.forget_late(keyspace)
+        chunked_commands.discard_overdue(keyspace)
         self._savepoint.end_command()
 
     @property
@@ -165,16 +165,16 @@ class Rehearsal:
         """Accounted size of the script replies that the current client has not received yet."""
         return self._scripting.reply_bytes
 
-    def answer_to(self, asker: object, reply_bytes: int = 0) -> None:
+    def set_client(self, asker: object, reply_bytes: int = 0) -> None:
         """Set the client of the next commands, and the size of its unsent replies."""
         self._scripting.asker, self._scripting.reply_bytes = asker, reply_bytes
 
-    def perform(self, command: Command, *, keeps_answer: bool = False) -> DryRunResult:
+    def perform(self, command: Command, *, logs_reply: bool = False) -> DryRunResult:
         """Execute the next command of the entry.
 
         Args:
             command: A command from a client or from the leader itself.
-            keeps_answer: Also log the reply of a script.
+            logs_reply: Also log the reply of a script.
         """
         opcode = command[0]
         if opcode == _COMPACT:
@@ -193,7 +193,7 @@ class Rehearsal:
         result = self._execute(command)
         self._savepoint.end_command()
         if is_script:
-            return self._logged_script(result, keeps_answer=keeps_answer)
+            return self._logged_script(result, logs_reply=logs_reply)
         if type(result) is ErrorReply and self._must_pin(command, result):
             if opcode == _WHOLE:
                 # Its chunks must be consumed, so log it unchanged and end the entry here.
@@ -214,10 +214,10 @@ class Rehearsal:
         size = _bytes_beside(command) + sum(one.size for one in scripting.done)
         return DryRunResult(_without_scripts(command, iter(scripting.done)), size=size)
 
-    def _logged_script(self, result: object, *, keeps_answer: bool) -> DryRunResult:
+    def _logged_script(self, result: object, *, logs_reply: bool) -> DryRunResult:
         """Return the command to log for a standalone script."""
         done = self._scripting.done[0] if self._scripting.done else NO_OUTCOME
-        if keeps_answer:
+        if logs_reply:
             return _with_reply(done, result)
         if self._keyspace.cluster_version < cluster_version.VERSION_4:
             return DryRunResult(_replaying(done.effects), True, result, done.size)
@@ -227,7 +227,7 @@ class Rehearsal:
 
     def _must_pin(self, command: Command, result: ErrorReply) -> bool:
         """Whether this error must be logged, because apply might return a different result."""
-        if self._version < cluster_version.SAID:
+        if self._version < cluster_version.VERSION_3:
             return False
         if command[0] == _ONCE and command[ONCE_HEAD] in _SCRIPTS and self._scripting.done:
             # This is the script's own reply, which may be any error.

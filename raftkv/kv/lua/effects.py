@@ -60,7 +60,7 @@ class ScriptOutcome(msgspec.Struct, frozen=True):
 NO_OUTCOME: Final = ScriptOutcome(None, (), 0)
 
 
-class Clockwork(NamedTuple):
+class ScriptClock(NamedTuple):
     """The clock and time limits for scripts.
 
     Attributes:
@@ -85,9 +85,9 @@ class Scripting:
         reply_bytes: Accounted size of the script replies that this client has not received yet.
     """
 
-    def __init__(self, limits: Limits, clockwork: Clockwork) -> None:
+    def __init__(self, limits: Limits, script_clock: ScriptClock) -> None:
         self._limits = limits
-        self._clockwork = clockwork
+        self._clock = script_clock
         self._lua: Runner | None = None
         self._result_bytes_max = self._entry_room = 0
         self._begun_ms: int | None = None
@@ -171,10 +171,10 @@ class Scripting:
         Raises:
             AbortError: No time is left.
         """
-        now_ms = self._clockwork.now_ms()
+        now_ms = self._clock.now_ms()
         if self._begun_ms is None:
             self._begun_ms = now_ms
-        total_ms = TRANSACTION_TIME_FACTOR * self._clockwork.limit_ms
+        total_ms = TRANSACTION_TIME_FACTOR * self._clock.limit_ms
         left_ms = self._begun_ms + total_ms - now_ms
         if left_ms < 0:
             raise AbortError(
@@ -203,7 +203,7 @@ class Scripting:
 
     def _budget(self, keyspace: Keyspace, held_bytes: int) -> Budget:
         """Return the limits of a script whose client has `held_bytes` of unsent replies."""
-        _, limit_ms, old_limit_ms = self._clockwork
+        _, limit_ms, old_limit_ms = self._clock
         if old_limit_ms is not None and keyspace.cluster_version < cluster_version.VERSION_4:
             limit_ms = min(limit_ms, old_limit_ms)
         room = self._limits.output_buffer_bytes_max - held_bytes
@@ -213,5 +213,5 @@ class Scripting:
         if self._lua is None:
             from raftkv.kv.lua.runner import Runner
 
-            self._lua = Runner(self._limits, self._clockwork.now_ms)
+            self._lua = Runner(self._limits, self._clock.now_ms)
         return self._lua

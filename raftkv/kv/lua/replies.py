@@ -17,7 +17,7 @@ from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.lua.runtime import Runtime
 from raftkv.kv.scripts.eval import UndoneError
-from raftkv.types import Couples, Decimals, Members, NoList, Pairs, Table
+from raftkv.types import Decimals, Members, NullArray, PairList, Pairs, Table
 
 TOO_DEEP: Final = "ERR reached lua stack limit"
 TOO_LARGE: Final = (
@@ -49,7 +49,7 @@ def to_lua(value: Any, table_from: Callable[[Any], Any], protocol: int) -> Any:
         return value
     if kind is str:
         return table_from({b"ok": value.encode("utf-8", "surrogateescape")})
-    if value is None or kind is NoList:
+    if value is None or kind is NullArray:
         # In RESP2 mode, Redis represents null as false.
         return None if protocol == 3 else False
     if kind is bool:
@@ -77,7 +77,7 @@ def _list_to_lua(value: Sequence[Any], table_from: Callable[[Any], Any], protoco
         if kind in _MAPS:
             pairs = dict(zip(elements[::2], elements[1::2], strict=True))
             return table_from({b"map": table_from(pairs)})
-        if kind is Couples:
+        if kind is PairList:
             return table_from(_coupled(elements, table_from))
         return table_from(elements)
     elements = [one if type(one) is bytes else to_lua(one, table_from, protocol) for one in value]

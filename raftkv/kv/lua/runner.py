@@ -22,10 +22,10 @@ from raftkv.kv.scripts.functions import name_of, read_payload
 from raftkv.kv.scripts.shebang import read_shebang
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.script_cache import (
-    PASSING_MAX,
+    EVAL_SCRIPTS_MAX,
     Function,
-    KnownScripts,
     Library,
+    ScriptCache,
     digest_of,
     pack_library,
 )
@@ -71,7 +71,7 @@ class Runner:
         # Compiled scripts by source; valid only for the current runtime.
         self._compiled: dict[bytes, _Compiled] = {}
         # `_kept` holds sources known to be in the script cache, as long as that is `_known`.
-        self._known: KnownScripts | None = None
+        self._known: ScriptCache | None = None
         self._kept: set[bytes] = set()
         # A local script cache, by digest, while the cluster version has no replicated one.
         self._remembered: dict[bytes, bytes] = {}
@@ -133,7 +133,7 @@ class Runner:
         calls = self.calls
         if kind == _DIGEST:
             known = keyspace.system.scripts.find(text)
-            if known is None and calls.cluster_version < cluster_version.SAID:
+            if known is None and calls.cluster_version < cluster_version.VERSION_3:
                 known = self._remembered.get(text)
             if known is None:
                 raise CommandError(NO_SCRIPT)
@@ -160,8 +160,8 @@ class Runner:
 
     def _keep(self, keyspace: Keyspace, text: bytes, *, is_loaded: bool) -> None:
         """Add a script to the replicated cache, so that every node knows its digest."""
-        if self.calls.cluster_version < cluster_version.SAID:
-            while len(self._remembered) >= PASSING_MAX:
+        if self.calls.cluster_version < cluster_version.VERSION_3:
+            while len(self._remembered) >= EVAL_SCRIPTS_MAX:
                 del self._remembered[next(iter(self._remembered))]
             self._remembered[digest_of(text)] = text
             return
@@ -199,7 +199,7 @@ class Runner:
     ) -> object:
         """Load one library, or all libraries of a payload, atomically."""
         calls = self.calls
-        if calls.cluster_version < cluster_version.SAID:
+        if calls.cluster_version < cluster_version.VERSION_3:
             raise CommandError(TOO_EARLY)
         if calls.was_full:
             raise CommandError(OUT_OF_MEMORY)

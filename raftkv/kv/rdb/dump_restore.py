@@ -24,14 +24,14 @@ from raftkv.kv.catalog.arguments import (
     parse_key,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
-from raftkv.kv.commands.hash_expire_value import MortalHash
+from raftkv.kv.commands.hash_expire_value import ExpiringHash
 from raftkv.kv.commands.hashes import Hash
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
 from raftkv.kv.commands.stream_value import Stream
 from raftkv.kv.commands.strings import Handler, deadline_after
-from raftkv.kv.rdb.hash_expire import MORTAL_HASHES, read_mortal_hash
+from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import KINDS, TOO_LARGE, Reader, groups_of
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
@@ -58,7 +58,7 @@ _FOOTER_BYTES: Final = 2 + _CHECKSUM_BYTES
 
 _VERSIONS: Final[dict[type, int]] = {
     Stream: _VERSION_OF_STREAMS,
-    MortalHash: _VERSION_OF_EXPIRING_HASHES,
+    ExpiringHash: _VERSION_OF_EXPIRING_HASHES,
 }
 
 # The snapshot type code of strings, and the collection classes by type name.
@@ -112,15 +112,15 @@ def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
     )
     try:
         code = reader.take(1)[0]
-        kind = "hash" if code in MORTAL_HASHES else KINDS.get(code)
+        kind = "hash" if code in EXPIRING_HASHES else KINDS.get(code)
         if kind is None:
             raise ProtocolError("unknown value type")
         if kind == "stream":
             stored = read_stream(code, reader)
             texts = [item for entry in stored.entries for item in entry[2]]
             value: Any = stored
-        elif code in MORTAL_HASHES:
-            texts, value = _checked_fields(read_mortal_hash(code, reader))
+        elif code in EXPIRING_HASHES:
+            texts, value = _checked_fields(read_expiring_hash(code, reader))
         else:
             value = [item for group in groups_of(code, reader) for item in group]
             texts = value[::2] if kind == "zset" else value
@@ -137,7 +137,7 @@ def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
     if len(packed) > limits.request_bytes_max:
         raise CommandError(TOO_LARGE)
     has_deadlines = len(value) > len(texts) and kind == "hash"
-    return (MortalHash if has_deadlines else _FAMILIES[kind]).type_code, packed
+    return (ExpiringHash if has_deadlines else _FAMILIES[kind]).type_code, packed
 
 
 def _checked_fields(items: list[Any]) -> tuple[list[bytes], list[Any]]:
@@ -171,8 +171,8 @@ def _build(type_code: int, packed: bytes) -> Value:
         return packed
     if type_code == Stream.type_code:
         return build_stream(_STREAM.decode(packed))
-    if type_code == MortalHash.type_code:
-        return MortalHash.empty().extended(_EXPIRING_ITEMS.decode(packed))
+    if type_code == ExpiringHash.type_code:
+        return ExpiringHash.empty().extended(_EXPIRING_ITEMS.decode(packed))
     family = next(one for one in _FAMILIES.values() if one.type_code == type_code)
     return family.empty().extended(_ITEMS.decode(packed))
 

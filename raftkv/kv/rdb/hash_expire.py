@@ -14,18 +14,18 @@ from raftkv.kv.rdb.listpack import listpack
 from raftkv.kv.rdb.reader import Reader, read_length, read_string
 
 # Source: src/rdb.h of Redis 7.4.
-MORTAL_HASH: Final = 24
-PACKED_MORTAL_HASH: Final = 25
-MORTAL_HASHES: Final = frozenset((MORTAL_HASH, PACKED_MORTAL_HASH))
+EXPIRING_HASH: Final = 24
+PACKED_EXPIRING_HASH: Final = 25
+EXPIRING_HASHES: Final = frozenset((EXPIRING_HASH, PACKED_EXPIRING_HASH))
 # Size of the earliest deadline, which precedes the fields.
 TIME_BYTES: Final = 8
 
 
-def read_mortal_hash(code: int, reader: Reader) -> list[Any]:
+def read_expiring_hash(code: int, reader: Reader) -> list[Any]:
     """Read a hash with field deadlines.
 
     Args:
-        code: The value's type code, one of `MORTAL_HASHES`.
+        code: The value's type code, one of `EXPIRING_HASHES`.
         reader: Positioned after the code.
 
     Returns:
@@ -36,7 +36,7 @@ def read_mortal_hash(code: int, reader: Reader) -> list[Any]:
     """
     first_ms = int.from_bytes(reader.take(TIME_BYTES), "little")
     items: list[Any] = []
-    if code == PACKED_MORTAL_HASH:
+    if code == PACKED_EXPIRING_HASH:
         items += chain.from_iterable(listpack(read_string(reader)))
         reader.claim(len(items), 0)
         if len(items) % 3:

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.kv.algorithms import persistent_list
-from raftkv.kv.commands.hash_expire_value import MortalHash
+from raftkv.kv.commands.hash_expire_value import ExpiringHash
 from raftkv.kv.commands.stream_value import LOWEST, Group, Stream, StreamEntry
-from raftkv.kv.rdb.hash_expire import MORTAL_HASH, TIME_BYTES
+from raftkv.kv.rdb.hash_expire import EXPIRING_HASH, TIME_BYTES
 from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STRING, VERY_LONG, ZSET
 from raftkv.kv.state.entries import Value
@@ -54,8 +54,8 @@ def write_value(value: Value) -> bytes:
         return bytes((STRING,)) + write_string(value)
     if type(value) is Stream:
         return bytes((STREAM_2,)) + b"".join(_stream(value))
-    if type(value) is MortalHash:
-        return bytes((MORTAL_HASH,)) + b"".join(_expiring_hash(value))
+    if type(value) is ExpiringHash:
+        return bytes((EXPIRING_HASH,)) + b"".join(_expiring_hash(value))
     parts = [bytes((_CODES[value.type_name],)), _length(value.size)]
     for items in value.elements():
         if value.type_name == "zset":
@@ -67,7 +67,7 @@ def write_value(value: Value) -> bytes:
     return b"".join(parts)
 
 
-def _expiring_hash(value: MortalHash) -> Iterator[bytes]:
+def _expiring_hash(value: ExpiringHash) -> Iterator[bytes]:
     """Encode a hash with each deadline as its offset from the earliest, plus one, as Redis does."""
     yield value.due_ms.to_bytes(TIME_BYTES, "little")
     yield _length(value.size)

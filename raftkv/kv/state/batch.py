@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.state.entry_memory import Usage
+from raftkv.kv.state.entry_memory import EntryUsage
 
 
 class BatchState:
@@ -23,5 +23,5 @@ class BatchState:
     def __init__(self) -> None:
         self.random_state = 0
         self.copied_bytes = 0
-        self.usage = Usage()
+        self.usage = EntryUsage()
         self.run_script: Callable[[Any, tuple[Any, ...]], object] | None = None

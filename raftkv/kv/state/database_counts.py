@@ -33,7 +33,7 @@ def key_counts(keyspace: Keyspace) -> dict[int, int]:
 
 def expiring_count(keyspace: Keyspace, database: int) -> int:
     """Estimate the number of keys in a database that have a expiredline."""
-    if not has_others(keyspace):
+    if not has_other_databases(keyspace):
         return 0 if database else keyspace.expiring_count()
     deadlines = keyspace.deadlines
     step = 1 + len(deadlines) // _SAMPLED_MAX
@@ -42,7 +42,7 @@ def expiring_count(keyspace: Keyspace, database: int) -> int:
     )
 
 
-def has_others(keyspace: Keyspace) -> bool:
+def has_other_databases(keyspace: Keyspace) -> bool:
     """Whether a key outside database 0 is stored.
 
     The answer is the same on every node, whereas the existence of the database index is not.
@@ -50,14 +50,14 @@ def has_others(keyspace: Keyspace) -> bool:
     return keyspace.databases is not None and any(keyspace.databases.counts)
 
 
-def held_keys(keyspace: Keyspace, database: int) -> list[bytes]:
+def stored_keys(keyspace: Keyspace, database: int) -> list[bytes]:
     """Return a database's keys, including expired ones; the order differs between nodes."""
     return keyspace.expect_databases().keys_of(database, keyspace.buckets)
 
 
 def flush_database(keyspace: Keyspace, database: int) -> None:
     """Remove every key of one database, under one revision."""
-    if not has_others(keyspace):
+    if not has_other_databases(keyspace):
         if not database and keyspace.flush():
             keyspace.revision += 1
         return
@@ -67,8 +67,8 @@ def flush_database(keyspace: Keyspace, database: int) -> None:
     if count > NAMED_MAX:
         keyspace.flush_database(database)
     elif count > _REMOVED_SINGLY_MAX:
-        keyspace.flush_keys(held_keys(keyspace, database))
+        keyspace.flush_keys(stored_keys(keyspace, database))
     else:
-        for key in sorted(held_keys(keyspace, database), key=lambda key: (bucket_of(key), key)):
+        for key in sorted(stored_keys(keyspace, database), key=lambda key: (bucket_of(key), key)):
             keyspace.remove(key)
     keyspace.revision += 1

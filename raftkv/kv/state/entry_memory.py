@@ -1,9 +1,9 @@
 """Accounts for the memory that one log entry makes a node hold beyond its dataset.
 
 A short command can copy a long string, and a result or an undo record then keeps that copy alive
-until the entry ends. `Usage` counts these copies, so that the store can refuse a command before an
-entry exhausts the memory of every node. From cluster version 4, which command is refused is part of
-the log format, so the counts depend on the log alone.
+until the entry ends. `EntryUsage` counts these copies, so that the store can refuse a command
+before an entry exhausts the memory of every node. From cluster version 4, which command is refused
+is part of the log format, so the counts depend on the log alone.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ class AbortError(CommandError):
 
 
 class SavedUsage(NamedTuple):
-    """A saved copy of the attributes of `Usage`."""
+    """A saved copy of the attributes of `EntryUsage`."""
 
     written: int = 0
     returned: int = 0
     written_before_flush: int = 0
 
 
-class Usage:
+class EntryUsage:
     """What the current log entry has written and returned.
 
     Attributes:

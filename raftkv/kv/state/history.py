@@ -59,7 +59,7 @@ EXPIRE: Final = int(ChangeKind.EXPIRE)
 revision_of: Final = itemgetter(0)
 
 
-class Event(NamedTuple):
+class KeyEvent(NamedTuple):
     """One change of one key, as delivered to watchers.
 
     Attributes:
@@ -223,7 +223,7 @@ class History:
         if revision < self.compacted:
             raise CompactedError(self.compacted)
 
-    def events(self, after_revision: int, limit: int) -> list[Event]:
+    def events(self, after_revision: int, limit: int) -> list[KeyEvent]:
         """Return the oldest events after a revision.
 
         Returns whole revisions only, so the last one may take the list past `limit`.
@@ -235,12 +235,12 @@ class History:
         Raises:
             CompactedError: Events after that revision have been dropped.
         """
-        changes = self.stretch(after_revision, limit)
+        changes = self.changes_after(after_revision, limit)
         return [
             event for _, of_one in groupby(changes, revision_of) for event in _events_of(of_one)
         ]
 
-    def stretch(self, after_revision: int, limit: int) -> Chunk:
+    def changes_after(self, after_revision: int, limit: int) -> Chunk:
         """Like `events`, but return plain changes; fewer than `limit` means there are no more.
 
         Raises:
@@ -357,9 +357,9 @@ class History:
         self.compact(revision)
 
 
-def _events_of(of_one: Iterable[Change]) -> Iterator[Event]:
+def _events_of(of_one: Iterable[Change]) -> Iterator[KeyEvent]:
     """Number the changes of one revision."""
     changes = list(of_one)
     total = len(changes)
     for position, (revision, kind, key, before, after) in enumerate(changes, 1):
-        yield Event(revision, position, total, kind, key, after, before)
+        yield KeyEvent(revision, position, total, kind, key, after, before)

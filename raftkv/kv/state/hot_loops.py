@@ -44,7 +44,7 @@ def get(keyspace: Keyspace, command: Command) -> object:
 def mget(keyspace: Keyspace, command: Command) -> object:
     """Operands: key, ..."""
     buckets, log_time_ms = keyspace.buckets, keyspace.log_time_ms
-    lease_expired = keyspace.leases.has_dead(keyspace.lease_time_ms)
+    lease_expired = keyspace.leases.has_expired(keyspace.lease_time_ms)
     values: list[bytes | None] = []
     for key in command[1:]:
         entry = buckets[crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK].get(key)
@@ -125,7 +125,7 @@ def get_run(
 
     Appends to `results` what `get` would return, as long as each key is a string or missing.
     """
-    if keyspace.leases.has_dead(keyspace.lease_time_ms):
+    if keyspace.leases.has_expired(keyspace.lease_time_ms):
         return first
     buckets, log_time_ms = keyspace.buckets, keyspace.log_time_ms
     add_result = results.append

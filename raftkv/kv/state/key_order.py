@@ -54,7 +54,7 @@ def follow(
         # Add twice the revisions since the last slice, so that writes cannot outrun this loop.
         limit = FOLLOWED_SLICE_KEYS + spare + 2 * (keyspace.revision - newest)
         newest = keyspace.revision
-        changes = history.stretch(revision, limit)
+        changes = history.changes_after(revision, limit)
         for _, _, key, before, after in changes:
             if before is None or after is None:
                 _set_presence(lists, key, exists=after is not None)

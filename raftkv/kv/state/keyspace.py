@@ -36,7 +36,7 @@ from raftkv.kv.state.entries import (
     Value,
     own_deadline,
 )
-from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX, SMALL_BYTES, Usage
+from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX, SMALL_BYTES, EntryUsage
 from raftkv.kv.state.history import DELETE, PUT, History
 from raftkv.kv.state.lazyfree import LazyFree
 from raftkv.kv.state.leases import Leases
@@ -186,7 +186,7 @@ class Keyspace:
     def lost_keys(self) -> frozenset[bytes]:
         """Return the keys whose lease has ended and that have not been removed yet."""
         leases = self.leases
-        if not leases.bound or not leases.has_dead(self.lease_time_ms):
+        if not leases.bound or not leases.has_expired(self.lease_time_ms):
             return frozenset()
         return frozenset().union(*map(leases.keys_of, leases.expired_ids(self.lease_time_ms)))
 
@@ -284,7 +284,7 @@ class Keyspace:
         batch.random_state = seed
         batch.copied_bytes = 0
         if batch.usage.written:
-            batch.usage = Usage()
+            batch.usage = EntryUsage()
         local.at_checkpoint = False
         if local.forward_markers:
             local.forward_markers = []
@@ -529,7 +529,7 @@ class Keyspace:
 
     def has_due(self) -> bool:
         """Whether an expired key, hash field or lease awaits removal."""
-        return self._is_deadline_due() or self.leases.has_dead(self.lease_time_ms)
+        return self._is_deadline_due() or self.leases.has_expired(self.lease_time_ms)
 
     def _is_deadline_due(self) -> bool:
         deadlines = self.deadlines
@@ -565,7 +565,7 @@ class Keyspace:
             self._expire(self.deadlines.pop(0)[1], has_deadline=False)
             removed += 1
         leases = self.leases
-        while removed < keys_max and leases.has_dead(self.lease_time_ms):
+        while removed < keys_max and leases.has_expired(self.lease_time_ms):
             _, lease_id = leases.due[0]
             for key in leases.first_keys(lease_id, keys_max - removed):
                 self.revision = before + 1

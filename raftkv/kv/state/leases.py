@@ -197,7 +197,7 @@ class Leases:
         lease_id = self.bindings[number].get(key)
         return lease_id is not None and self.held[lease_id].deadline_ms <= lease_time_ms
 
-    def has_dead(self, lease_time_ms: int) -> bool:
+    def has_expired(self, lease_time_ms: int) -> bool:
         """Whether an expired lease awaits removal."""
         # Testing `held` is faster than testing the sorted list, which has the same length.
         return bool(self.held) and self.due[0][0] <= lease_time_ms

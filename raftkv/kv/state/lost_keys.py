@@ -15,7 +15,7 @@ def count(
     leases: Leases, buckets: list[Bucket], deadlines: Deadlines, log_ms: int, lease_ms: int
 ) -> tuple[int, int]:
     """Return the number of lost keys at these times, and how many of them have a deadline."""
-    if not leases.bound or not leases.has_dead(lease_ms):
+    if not leases.bound or not leases.has_expired(lease_ms):
         return 0, 0
     before = leases.counted or LostCount(-1, log_ms, 0, 0)
     lost, expiring = before.keys, before.expiring

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.kv.state.entry_memory import Usage
+from raftkv.kv.state.entry_memory import EntryUsage
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.undo import UndoRecord
 
@@ -36,7 +36,7 @@ class Savepoint:
         keyspace.log_time_ms = max(log_time_ms, keyspace.log_time_ms)
         keyspace.lease_time_ms = max(lease_time_ms, keyspace.lease_time_ms)
         keyspace.expired = []
-        batch.random_state, batch.copied_bytes, batch.usage = seed, 0, Usage()
+        batch.random_state, batch.copied_bytes, batch.usage = seed, 0, EntryUsage()
         local.ready = {}
 
     def end_command(self) -> None:

@@ -16,7 +16,7 @@ from raftkv.errors import CommandError
 
 # These limits decide what is refused or evicted, and so are part of the log format. Scripts cached
 # by EVAL are evicted oldest first.
-PASSING_MAX: Final = 500
+EVAL_SCRIPTS_MAX: Final = 500
 TEXT_BYTES_MAX: Final = 64 * 1024 * 1024
 
 _FULL: Final = (
@@ -56,7 +56,7 @@ pack_library: Final = msgspec.msgpack.Encoder().encode
 unpack_library: Final = msgspec.msgpack.Decoder(Library).decode
 
 
-class KnownScripts(NamedTuple):
+class ScriptCache(NamedTuple):
     """All cached scripts and libraries; immutable.
 
     Attributes:
@@ -78,7 +78,7 @@ class KnownScripts(NamedTuple):
         text = self.loaded.get(digest)
         return self.passing.get(digest) if text is None else text
 
-    def with_text(self, digest: bytes, text: bytes, *, is_loaded: bool) -> KnownScripts:
+    def with_text(self, digest: bytes, text: bytes, *, is_loaded: bool) -> ScriptCache:
         """Return a copy with the script added, evicting EVAL scripts as needed.
 
         Raises:
@@ -90,12 +90,12 @@ class KnownScripts(NamedTuple):
         texts = {**(known.loaded if is_loaded else known.passing), digest: text}
         return known._replace(loaded=texts) if is_loaded else known._replace(passing=texts)
 
-    def without_texts(self) -> KnownScripts:
+    def without_texts(self) -> ScriptCache:
         """Return a copy without scripts, keeping the libraries."""
         size = sum(len(library.text) for library in self.libraries.values())
-        return KnownScripts(size=size, libraries=self.libraries, functions=self.functions)
+        return ScriptCache(size=size, libraries=self.libraries, functions=self.functions)
 
-    def with_library(self, library: Library) -> KnownScripts:
+    def with_library(self, library: Library) -> ScriptCache:
         """Return a copy with the library added, replacing one of the same name.
 
         Raises:
@@ -113,7 +113,7 @@ class KnownScripts(NamedTuple):
             functions={**known.functions, **functions},
         )._with_room(0)
 
-    def without_library(self, name: bytes) -> KnownScripts:
+    def without_library(self, name: bytes) -> ScriptCache:
         """Return a copy without the library, if it exists."""
         libraries = dict(self.libraries)
         library = libraries.pop(name, None)
@@ -123,14 +123,14 @@ class KnownScripts(NamedTuple):
         size = self.size - len(library.text)
         return self._replace(size=size, libraries=libraries, functions=kept)
 
-    def _with_room(self, coming: int) -> KnownScripts:
+    def _with_room(self, coming: int) -> ScriptCache:
         """Return a copy that has room for `coming` more scripts, evicting the oldest from EVAL.
 
         Raises:
             CommandError: What cannot be evicted is too large by itself.
         """
         passing, size = dict(self.passing), self.size
-        while passing and (size > TEXT_BYTES_MAX or len(passing) + coming > PASSING_MAX):
+        while passing and (size > TEXT_BYTES_MAX or len(passing) + coming > EVAL_SCRIPTS_MAX):
             size -= len(passing.pop(next(iter(passing))))
         if size > TEXT_BYTES_MAX:
             raise CommandError(_FULL)

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.utf8 import utf8_text
-from raftkv.types import Couples, Decimals, Members, NoList, Pairs, Table
+from raftkv.types import Decimals, Members, NullArray, PairList, Pairs, Table
 
 # These limits decide what is refused, and so are part of the log format.
 SESSIONS_MAX: Final = 10_000
@@ -43,7 +43,7 @@ _DUE_SPARE: Final = 64
 
 # Codes of the list types in results; part of the snapshot format.
 _LIST_CODES: Final[dict[type[Any], int]] = {
-    list: 0, Pairs: 1, Couples: 2, Members: 3, NoList: 4, Decimals: 7, Table: 8,
+    list: 0, Pairs: 1, PairList: 2, Members: 3, NullArray: 4, Decimals: 7, Table: 8,
 }  # fmt: skip
 _LIST_KINDS: Final = {code: kind for kind, code in _LIST_CODES.items()}
 _ERROR_CODE: Final = 5
@@ -60,7 +60,7 @@ class Fenced:
 FENCED: Final = Fenced()
 
 
-class Session:
+class OnceSession:
     """One client's session.
 
     Attributes:
@@ -91,9 +91,9 @@ class Session:
         self.answers: dict[int, tuple[object, int]] = {}
         self.size_bytes = 0
 
-    def copy(self) -> Session:
+    def copy(self) -> OnceSession:
         """Return a copy that shares the results, which are immutable."""
-        twin = Session(self.id, self.ttl_ms, self.deadline_ms, self.lowest, self.owner)
+        twin = OnceSession(self.id, self.ttl_ms, self.deadline_ms, self.lowest, self.owner)
         twin.answers = self.answers.copy()
         twin.size_bytes = self.size_bytes
         return twin
@@ -114,15 +114,15 @@ class SessionsView:
         self._by_id = sessions.by_id
         # Newest first, because they are popped from the end.
         self._ids = sorted(sessions.by_id, reverse=True)
-        self._noted: dict[int, Session] = {}
+        self._noted: dict[int, OnceSession] = {}
 
-    def note(self, session: Session) -> None:
+    def note(self, session: OnceSession) -> None:
         """Save a session that is about to change, if the view still has to read it."""
         ids = self._ids
         if ids and ids[-1] <= session.id <= ids[0] and session.id not in self._noted:
             self._noted[session.id] = session.copy()
 
-    def take_next(self) -> Session | None:
+    def take_next(self) -> OnceSession | None:
         """Return the next session in id order, as it was; None after the last."""
         if not self._ids:
             return None
@@ -161,7 +161,7 @@ class Sessions:
     )
 
     def __init__(self) -> None:
-        self.by_id: dict[int, Session] = {}
+        self.by_id: dict[int, OnceSession] = {}
         self.last_id = 0
         self.size_bytes = 0
         self.expired: list[int] = []
@@ -169,13 +169,13 @@ class Sessions:
         # Heap with at least one (time, id) per session, where the time is not after its deadline.
         # Deadlines move with every write, so an item is updated only when it reaches the top.
         self._due: list[tuple[int, int]] = []
-        self._retired: list[Session] = []
+        self._retired: list[OnceSession] = []
         # During a dry run: the previous state of each changed session, or None for a new one.
-        self._saved: dict[int, Session | None] | None = None
+        self._saved: dict[int, OnceSession | None] | None = None
 
     # ------------------------------------------------------------ reading
 
-    def find(self, session_id: object, lease_time_ms: int) -> Session | None:
+    def find(self, session_id: object, lease_time_ms: int) -> OnceSession | None:
         """Return the session unless it is unknown or expired."""
         session = self.by_id.get(session_id)  # type: ignore[call-overload]
         return None if session is None or session.deadline_ms <= lease_time_ms else session
@@ -203,16 +203,16 @@ class Sessions:
 
     # ------------------------------------------------------------ changing
 
-    def open(self, ttl_ms: int, lease_time_ms: int, owner: int | None) -> Session | None:
+    def open(self, ttl_ms: int, lease_time_ms: int, owner: int | None) -> OnceSession | None:
         """Return a new session, or None when there are too many."""
         if len(self.by_id) >= SESSIONS_MAX:
             return None
         self.last_id += 1
-        session = Session(self.last_id, ttl_ms, lease_time_ms + ttl_ms, owner=owner)
+        session = OnceSession(self.last_id, ttl_ms, lease_time_ms + ttl_ms, owner=owner)
         self.add(session)
         return session
 
-    def add(self, session: Session) -> None:
+    def add(self, session: OnceSession) -> None:
         """Add a session with its results; its id must be the highest so far."""
         if self._saved is not None:
             self._saved[session.id] = None
@@ -220,12 +220,12 @@ class Sessions:
         self.size_bytes += session.size_bytes
         heapq.heappush(self._due, (session.deadline_ms, session.id))
 
-    def renew(self, session: Session, lease_time_ms: int) -> None:
+    def renew(self, session: OnceSession, lease_time_ms: int) -> None:
         """Restart the TTL of a live session."""
         self._note(session)
         session.deadline_ms = lease_time_ms + session.ttl_ms
 
-    def free_below(self, session: Session, lowest: int) -> None:
+    def free_below(self, session: OnceSession, lowest: int) -> None:
         """Drop the results below `lowest`; call `renew` first, which notifies the views."""
         first = session.lowest
         if lowest <= first:
@@ -243,10 +243,10 @@ class Sessions:
                 self.size_bytes -= kept[1]
         session.lowest = lowest
 
-    def is_in_window(self, session: Session, number: int) -> bool:
+    def is_in_window(self, session: OnceSession, number: int) -> bool:
         return number - session.lowest < WINDOW_NUMBERS_MAX
 
-    def has_room(self, session: Session, number: int) -> bool:
+    def has_room(self, session: OnceSession, number: int) -> bool:
         """Whether a write with a new number may be executed."""
         return (
             self.is_in_window(session, number)
@@ -254,14 +254,14 @@ class Sessions:
             and self.size_bytes <= TOTAL_BYTES_MAX
         )
 
-    def keep(self, session: Session, number: int, result: object, size_bytes: int = 0) -> None:
+    def keep(self, session: OnceSession, number: int, result: object, size_bytes: int = 0) -> None:
         """Store the result of a write; call `renew` first, which notifies the views."""
         size_bytes += RESULT_BASE_BYTES
         session.answers[number] = (result, size_bytes)
         session.size_bytes += size_bytes
         self.size_bytes += size_bytes
 
-    def drop(self, session: Session) -> None:
+    def drop(self, session: OnceSession) -> None:
         """Remove a session and its results."""
         self._note(session)
         del self.by_id[session.id]
@@ -283,7 +283,7 @@ class Sessions:
             self.drop(session)
             self.expired.append(session.id)
 
-    def _note(self, session: Session) -> None:
+    def _note(self, session: OnceSession) -> None:
         for view in self.views:
             view.note(session)
         if self._saved is not None and session.id not in self._saved:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, TypeAlias
 
 from raftkv.kv.acl.users import Users
-from raftkv.kv.state.script_cache import KnownScripts
+from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.sessions import Sessions
 
 # Command number -> (log time at which it is discarded, its chunks, their assembler).
@@ -30,6 +30,6 @@ class SystemState:
 
     def __init__(self) -> None:
         self.users = Users()
-        self.scripts = KnownScripts()
+        self.scripts = ScriptCache()
         self.sessions = Sessions()
         self.chunks: CommandChunks = {}

@@ -19,7 +19,7 @@ from functools import partial
 from raftkv.errors import DiskFullError, StorageError
 from raftkv.kv.store import KvStore
 from raftkv.seams import Clock, Disk, Observer, Worker
-from raftkv.storage.clock_anchor import Anchor, load_anchor, save_anchor
+from raftkv.storage.clock_anchor import ClockAnchor, load_anchor, save_anchor
 from raftkv.types import CLOCK_ERROR_MS_MAX
 
 # Stamps arrive after a varying delay, so the estimate follows the fastest ones. It may fall back by
@@ -118,9 +118,9 @@ class TimeKeeper:
             with contextlib.suppress(StorageError):
                 save_anchor(self._disk, self._anchor())
 
-    def _anchor(self) -> Anchor:
+    def _anchor(self) -> ClockAnchor:
         now_ms = self._clock.now_ms()
-        return Anchor(
+        return ClockAnchor(
             self.log_time_ms(now_ms), now_ms, max(0, self._clock.wall_ms()), self._clock.boot()
         )
 
@@ -130,7 +130,7 @@ class TimeKeeper:
             self._fail(outcome)
 
 
-def _since(anchor: Anchor | None, clock: Clock, log_time_ms: int) -> int:
+def _since(anchor: ClockAnchor | None, clock: Clock, log_time_ms: int) -> int:
     """Extrapolate log time from an anchor, never below `log_time_ms`; 0 without an anchor."""
     if anchor is None:
         return 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftkv.engine.core import RaftCore
-from raftkv.seams import Failure, Slot
+from raftkv.seams import Completion, Failure
 from raftkv.types import NodeId
 
 
@@ -15,14 +15,14 @@ class LeaderTransfer:
         self._patience_ms = patience_ms
         self._gave_up_ms: int | None = None
         self._target: NodeId | None = None
-        self._completion: Slot | None = None
+        self._completion: Completion | None = None
 
     @property
     def pending(self) -> bool:
         """Whether proposals have to wait for the outcome."""
         return self._core.transfer_target is not None
 
-    def begin(self, target: NodeId | None, completion: Slot) -> None:
+    def begin(self, target: NodeId | None, completion: Completion) -> None:
         """Start a transfer, and complete with the new leader's id."""
         refusal = self._core.transfer_refusal(target)
         if refusal or self._completion is not None:

@@ -18,7 +18,7 @@ from raftkv.engine.ready import ChangeRequest
 from raftkv.errors import IdentityRefusedError
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.ports import EXIT_REFUSED, Stopped
-from raftkv.seams import NOT_LEADER, TIMEOUT, Failure, Observer, Slot
+from raftkv.seams import NOT_LEADER, TIMEOUT, Completion, Failure, Observer
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import MembershipChange, NodeId
 
@@ -30,8 +30,8 @@ class PendingChange:
 
     __slots__ = ("completion", "deadline_ms")
 
-    def __init__(self, completion: Slot, deadline_ms: int) -> None:
-        self.completion: Slot | None = completion
+    def __init__(self, completion: Completion, deadline_ms: int) -> None:
+        self.completion: Completion | None = completion
         self.deadline_ms = deadline_ms
 
     def resolve(self) -> None:
@@ -62,7 +62,7 @@ class Membership:
         self._core = core
         self._observer = observer
         self._timeout_ms = request_timeout_ms
-        self._new: list[tuple[MembershipChange, Slot]] = []
+        self._new: list[tuple[MembershipChange, Completion]] = []
         self._pending: deque[PendingChange] = deque()
         self._refusals: dict[NodeId, RefusalReason] = {}
         self._retired = False
@@ -70,7 +70,7 @@ class Membership:
 
     # ----------------------------------------------------------------- changes
 
-    def add(self, change: MembershipChange, completion: Slot) -> None:
+    def add(self, change: MembershipChange, completion: Completion) -> None:
         """Queue a change for the next step."""
         if not self._core.is_leader:
             completion.fail(NOT_LEADER)

@@ -35,7 +35,7 @@ _TOO_LARGE = (
 )
 
 
-class LevelSwitch(LeaderProposal):
+class VersionUpgrade(LeaderProposal):
     """Tracks the versions that the linked members support, and proposes the upgrade.
 
     Attributes:
@@ -85,23 +85,23 @@ class LevelSwitch(LeaderProposal):
 
     # -------------------------------------------------------------------- writing
 
-    def written(self, level: int) -> int:
+    def written(self, version: int) -> int:
         """Return the cluster version that this node writes as the leader.
 
         Args:
-            level: The store's cluster version. If it has none yet, the linked members decide.
+            version: The store's cluster version. If it has none yet, the linked members decide.
         """
-        if level != cluster_version.UNKNOWN:
-            return level
-        says_nothing = any(not hello.level for hello in self._linked.values())
-        return cluster_version.WITHOUT_HISTORY if says_nothing else cluster_version.WITH_HISTORY
+        if version != cluster_version.UNKNOWN:
+            return version
+        has_unversioned_peer = any(not hello.cluster_version for hello in self._linked.values())
+        return cluster_version.VERSION_1 if has_unversioned_peer else cluster_version.VERSION_2
 
-    def refusals(self, commands: Sequence[Command], level: int) -> list[ErrorReply] | None:
+    def refusals(self, commands: Sequence[Command], version: int) -> list[ErrorReply] | None:
         """Return one error per command if any of them is unsupported by some member, else None."""
-        written = self.written(level)
+        written = self.written(version)
         if written >= self.newest:
             return None
-        if written < cluster_version.SAID and any(
+        if written < cluster_version.VERSION_3 and any(
             bytes_of(command) > self._old_bytes_max for command in commands
         ):
             return [ErrorReply(_TOO_LARGE.format(self._old_bytes_max))] * len(commands)
@@ -112,30 +112,32 @@ class LevelSwitch(LeaderProposal):
 
     # ------------------------------------------------------------------ upgrading
 
-    def required(self, level: int) -> int:
+    def required(self, version: int) -> int:
         """Return the cluster version that a peer must support to be linked; 0 for any."""
-        required = max(level, self._proposed) if self.is_in_flight else level
-        return required if required >= cluster_version.SAID else 0
+        required = max(version, self._proposed) if self.is_in_flight else version
+        return required if required >= cluster_version.VERSION_3 else 0
 
-    def raised(self, level: int, index: int) -> None:
+    def raised(self, version: int, index: int) -> None:
         """Log that the entry or snapshot at `index` has raised the store's cluster version."""
-        if level >= cluster_version.SAID and index > self._recovered_index:
-            self._observer.event("formats_raised", to=level)
+        if version >= cluster_version.VERSION_3 and index > self._recovered_index:
+            self._observer.event("formats_raised", to=version)
 
-    def take_outdated(self, level: int) -> tuple[NodeId, ...]:
+    def take_outdated(self, version: int) -> tuple[NodeId, ...]:
         """Return, once, the linked nodes that do not support a newly required version.
 
         These are never members, only nodes that are waiting to be added.
         """
-        required = self.required(level)
+        required = self.required(version)
         if required == self._enforced:
             return ()
         self._enforced = required
-        return tuple(node for node, hello in self._linked.items() if hello.level < required)
+        return tuple(
+            node for node, hello in self._linked.items() if hello.cluster_version < required
+        )
 
-    def held_back_by(self, level: int, configuration: Configuration) -> tuple[NodeId, ...]:
+    def held_back_by(self, version: int, configuration: Configuration) -> tuple[NodeId, ...]:
         """Return the members that keep the cluster from using this node's newest version."""
-        if level >= self.newest:
+        if version >= self.newest:
             return ()
         return tuple(
             member.id
@@ -146,7 +148,7 @@ class LevelSwitch(LeaderProposal):
     @property
     def linked_support_newest(self) -> bool:
         """Whether every linked member supports this node's newest version."""
-        return all(hello.level >= self.newest for hello in self._linked.values())
+        return all(hello.cluster_version >= self.newest for hello in self._linked.values())
 
     def version_of(self, node: NodeId) -> str:
         """Return a linked member's raftkv release, or "" if it has not reported one."""
@@ -155,21 +157,21 @@ class LevelSwitch(LeaderProposal):
 
     def _wanted(self, store: KvStore, configuration: Configuration, _now_ms: int) -> Command | None:
         """Propose SET_LEVEL if all members of the latest configuration support a newer version."""
-        if store.level >= self.newest:
+        if store.cluster_version >= self.newest:
             return None
         others = (self._known_by(m.id) for m in configuration.members if m.id != self._node_id)
         common = min((self.newest, *others))
-        if common < cluster_version.SAID or common <= store.level:
+        if common < cluster_version.VERSION_3 or common <= store.cluster_version:
             return None
         self._proposed = common
         return (int(Opcode.SET_LEVEL), common)
 
     def _known_by(self, node: NodeId) -> int:
         hello = self._linked.get(node)
-        return hello.level if hello is not None else cluster_version.UNKNOWN
+        return hello.cluster_version if hello is not None else cluster_version.UNKNOWN
 
 
-def _first_beyond(command: Command, level: int) -> Opcode | None:
+def _first_beyond(command: Command, version: int) -> Opcode | None:
     """Return the first opcode in a command, nested or not, that needs a newer version."""
     if command[0] == Opcode.EVAL:
         # The log receives an EXEC in its place.
@@ -181,7 +183,7 @@ def _first_beyond(command: Command, level: int) -> Opcode | None:
     if command[0] in _COMPOUND:
         commands = (*commands, *commands_inside(command))
     for opcode, *_ in commands:
-        if cluster_version.BEGAN.get(opcode, 0) > level:
+        if cluster_version.INTRODUCED_IN.get(opcode, 0) > version:
             return Opcode(opcode)
     return None
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 # New requests wait only if at least this many clients are in flight. A pipelining client counts as
 # one, however many commands it has sent.
-GATHER_CLIENTS_MIN = 8
+GROUP_COMMIT_CLIENTS_MIN = 8
 # Longest wait of a new request: about one commit on fast disks, and negligible on slow ones.
 GROUP_COMMIT_MS = 2
 # Longest wait for clients that just got a reply.
@@ -32,7 +32,7 @@ class GroupCommit:
         active: New requests are waiting as of the last call, so they need not trigger a turn.
     """
 
-    def __init__(self, clients_min: int = GATHER_CLIENTS_MIN) -> None:
+    def __init__(self, clients_min: int = GROUP_COMMIT_CLIENTS_MIN) -> None:
         self.active = False
         self._clients_min = clients_min
         self._until_ms = 0

@@ -10,13 +10,13 @@ from raftkv.engine.ready import Inbound, PeerMessage
 
 # Limit: bytes of messages per turn, not counting the last message, which can hold
 # `limits.append_bytes_max` and take 3 ms by itself.
-ARRIVALS_BYTES_MAX = 1 << 15
+INBOX_BYTES_MAX = 1 << 15
 
 
 class Inbox:
     """Queue of peer messages, link changes and worker results."""
 
-    def __init__(self, bytes_max: int = ARRIVALS_BYTES_MAX) -> None:
+    def __init__(self, bytes_max: int = INBOX_BYTES_MAX) -> None:
         self._items: list[Inbound] = []
         self._bytes_max = bytes_max
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from raftkv.engine.ready import EntriesRead, LogEntry, Wanted
+from raftkv.engine.ready import EntriesRead, LogEntry, WantedEntries
 from raftkv.seams import Disk, Worker
 from raftkv.storage.damage import damaged
 from raftkv.types import Index
@@ -43,7 +43,7 @@ class LogReader:
         self._deliver = deliver
         self._fail = fail
 
-    def start(self, wanted: Iterable[Wanted]) -> None:
+    def start(self, wanted: Iterable[WantedEntries]) -> None:
         """Start the reads. The engine limits how many are in progress."""
         for first, last, bytes_max in wanted:
             job = self._wal.read_job(first, last, bytes_max)

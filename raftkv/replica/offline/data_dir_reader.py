@@ -52,7 +52,7 @@ class _NullObserver:
         """Discard the event."""
 
 
-def salvage(directory: str, keys: DataKeys = NO_KEYS) -> DataDirContents:
+def read_data_dir(directory: str, keys: DataKeys = NO_KEYS) -> DataDirContents:
     """Read the data directory of a stopped node.
 
     Args:
@@ -70,7 +70,7 @@ def salvage(directory: str, keys: DataKeys = NO_KEYS) -> DataDirContents:
 
 
 def read_log(directory: str, keys: DataKeys) -> tuple[int, RecoveredLog]:
-    """Return a stopped node's newest snapshot index (or 0) and its log. Raises like `salvage`."""
+    """Return the newest snapshot index (or 0) and the log. Raises like `read_data_dir`."""
     with _copy_of(directory, keys) as (disk, identity):
         newest = SnapshotStore(disk).newest()
         wal, log = _recover(disk, identity)

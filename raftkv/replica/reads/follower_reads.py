@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from raftkv.engine.ready import Ready
 from raftkv.replica.reads.linearizable import Read, Reads
-from raftkv.seams import NOT_LEADER, Failure, Slot
+from raftkv.seams import NOT_LEADER, Completion, Failure
 from raftkv.types import Index
 
 # Failure of a read whose token is not applied in time.
@@ -24,7 +24,7 @@ BEHIND = Failure("behind the token", definite=True)
 class _Awaited(NamedTuple):
     index: Index  # type: ignore[assignment]  # hides tuple.index
     deadline_ms: int
-    completion: Slot
+    completion: Completion
 
 
 class FollowerReads:
@@ -50,7 +50,7 @@ class FollowerReads:
         """Queue reads that need the leader's read index."""
         self._reads.add(read)
 
-    def await_applied(self, index: Index, now_ms: int, completion: Slot) -> None:
+    def await_applied(self, index: Index, now_ms: int, completion: Completion) -> None:
         """Complete with "OK" once `index` is applied."""
         self._awaited.append(_Awaited(index, now_ms + self._timeout_ms, completion))
 

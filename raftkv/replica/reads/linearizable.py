@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from raftkv.engine.ready import ReadsReady
 from raftkv.replica.ports import Stopwatch
-from raftkv.seams import NOT_LEADER, READ_TIMEOUT, Failure, Slot
+from raftkv.seams import NOT_LEADER, READ_TIMEOUT, Completion, Failure
 from raftkv.types import Index
 
 Command = tuple[Any, ...]
@@ -24,7 +24,7 @@ class Read(NamedTuple):
     """Consecutive reads from one connection. A `sliced` read visits the whole store."""
 
     commands: Sequence[Command]
-    completion: Slot
+    completion: Completion
     sliced: bool
 
 

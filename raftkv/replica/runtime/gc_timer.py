@@ -24,7 +24,7 @@ SECOND_LOOK_PASSES = 4
 _YOUNG, _SURVIVORS = 0, 1
 
 
-class CollectorTimer:
+class GcTimer:
     """Calls the garbage collector periodically, once started.
 
     Args:

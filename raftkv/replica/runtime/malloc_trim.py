@@ -8,7 +8,7 @@ C library keeps them: 3 of 60 MB on a node with 100,000 keys, and 5 of 400 MB wi
 from __future__ import annotations
 
 
-def give_back() -> None:
+def trim_heap() -> None:
     """Call `malloc_trim` if the C library has it, as glibc does."""
     # Imported lazily: most CLI commands never get here.
     import ctypes

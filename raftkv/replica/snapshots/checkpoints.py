@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.snapshot_writer import Image
+from raftkv.kv.snapshot_writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.snapshots.corruption_check import STATES_MAX, CorruptionCheck
 from raftkv.replica.snapshots.snapshotter import Snapshotter
@@ -47,11 +47,11 @@ class Checkpoints(LeaderProposal):
             now_ms: Boot time.
         """
         super().__init__()
-        self._agreement = corruption_check
+        self._corruption_check = corruption_check
         self._snapshotter = snapshotter
         self._interval_ms = interval_ms
         self._reached_ms = now_ms
-        self._state_snapshot: Image | None = None
+        self._state_snapshot: StateSnapshot | None = None
         self._pieces: Iterator[bytes] = iter(())
         self._slice_ms = 0
         self._has_yielded = False
@@ -70,14 +70,14 @@ class Checkpoints(LeaderProposal):
             commit_index: If this is far ahead, the other nodes have already dropped their hashes.
         """
         self._reached_ms = now_ms
-        self._agreement.checkpoint_reached()
+        self._corruption_check.checkpoint_reached()
         is_late = commit_index - store.applied_index >= STATES_MAX
         if (
             not self._snapshotter.join(store, now_ms)
             and self._state_snapshot is None
             and not is_late
         ):
-            self._state_snapshot = store.start_image()
+            self._state_snapshot = store.start_snapshot()
             self._pieces = self._state_snapshot.slices()
             self._slice_ms = now_ms
 
@@ -95,13 +95,13 @@ class Checkpoints(LeaderProposal):
             leads: This node can propose a checkpoint itself.
         """
         if self._state_snapshot is not None and (
-            now_ms >= self._slice_ms or self._state_snapshot.is_pressed
+            now_ms >= self._slice_ms or self._state_snapshot.retains_too_much
         ):
             # Avoid a turn that also encoded snapshot pieces, but never skip two turns in a row.
             self._has_yielded = self._snapshotter.took_pieces and not self._has_yielded
             if not self._has_yielded:
                 self._take_slice(self._state_snapshot, now_ms)
-        self._agreement.ask_for_checkpoint(self._snapshotter.wants_checkpoint and not leads)
+        self._corruption_check.ask_for_checkpoint(self._snapshotter.wants_checkpoint and not leads)
 
     def next_ms(self) -> int | None:
         """Return the boot time at which the next slice is due."""
@@ -112,19 +112,21 @@ class Checkpoints(LeaderProposal):
     ) -> Command | None:
         if self._state_snapshot is not None:
             return None
-        is_asked = self._snapshotter.wants_checkpoint or self._agreement.is_asked_for_checkpoint
+        is_asked = (
+            self._snapshotter.wants_checkpoint or self._corruption_check.is_asked_for_checkpoint
+        )
         return (int(Opcode.CHECKPOINT),) if is_asked or self._is_late(now_ms) else None
 
     def _is_late(self, now_ms: int) -> bool:
         return 0 < self._interval_ms <= now_ms - self._reached_ms
 
-    def _take_slice(self, state_snapshot: Image, now_ms: int) -> None:
+    def _take_slice(self, state_snapshot: StateSnapshot, now_ms: int) -> None:
         self._slice_ms = now_ms + SLICE_PAUSE_MS
         if next(self._pieces, None) is not None:
             return
         if state_snapshot.image_hash is None:
             raise AssertionError("the snapshot was not hashed to its end")
         self._state_snapshot = None
-        self._agreement.note_snapshot_hash(
+        self._corruption_check.note_snapshot_hash(
             state_snapshot.meta.applied_index, state_snapshot.image_hash, state_snapshot.meta.format
         )

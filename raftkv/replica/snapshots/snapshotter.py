@@ -27,14 +27,14 @@ from raftkv.config.schema import Limits
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import SnapshotTaken
 from raftkv.errors import DiskFullError
-from raftkv.kv.snapshot_writer import Image
+from raftkv.kv.snapshot_writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.log.disk_reserve import ReserveSize
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
-from raftkv.seams import DISK_FULL, STATES_DIFFER, Failure, Observer, Slot, Worker
+from raftkv.seams import DISK_FULL, STATES_DIFFER, Completion, Failure, Observer, Worker
 from raftkv.storage.snapshots import SnapshotStore, SnapshotWriter
-from raftkv.types import Configuration, Index, Saving, SnapshotMeta, Term
+from raftkv.types import Configuration, Index, SnapshotMeta, SnapshotStats, Term
 
 if TYPE_CHECKING:
     from raftkv.storage.wal import Wal
@@ -82,7 +82,7 @@ class _Attempt:
 
     def __init__(
         self,
-        state_snapshot: Image,
+        state_snapshot: StateSnapshot,
         writer: SnapshotWriter,
         meta: SnapshotMeta,
         *,
@@ -113,7 +113,7 @@ def _write_all(writer: SnapshotWriter, pieces: Sequence[bytes]) -> None:
         writer.write(piece)
 
 
-def _meta(state_snapshot: Image, term: Term, configuration: Configuration) -> SnapshotMeta:
+def _meta(state_snapshot: StateSnapshot, term: Term, configuration: Configuration) -> SnapshotMeta:
     """Return a snapshot's metadata without its hash, which is known only at the end."""
     meta = state_snapshot.meta
     return SnapshotMeta(
@@ -167,7 +167,7 @@ class Snapshotter:
         self._pinned = pinned
         self._deliver = deliver
         self._fail = fail
-        self._agreement = corruption_check
+        self._corruption_check = corruption_check
         self._space = space
         self._reserve_size = ReserveSize(limits)
         self._now_ms = self._free_space_ms = 0
@@ -175,15 +175,15 @@ class Snapshotter:
         self._wake = wake
         self._attempt: _Attempt | None = None
         self._is_clearing = False
-        self._requests: list[Slot] = []
-        self._waiting: list[Slot] = []
+        self._requests: list[Completion] = []
+        self._waiting: list[Completion] = []
         self._log_bytes = log_bytes
         self._uncovered_bytes = log_bytes
         self._due_ms: int | None = None
         self.took_pieces = self.wants_checkpoint = False
         self.snapshot_index = snapshot_index
         self._wall_ms = wall_ms
-        self._saved = Saving(saved_ms=wall_ms())
+        self._saved = SnapshotStats(saved_ms=wall_ms())
         self._saved_revision = snapshot_revision
 
     def note_applied(self, size: int) -> None:
@@ -191,13 +191,13 @@ class Snapshotter:
         self._log_bytes += size
         self._uncovered_bytes += size
 
-    def saving(self, revision: int) -> Saving:
+    def saving(self, revision: int) -> SnapshotStats:
         """Return the snapshot status, given the store's current revision."""
         changes = revision - self._saved_revision
         return replace(self._saved, in_progress=self._attempt is not None, changes=changes)
 
     def _note_saved(self, meta: SnapshotMeta, duration_ms: int) -> None:
-        self._saved = Saving(saved_ms=self._wall_ms(), duration_ms=duration_ms)
+        self._saved = SnapshotStats(saved_ms=self._wall_ms(), duration_ms=duration_ms)
         self._saved_revision = meta.revision
 
     def note_installed(self, meta: SnapshotMeta) -> None:
@@ -207,7 +207,7 @@ class Snapshotter:
         self._log_bytes = self._uncovered_bytes = 0
         self._background.submit(self._snapshots.prune, self._pruned)
 
-    def request(self, completion: Slot) -> None:
+    def request(self, completion: Completion) -> None:
         """Take a snapshot soon, and complete with its index."""
         self._requests.append(completion)
 
@@ -229,7 +229,9 @@ class Snapshotter:
             return
         is_short = self._space.missing_bytes > 0 and self._frees_log_space(store, now_ms)
         # In the middle of a chunked command, a snapshot would add load and save half a value.
-        due_bytes = self._limits.snapshot_log_bytes * (OVERDUE_SHARE if store.has_parts else 1)
+        due_bytes = self._limits.snapshot_log_bytes * (
+            OVERDUE_SHARE if store.has_incomplete_command else 1
+        )
         is_due = self._requests or is_short or self._log_bytes >= due_bytes
         if not is_due:
             self._due_ms = None
@@ -291,7 +293,7 @@ class Snapshotter:
         if term is None:
             raise AssertionError(f"applied entry {index} is not in the log")
         self._log_bytes = 0
-        state_snapshot = store.start_image()
+        state_snapshot = store.start_snapshot()
         meta = _meta(state_snapshot, Term(term), self._core.configuration_at(index))
         try:
             writer = self._snapshots.writer(meta)
@@ -328,7 +330,7 @@ class Snapshotter:
 
     def _is_pressed(self, attempt: _Attempt) -> bool:
         is_overdue = self._log_bytes >= OVERDUE_SHARE * self._limits.snapshot_log_bytes
-        return is_overdue or attempt.state_snapshot.is_pressed
+        return is_overdue or attempt.state_snapshot.retains_too_much
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
         """Submit pieces to the worker, or record that all have been written."""
@@ -343,7 +345,7 @@ class Snapshotter:
         attempt.is_written = True
         if attempt.at_checkpoint:
             image_format = attempt.state_snapshot.meta.format
-            self._agreement.note_snapshot_hash(
+            self._corruption_check.note_snapshot_hash(
                 attempt.index, attempt.meta().image_hash, image_format
             )
         self._wake()
@@ -379,7 +381,7 @@ class Snapshotter:
         if attempt.written_ms is None:
             attempt.written_ms = now_ms
         waited_ms = now_ms - attempt.written_ms
-        verdict = self._agreement.verdict(attempt.index, self._core.configuration)
+        verdict = self._corruption_check.verdict(attempt.index, self._core.configuration)
         if verdict is not Verdict.AGREED:
             patience_ms = PATIENCE_FULL_MS if self._space.full else PATIENCE_MS
             patience_ms += 2 * (attempt.written_ms - attempt.started_ms)

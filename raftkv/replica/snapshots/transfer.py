@@ -17,7 +17,7 @@ from functools import partial
 import msgspec
 
 from raftkv.errors import DiskFailedError, DiskFullError, ProtocolError, StorageError
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.seams import PEER_SNAPSHOT, Network, Observer, Worker
 from raftkv.storage.snapshots import (
@@ -25,7 +25,7 @@ from raftkv.storage.snapshots import (
     SnapshotReader,
     SnapshotReceiver,
     SnapshotStore,
-    check_announced,
+    check_snapshot_offer,
 )
 from raftkv.types import Index, NodeId, SnapshotMeta
 
@@ -240,7 +240,7 @@ class SnapshotInbox:
         if self._busy:
             # Another file is being verified or loaded; the sender will ask again.
             return
-        check_announced(chunk.content_id, chunk.size)
+        check_snapshot_offer(chunk.content_id, chunk.size)
         if chunk.offset + len(chunk.data) > chunk.size:
             raise ProtocolError("a snapshot chunk beyond the announced size")
         receiver = self._receiver
@@ -349,13 +349,13 @@ class SnapshotInbox:
         except StorageError as error:
             self._fail(error)
             return
-        self._feed(node, outcome, ImageLoader(), reader, iter(reader), None)
+        self._feed(node, outcome, SnapshotLoader(), reader, iter(reader), None)
 
     def _feed(
         self,
         node: NodeId,
         meta: SnapshotMeta,
-        loader: ImageLoader,
+        loader: SnapshotLoader,
         reader: SnapshotReader,
         pieces: Iterator[bytes],
         outcome: bytes | BaseException | None,
@@ -378,7 +378,7 @@ class SnapshotInbox:
             partial(next, pieces, b""), partial(self._feed, node, meta, loader, reader, pieces)
         )
 
-    def _loaded(self, node: NodeId, meta: SnapshotMeta, loader: ImageLoader) -> None:
+    def _loaded(self, node: NodeId, meta: SnapshotMeta, loader: SnapshotLoader) -> None:
         store = loader.finish()
         if loader.image_hash != meta.image_hash or store.applied_index != meta.index:
             self._fail(ProtocolError("a verified snapshot's data does not match its header"))

@@ -16,7 +16,7 @@ from typing import Final
 
 from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
-from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, READ_TIMEOUT, Failure, Slot
+from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, READ_TIMEOUT, Completion, Failure
 
 _IN_FLIGHT_MAX: Final = 2
 # Other clients wait for the chunks ahead of them, so chunks use a quarter of the size limit ...
@@ -25,7 +25,7 @@ _SMALL_CHUNK_DIVISOR: Final = 4
 _SCHEDULE_DIVISOR: Final = 3
 # Chunks in flight when progress is below half of that rate, as on slow disks.
 _IN_FLIGHT_LATE_MAX: Final = 16
-Run = tuple[Slot, list[Command]]
+Run = tuple[Completion, list[Command]]
 
 
 def bytes_of(command: Command) -> int:
@@ -36,7 +36,7 @@ def bytes_of(command: Command) -> int:
     return size
 
 
-def asker_of(completion: Slot) -> object:
+def asker_of(completion: Completion) -> object:
     """Return the client that a completion belongs to. One client's requests execute in order."""
     return getattr(completion, "asker", completion)
 
@@ -53,7 +53,7 @@ class ChunkedRun:
         sent: Approximate bytes sent so far.
     """
 
-    def __init__(self, owner: ChunkedRuns, completion: Slot, since_ms: int) -> None:
+    def __init__(self, owner: ChunkedRuns, completion: Completion, since_ms: int) -> None:
         self._owner = owner
         self._parts: deque[Iterator[Command]] = deque()
         self.completion = completion

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from raftkv.replica.writes.chunked_proposals import asker_of
-from raftkv.seams import Slot
+from raftkv.seams import Completion
 
 
-def deliver(completion: Slot, results: Sequence[object]) -> None:
+def deliver(completion: Completion, results: Sequence[object]) -> None:
     """Resolve a completion. If that raises, close the connection that it belongs to.
 
     Raises:

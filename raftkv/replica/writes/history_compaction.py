@@ -18,7 +18,7 @@ from raftkv.types import Configuration
 SLACK_REVISIONS = 100
 
 
-class HistoryBounds(LeaderProposal):
+class HistoryCompaction(LeaderProposal):
     """Proposes COMPACT when the history exceeds its limits."""
 
     gap_ms = 20

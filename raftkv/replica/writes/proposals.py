@@ -20,13 +20,13 @@ from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.engine.ready import Proposal
-from raftkv.kv.apply.batch_codec import decodes_alike
+from raftkv.kv.apply.batch_codec import round_trips
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, Rehearsal, has_script
+from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, DryRun, has_script
 from raftkv.replica.ports import Stopwatch
 from raftkv.replica.writes.chunked_proposals import ChunkedRuns, asker_of, bytes_of
 from raftkv.replica.writes.delivery import deliver
-from raftkv.seams import TIMEOUT, Failure, Slot
+from raftkv.seams import TIMEOUT, Completion, Failure
 
 Command = tuple[Any, ...]
 Encode = Callable[[Sequence[Command]], bytes]
@@ -37,7 +37,7 @@ SCRIPTS_MS: Final = 20
 _HEADER_BYTES_MAX: Final = 9
 _MARK: Final = int(Opcode.MARK)
 _commands_of = itemgetter(1)
-Run = tuple[Slot, list[Command]]
+Run = tuple[Completion, list[Command]]
 
 
 class _SplitRun:
@@ -49,9 +49,9 @@ class _SplitRun:
 
     __slots__ = ("_completion", "_failure", "_results", "_waiting", "asker", "reply_bytes")
 
-    def __init__(self, completion: Slot, parts: int) -> None:
+    def __init__(self, completion: Completion, parts: int) -> None:
         self.asker = asker_of(completion)
-        self._completion: Slot | None = completion
+        self._completion: Completion | None = completion
         self._waiting = parts
         self._results: list[object] = []
         self._failure: Failure | None = None
@@ -118,7 +118,7 @@ class Batch:
 
     def __init__(
         self,
-        runs: list[tuple[Slot, int]],
+        runs: list[tuple[Completion, int]],
         commands: list[Command] | None,
         size: int,
         deadline_ms: int,
@@ -201,7 +201,7 @@ class Batches:
         """Whether a proposed batch awaits its outcome."""
         return bool(self._pending)
 
-    def add(self, commands: list[Command], completion: Slot) -> None:
+    def add(self, commands: list[Command], completion: Completion) -> None:
         """Queue one run for the next turn's batch."""
         if self._large.waiting and self._large.queue_after_chunked((completion, commands)):
             return
@@ -333,7 +333,7 @@ class Batches:
     ) -> Batch:
         """Register a batch that is about to be proposed."""
         runs = [(completion, len(run)) for completion, run in group]
-        kept = commands if decodes_alike(commands) else None
+        kept = commands if round_trips(commands) else None
         batch = Batch(runs, kept, size, now_ms + self._timeout_ms)
         if self._stopwatch is not None:
             batch.begun_s = self._stopwatch.begin()
@@ -348,7 +348,7 @@ class Batches:
         return now_ms
 
     def take_with_scripts(
-        self, now_ms: int, dry_run: Rehearsal, encode: Encode, clock_ms: Callable[[], int]
+        self, now_ms: int, dry_run: DryRun, encode: Encode, clock_ms: Callable[[], int]
     ) -> tuple[bytes, Batch]:
         """Dry-run the queued scripts, and build one entry from as many runs as fit.
 
@@ -379,7 +379,7 @@ class Batches:
             # If this leader fails, the node that forwarded the run looks for the results in the
             # log.
             is_marked = commands[0][0] == _MARK
-            dry_run.answer_to(
+            dry_run.set_client(
                 asker_of(completion), completion.reply_bytes if type(completion) is _SplitRun else 0
             )
             for position, command in enumerate(commands):
@@ -393,7 +393,7 @@ class Batches:
                     waiting.appendleft((completion, commands[position:]))
                     left = 0
                     break
-                performed = dry_run.perform(command, keeps_answer=is_marked)
+                performed = dry_run.perform(command, logs_reply=is_marked)
                 if performed.answers:
                     answers[len(entry)] = performed.result
                 entry.append(performed.command)
@@ -501,7 +501,7 @@ class Batches:
         return True
 
 
-def _split(completion: Slot, reply_bytes: int) -> _SplitRun:
+def _split(completion: Completion, reply_bytes: int) -> _SplitRun:
     """Return one completion for both parts of a run with scripts, which may be split often."""
     if type(completion) is _SplitRun:
         completion.split_last()

@@ -12,14 +12,14 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Proposal
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.lua.effects import Clockwork, Scripting
+from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import RandomSource
 from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import Clock
 
 
-class ScriptStops:
+class ScriptBarrier:
     """Runs the queued scripts whenever the store has caught up with the log."""
 
     def __init__(
@@ -42,8 +42,8 @@ class ScriptStops:
         """
         timing = config.timing
         old_limit_ms = timing.election_timeout_ms[0] // 2
-        clockwork = Clockwork(clock.now_ms, timing.script_timeout_ms, old_limit_ms)
-        self._scripting = Scripting(config.limits, clockwork)
+        script_clock = ScriptClock(clock.now_ms, timing.script_timeout_ms, old_limit_ms)
+        self._scripting = Scripting(config.limits, script_clock)
         self._core = core
         self._batches = batches
         self._clock = clock
@@ -58,24 +58,26 @@ class ScriptStops:
         core = self._core
         return core.has_own_noop and core.log.last_index == store.applied_index
 
-    def propose(self, now_ms: int, store: KvStore, times: tuple[int, int], level: int) -> Proposal:
+    def propose(
+        self, now_ms: int, store: KvStore, times: tuple[int, int], version: int
+    ) -> Proposal:
         """Run the queued scripts, and return the entry that contains their effects.
 
         Args:
             now_ms: Monotonic time.
             store: This node's store; unchanged on return.
             times: Log time and lease time of the entry.
-            level: Cluster version in which to write the entry.
+            version: Cluster version in which to write the entry.
         """
         stamp = (*times, self._random.getrandbits(63))
-        version = cluster_version.batch_version(level)
+        batch_version = cluster_version.batch_version(version)
         log = self._core.log
-        dry_run = store.rehearse(self._scripting, stamp, level)
+        dry_run = store.start_dry_run(self._scripting, stamp, version)
         try:
             payload, batch = self._batches.take_with_scripts(
                 now_ms,
                 dry_run,
-                lambda commands: encode_batch(*stamp, commands, version),
+                lambda commands: encode_batch(*stamp, commands, batch_version),
                 self._clock.now_ms,
             )
         finally:

@@ -15,14 +15,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.kv.acl.checker import Stranger
-from raftkv.kv.acl.checker_cache import Judges
+from raftkv.kv.acl.checker import UnauthenticatedChecker
+from raftkv.kv.acl.checker_cache import CheckerCache
 from raftkv.kv.acl.users import DEFAULT, User, Users
-from raftkv.server.auth.initial_password import FirstPassword
-from raftkv.server.clients.session import Session
+from raftkv.server.auth.initial_password import InitialPassword
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.ports import Replica
 
-STRANGER: Final = Stranger()
+UNAUTHENTICATED: Final = UnauthenticatedChecker()
 # User number of a caller who has proved knowledge of the peer secret; no real user has it.
 OPERATOR: Final = (1 << 64) - 2
 
@@ -38,22 +38,22 @@ class Accounts:
         on_change: Called when the users change, to update the permissions of all clients.
     """
 
-    def __init__(self, replica: Replica, first_password: FirstPassword) -> None:
+    def __init__(self, replica: Replica, first_password: InitialPassword) -> None:
         """Load the users from the store, with the initial password applied."""
         self.on_change: Callable[[], None] = _nothing
         self._replica = replica
         self._first_password = first_password
-        self._judges = Judges()
-        self._judges.follow(first_password.applied_to(replica.store.users))
+        self._checkers = CheckerCache()
+        self._checkers.follow(first_password.applied_to(replica.store.users))
 
     def follow(self) -> None:
         """Pick up the applied users if they have changed."""
-        if self._judges.follow(self._first_password.applied_to(self._replica.store.users)):
+        if self._checkers.follow(self._first_password.applied_to(self._replica.store.users)):
             self.on_change()
 
     @property
     def users(self) -> Users:
-        return self._judges.users
+        return self._checkers.users
 
     @property
     def is_open(self) -> bool:
@@ -66,14 +66,14 @@ class Accounts:
 
     def name_of(self, number: int) -> bytes | None:
         """Return the name for a user number; None if the user was deleted."""
-        return self._judges.name_of(number)
+        return self._checkers.name_of(number)
 
-    def log_in(self, session: Session, name: bytes, number: int) -> None:
+    def log_in(self, session: ClientSession, name: bytes, number: int) -> None:
         """Switch a session to an authenticated user."""
         session.user, session.user_number, session.is_logged_in = name, number, True
         self.admit(session)
 
-    def admit(self, session: Session) -> bool:
+    def admit(self, session: ClientSession) -> bool:
         """Update a session's permissions; return False if its user was deleted."""
         number = session.user_number
         if number == OPERATOR:
@@ -82,6 +82,6 @@ class Accounts:
             is_there = self.name_of(number) == session.user
         else:
             number, is_there = self.users.by_name[DEFAULT].number, self.is_open
-        judge = self._judges.find(number) if is_there else STRANGER
-        session.judge = None if judge is None or judge.is_free else judge
+        acl_checker = self._checkers.find(number) if is_there else UNAUTHENTICATED
+        session.acl_checker = None if acl_checker is None or acl_checker.is_free else acl_checker
         return is_there or not session.is_logged_in

@@ -42,7 +42,7 @@ class DeniedError(CommandError):
 
 
 @dataclass(slots=True)
-class Denial:
+class AclLogEntry:
     """One entry of ACL LOG.
 
     Attributes:
@@ -64,13 +64,13 @@ class Denial:
     count: int = 1
 
 
-class Denials:
+class AclLog:
     """The most recent denials, newest first."""
 
     def __init__(self, clock: Clock, statistics: Statistics) -> None:
         self._clock = clock
         self._statistics = statistics
-        self.entries: list[Denial] = []
+        self.entries: list[AclLogEntry] = []
 
     def add(
         self,
@@ -85,14 +85,14 @@ class Denials:
         Args:
             refusal: What was denied; for a wrong password, the reason `auth` and the user name.
             user: The user who was denied.
-            context: See `Denial`.
+            context: See `AclLogEntry`.
             describe: Returns the client's CLIENT LIST line, which is unknown for a script.
         """
         counter = _COUNTERS[refusal.reason]
         setattr(self._statistics, counter, getattr(self._statistics, counter) + 1)
         now_ms = self._clock.now_ms()
         subject = refusal.subject[:_SUBJECT_BYTES]
-        fresh = Denial(refusal.reason, context, subject, user[:_SUBJECT_BYTES], b"", now_ms)
+        fresh = AclLogEntry(refusal.reason, context, subject, user[:_SUBJECT_BYTES], b"", now_ms)
         for known in self.entries:
             if _is_same_denial(known, fresh) and now_ms - known.updated_ms <= _MERGE_WINDOW_MS:
                 fresh.count += known.count
@@ -116,7 +116,7 @@ class Denials:
         self.entries.clear()
 
 
-def _is_same_denial(first: Denial, second: Denial) -> bool:
+def _is_same_denial(first: AclLogEntry, second: AclLogEntry) -> bool:
     return (first.reason, first.context, first.subject, first.user) == (
         second.reason,
         second.context,

@@ -40,7 +40,7 @@ def read_password_file(path: str) -> SecretFile:
     return file
 
 
-def first_password_warnings(file: SecretFile) -> list[str]:
+def initial_password_warnings(file: SecretFile) -> list[str]:
     """Return warnings about the file, or about a cluster that 0.2.0 created from it."""
     warnings = password_warnings(file)
     lines = file.text.split(b"\n")
@@ -71,7 +71,7 @@ def open_address(config: Config) -> str:
     return ""
 
 
-class FirstPassword:
+class InitialPassword:
     """The password of `default` until the log sets one; also the completion of that proposal."""
 
     def __init__(self, path: str, replica: Replica, observer: Observer) -> None:
@@ -89,7 +89,7 @@ class FirstPassword:
             file = read_password_file(path)
             salt = secrets.token_bytes(SALT_BYTES)
             self._rules = tuple(b"$" + derive(redis_hash(one), salt) for one in _passwords(file))
-            for warning in first_password_warnings(file):
+            for warning in initial_password_warnings(file):
                 observer.event("secret_file_warning", reason=warning)
 
     def applied_to(self, users: Users) -> Users:
@@ -108,7 +108,7 @@ class FirstPassword:
             and leads
             and not self._is_proposing
             and not store.users.is_decided
-            and store.level >= cluster_version.SAID
+            and store.cluster_version >= cluster_version.VERSION_3
         ):
             self._is_proposing = True
             self._replica.propose(((int(Opcode.ACL_SETUSER), DEFAULT, *self._rules),), self)

@@ -32,7 +32,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.event_loop import ThreadWorker
 from raftkv.seams import Clock, Failure, Worker
 from raftkv.server.auth.accounts import Accounts
-from raftkv.server.clients.flush_queue import Agenda
+from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.ports import Replica
 
 WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
@@ -106,13 +106,13 @@ class Logins:
         accounts: Accounts,
         replica: Replica,
         clock: Clock,
-        agenda: Agenda,
+        flush_queue: FlushQueue,
         leader_wait_ms: int,
     ) -> None:
         self._accounts = accounts
         self._replica = replica
         self._clock = clock
-        self._agenda = agenda
+        self._flush_queue = flush_queue
         self._leader_wait_ms = leader_wait_ms
         self._held: list[Login] = []
         self._worker: Worker | None = None
@@ -142,7 +142,7 @@ class Logins:
             self._replica.read((_ANY_READ,), slot)
         elif self._replica.can_read_by_index:
             self._replica.read_by_index((_ANY_READ,), slot)
-        elif self._replica.status().level < cluster_version.SAID:
+        elif self._replica.status().level < cluster_version.VERSION_3:
             # An older leader offers no read index, and there are no ACL users yet.
             self.look_up(login)
         else:
@@ -236,12 +236,12 @@ class Logins:
         return min(_PAUSE_S * 2**doublings, _PAUSE_S_MAX) if doublings >= 0 else 0.0
 
     def _later(self, seconds: float, action: Callable[[], None]) -> None:
-        if not seconds or self._agenda.call_later(seconds, action) is None:
+        if not seconds or self._flush_queue.call_later(seconds, action) is None:
             action()
 
     def _answer(self, login: Login, outcome: int | CommandError) -> None:
         login.answer(outcome)
-        self._agenda.flush_soon()
+        self._flush_queue.flush_soon()
 
 
 def _find(user: User | None, password: bytes) -> bytes | None:

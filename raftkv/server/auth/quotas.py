@@ -18,10 +18,10 @@ from collections.abc import Hashable, Iterable, Iterator
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from raftkv.config.limits import Caps, Limits, exceptions_in
+from raftkv.config.limits import Limits, QuotaLimits, parse_user_overrides
 from raftkv.resp.parser import Request
 from raftkv.seams import Clock, Observer
-from raftkv.server.auth.accounts import STRANGER
+from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.rate_limiter import RATES, Limited, Meter, Quota
 from raftkv.server.command_table import CommandTable, Kind, RefusedRequest
 from raftkv.server.statistics import Statistics
@@ -40,17 +40,17 @@ _NEVER_REFUSED: Final = (int(Kind.LOCAL), int(Kind.WATCH))
 _OUTPUT: Final = 2
 
 
-def caps_of(limits: Limits) -> dict[str, Caps]:
+def caps_of(limits: Limits) -> dict[str, QuotaLimits]:
     """Return the configured limits per user and per address."""
     return {
-        "address": Caps(
+        "address": QuotaLimits(
             limits.address_clients_max,
             limits.address_buffer_bytes_max,
             limits.address_commands_per_second_max,
             limits.address_input_bytes_per_second_max,
             limits.address_output_bytes_per_second_max,
         ),
-        "user": Caps(
+        "user": QuotaLimits(
             limits.user_clients_max,
             limits.user_buffer_bytes_max,
             limits.user_commands_per_second_max,
@@ -82,7 +82,7 @@ class Quotas:
     ) -> None:
         self.of_all = caps_of(limits)
         self.exceptions = limits.user_exceptions
-        self._of_users = exceptions_in(self.exceptions)
+        self._of_users = parse_user_overrides(self.exceptions)
         self._table = table
         self._clock = clock
         self._statistics = statistics
@@ -107,7 +107,7 @@ class Quotas:
 
     def change_exceptions(self, text: str, clients: Iterable[Limited]) -> None:
         """Replace the per-user overrides; `text` must already be validated."""
-        self._of_users = exceptions_in(text)
+        self._of_users = parse_user_overrides(text)
         self.exceptions = text
         for client in clients:
             self.place(client, always=True)
@@ -145,7 +145,7 @@ class Quotas:
         """Yield a client's quotas; an unauthenticated client has only that of its address."""
         session = client.session
         owners = {"address": client.client_address.rpartition(":")[0]}
-        if session.judge is not STRANGER:
+        if session.acl_checker is not UNAUTHENTICATED:
             owners["user"] = session.user.decode("utf-8", "backslashreplace")
         now_ms = self._clock.now_ms()
         for owner, name in owners.items():

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
-from raftkv.config.limits import Caps
-from raftkv.server.clients.session import Session
+from raftkv.config.limits import QuotaLimits
+from raftkv.server.clients.session import ClientSession
 
 # The burst allowed after an idle period, as time at the full rate.
 BURST_MS: Final = 1000
-RATES: Final = Caps._fields[2:]
+RATES: Final = QuotaLimits._fields[2:]
 
 
 class Meter:
@@ -73,12 +73,12 @@ class Quota:
     def __init__(self, owner: str, name: str) -> None:
         self.owner = owner
         self.name = name
-        self.caps = Caps()
+        self.caps = QuotaLimits()
         self.clients: set[Limited] = set()
         self.meters: list[Meter] = []
         self.logged_ms: dict[str, int] = {}
 
-    def limit(self, caps: Caps, now_ms: int) -> None:
+    def limit(self, caps: QuotaLimits, now_ms: int) -> None:
         """Apply new limits, keeping the usage so far."""
         if caps == self.caps:
             return
@@ -112,7 +112,7 @@ class Limited(Protocol):
         quotas: The quotas that the connection counts against.
     """
 
-    session: Session
+    session: ClientSession
     client_address: str
     quotas: tuple[Quota, ...]
 

@@ -24,9 +24,9 @@ from raftkv.resp.encoder import encode
 from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Failure
 from raftkv.server.blocking.requests import BlockingPop
 from raftkv.server.blocking.wait_queues import WaitList
-from raftkv.server.clients.runs import Asker, Run
-from raftkv.server.cluster.leader_tracker import Situation
-from raftkv.types import NoList
+from raftkv.server.clients.runs import Run, RunOwner
+from raftkv.server.cluster.leader_tracker import LeaderTracker
+from raftkv.types import NullArray
 
 _TYPE: Final = int(Opcode.TYPE)
 _SIZE_OPCODES: Final = {"list": int(Opcode.LLEN), "zset": int(Opcode.ZCARD)}
@@ -43,7 +43,7 @@ class BlockedRun(Run):
     """
 
     def __init__(
-        self, asker: Asker, request: list[bytes], pop: BlockingPop, clients: BlockedClients
+        self, asker: RunOwner, request: list[bytes], pop: BlockingPop, clients: BlockedClients
     ) -> None:
         """Wrap a request; its timeout starts now."""
         # Reference only this request, so that the wait does not keep its neighbors in memory.
@@ -64,7 +64,7 @@ class BlockedRun(Run):
         """Handle an attempt's result; keep waiting if it is empty."""
         (result,) = results
         tried, self.tried = self.tried, None
-        if result is None or isinstance(result, NoList) or self._lost(tried, result):
+        if result is None or isinstance(result, NullArray) or self._lost(tried, result):
             self._keep_waiting()
         else:
             self.finish(result)
@@ -133,7 +133,7 @@ class BlockedRun(Run):
         args = list(self.requests[self.first])
         if self.deadline_ms:
             left_ms = max(self.deadline_ms - self.asker.clock.now_ms(), 1)
-            args[self.pop.timeout_at] = self.pop.timeout_word(left_ms)
+            args[self.pop.timeout_at] = self.pop.timeout_argument(left_ms)
         return args
 
 
@@ -141,17 +141,17 @@ class BlockedClients:
     """The clients that are blocked on this node while it is the leader."""
 
     def __init__(
-        self, situation: Situation, limits: Limits, cancel: Callable[[BlockedRun], None]
+        self, leader_tracker: LeaderTracker, limits: Limits, cancel: Callable[[BlockedRun], None]
     ) -> None:
         """Create an empty wait list.
 
         Args:
-            situation: Leadership and drain state of this node.
+            leader_tracker: Leadership and drain state of this node.
             limits: Bound the number of awaited keys and the size of waiting requests.
             cancel: Cancels a forwarded blocking command on the leader.
         """
-        self._situation = situation
-        self._replica = situation.replica
+        self._leader_tracker = leader_tracker
+        self._replica = leader_tracker.replica
         self._cancel = cancel
         self._waits: WaitList[BlockedRun] = WaitList(
             limits.blocked_keys_max, limits.uncommitted_bytes_max
@@ -191,7 +191,7 @@ class BlockedClients:
 
     def wait(self, run: BlockedRun) -> None:
         """Block a client whose attempt found nothing."""
-        if self._situation.draining:
+        if self._leader_tracker.draining:
             run.fail(SHUTTING_DOWN)
         elif not self._replica.is_leader:
             run.fail(NOT_LEADER)
@@ -265,7 +265,7 @@ class BlockedClients:
         for run in waiting:
             group = run.pop.group
             if not group:
-                if not isinstance(self._replica.read_stale(run.pop.command), NoList):
+                if not isinstance(self._replica.read_stale(run.pop.command), NullArray):
                     chosen.append(run)
                 continue
             if group not in new:
@@ -286,7 +286,7 @@ class BlockedClients:
     def tick(self, now_ms: int) -> None:
         """Time out overdue waits and retry rejected attempts; called every 50 ms."""
         for run in self._waits.due(now_ms):
-            self.end(run, NoList())
+            self.end(run, NullArray())
         if self._later:
             self._again.update(self._later)
             self._later = {}

@@ -51,7 +51,7 @@ class BlockingPop(NamedTuple):
             return self.command
         return (*self.command[: -len(self.keys)], key)
 
-    def timeout_word(self, left_ms: int) -> bytes:
+    def timeout_argument(self, left_ms: int) -> bytes:
         """Format the remaining timeout in the request's unit."""
         if self.type_name == "stream":
             return b"%d" % left_ms

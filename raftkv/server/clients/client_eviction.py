@@ -31,7 +31,7 @@ _CGROUP_LIMITS = (
 )
 
 
-class Holder(Protocol):
+class BufferedClient(Protocol):
     """A client with buffered requests or replies."""
 
     @property
@@ -61,7 +61,7 @@ class ClientMemory:
         """Set the limit; `evicted` is called with the number of clients after each eviction."""
         self.bytes_max = bytes_max
         self.held_bytes = 0
-        self.holders: set[Holder] = set()
+        self.holders: set[BufferedClient] = set()
         self._evicted = evicted
         self._pause = 0
 
@@ -80,7 +80,7 @@ class ClientMemory:
         if self.bytes_max and self.held_bytes > self.bytes_max:
             self._evict(sizes)
 
-    def _evict(self, sizes: list[tuple[int, Holder]]) -> None:
+    def _evict(self, sizes: list[tuple[int, BufferedClient]]) -> None:
         sizes.sort(key=_weight, reverse=True)
         count = 0
         for size, holder in sizes:
@@ -93,7 +93,7 @@ class ClientMemory:
         self._evicted(count)
 
 
-def _weight(one: tuple[int, Holder]) -> int:
+def _weight(one: tuple[int, BufferedClient]) -> int:
     size, holder = one
     return size // _BUSY_SHARE if holder.is_busy else size
 

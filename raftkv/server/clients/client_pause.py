@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.resp.parser import Request
-from raftkv.server.clients.request_hooks import Place, Stage
+from raftkv.server.clients.request_hooks import HookOrder, RequestHook
 from raftkv.server.command_table import CommandTable, Kind
 
 _WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
@@ -21,10 +21,10 @@ _WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
 _LIKE_WRITES: Final = frozenset(("exec", "publish", "spublish"))
 
 
-class Paused(Protocol):
+class PausableClient(Protocol):
     """The connection interface that a pause needs."""
 
-    def set_stage(self, place: Place, stage: Stage | None) -> None:
+    def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a request hook, or remove it if `stage` is None."""
         ...
 
@@ -37,19 +37,19 @@ class Paused(Protocol):
         ...
 
 
-class Pauses:
+class ClientPause:
     """The node's pause state; true while a pause is active."""
 
     def __init__(self, table: CommandTable) -> None:
         self._table = table
         self._until_ms: int | None = None
         self._holds_all = False
-        self._clients: dict[Paused, list[Request]] = {}
+        self._clients: dict[PausableClient, list[Request]] = {}
 
     def __bool__(self) -> bool:
         return self._until_ms is not None
 
-    def begin(self, clients: list[Paused], until_ms: int, *, all_requests: bool) -> None:
+    def begin(self, clients: list[PausableClient], until_ms: int, *, all_requests: bool) -> None:
         """Start a pause, or extend the active one to the later end and the stricter mode."""
         if self._until_ms is None:
             self._until_ms = until_ms
@@ -60,12 +60,12 @@ class Pauses:
             self._until_ms = max(self._until_ms, until_ms)
             self._holds_all |= all_requests
 
-    def include(self, client: Paused) -> None:
+    def include(self, client: PausableClient) -> None:
         """Apply the active pause to a client."""
         self._clients[client] = []
-        client.set_stage(Place.PAUSE, partial(self._hold, client))
+        client.set_hook(HookOrder.PAUSE, partial(self._hold, client))
 
-    def forget(self, client: Paused) -> None:
+    def forget(self, client: PausableClient) -> None:
         """Drop a disconnected client and its held requests."""
         self._clients.pop(client, None)
 
@@ -74,7 +74,7 @@ class Pauses:
         self._until_ms = None
         clients, self._clients = self._clients, {}
         for client in clients:
-            client.set_stage(Place.PAUSE, None)
+            client.set_hook(HookOrder.PAUSE, None)
         for client, requests in clients.items():
             if requests:
                 client.set_paused(False)
@@ -85,7 +85,7 @@ class Pauses:
         if self._until_ms is not None and now_ms >= self._until_ms:
             self.end()
 
-    def _hold(self, client: Paused, requests: list[Request]) -> list[Request]:
+    def _hold(self, client: PausableClient, requests: list[Request]) -> list[Request]:
         held = self._clients[client]
         position = 0
         if not held:

@@ -1,6 +1,6 @@
 """CLIENT REPLY OFF and SKIP: reply queues that drop all replies, or the next one.
 
-They replace a pipeline's `Replies` while no request is pending, so other clients pay nothing for
+They replace a pipeline's `ReplyQueue` while no request is pending, so other clients pay nothing for
 the feature. Push messages are still delivered, as in Redis.
 """
 
@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raftkv.resp.elements import split_values
-from raftkv.server.clients.reply_queue import Replies
+from raftkv.server.clients.reply_queue import ReplyQueue
 
 
-class MutedReplies(Replies):
+class MutedReplies(ReplyQueue):
     """Drops all replies."""
 
     __slots__ = ()
@@ -29,7 +29,7 @@ class MutedReplies(Replies):
         return messages
 
 
-class SkippedReply(Replies):
+class SkippedReply(ReplyQueue):
     """Drops the replies to CLIENT REPLY SKIP and to the next request."""
 
     __slots__ = ("_left",)

@@ -11,12 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from raftkv.server.clients.reply_queue import Replies
-from raftkv.server.clients.reply_sink import Client
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.reply_queue import ReplyQueue
+from raftkv.server.clients.reply_sink import ReplySink
+from raftkv.server.clients.session import ClientSession
 
 
-class Writer(Protocol):
+class Flushable(Protocol):
     """A pipeline with unwritten replies.
 
     Attributes:
@@ -25,16 +25,16 @@ class Writer(Protocol):
         replies: The reply queue.
     """
 
-    client: Client
-    session: Session
-    replies: Replies
+    client: ReplySink
+    session: ClientSession
+    replies: ReplyQueue
 
     def flush(self) -> None:
         """Write the replies that are ready."""
         ...
 
 
-class Agenda:
+class FlushQueue:
     """The pipelines to flush, and the event loop hooks that schedule the flush.
 
     Attributes:
@@ -46,7 +46,7 @@ class Agenda:
     """
 
     def __init__(self, end_turn: Callable[[], None]) -> None:
-        self.dirty: list[Writer] = []
+        self.dirty: list[Flushable] = []
         self.call_soon: Callable[[Callable[[], None]], object] = _leave_to_the_tick
         self.call_later: Callable[[float, Callable[[], None]], object] = _leave_to_the_tick
         self.end_turn = end_turn

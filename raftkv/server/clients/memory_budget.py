@@ -14,7 +14,7 @@ from raftkv.errors import CommandError
 OVERLOADED: Final = "NOTAPPLIED overloaded"
 
 
-class Allowance:
+class MemoryBudget:
     """Memory budget for the MULTI queues, watches and subscriptions of all clients.
 
     Attributes:

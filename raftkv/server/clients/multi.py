@@ -28,10 +28,10 @@ from raftkv.errors import CommandError
 from raftkv.resp.elements import join_array, split_array, split_values
 from raftkv.resp.encoder import OK_BYTES, encode, encode_error
 from raftkv.seams import NOT_LEADER
-from raftkv.server.clients.memory_budget import Allowance
-from raftkv.server.clients.runs import Asker, Run
-from raftkv.server.command_table import CommandSpec, check_inside
-from raftkv.types import NoList
+from raftkv.server.clients.memory_budget import MemoryBudget
+from raftkv.server.clients.runs import Run, RunOwner
+from raftkv.server.command_table import CommandSpec, check_allowed_in_transaction
+from raftkv.types import NullArray
 
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
 # Queued, but executed by this node after the transaction.
@@ -69,8 +69,8 @@ class Transaction:
     """
 
     __slots__ = (
-        "_allowance",
         "_limits",
+        "_memory_budget",
         "_request_arguments",
         "_request_bytes",
         "has_failed",
@@ -79,9 +79,9 @@ class Transaction:
         "watched",
     )
 
-    def __init__(self, limits: Limits, allowance: Allowance) -> None:
+    def __init__(self, limits: Limits, memory_budget: MemoryBudget) -> None:
         self._limits = limits
-        self._allowance = allowance
+        self._memory_budget = memory_budget
         self.queue: list[list[bytes]] | None = None
         self.watched: dict[bytes, int] = {}
         self.queued_bytes = 0
@@ -104,7 +104,7 @@ class Transaction:
         self.watched = {}
         self.has_failed = False
         self._request_arguments = self._request_bytes = 0
-        self._allowance.used_bytes -= self.queued_bytes
+        self._memory_budget.used_bytes -= self.queued_bytes
         self.queued_bytes = 0
 
     def take(self) -> Queued:
@@ -120,7 +120,7 @@ class Transaction:
             CommandError: It is not allowed in a transaction, or the queue is full.
         """
         if spec.name not in _PUBLISHING:
-            check_inside(spec)
+            check_allowed_in_transaction(spec)
         limit = self._limits.transaction_commands_max
         if self.queue is not None and len(self.queue) >= limit:
             raise CommandError(f"ERR transaction exceeds limits.transaction_commands_max ({limit})")
@@ -168,10 +168,10 @@ class Transaction:
             raise CommandError(
                 f"ERR transaction exceeds limits.uncommitted_bytes_max ({limit} bytes)"
             )
-        self._allowance.check(held)
+        self._memory_budget.check(held)
         self._request_arguments, self._request_bytes = count, size
         self.queued_bytes += held
-        self._allowance.used_bytes += held
+        self._memory_budget.used_bytes += held
 
 
 class TransactionRequest(list[bytes]):
@@ -210,7 +210,7 @@ class WatchRun(Run):
     """The run of a WATCH: records the revisions, read locally or by the leader, and replies OK."""
 
     def __init__(
-        self, asker: Asker, requests: list[list[bytes]], first: int, transaction: Transaction
+        self, asker: RunOwner, requests: list[list[bytes]], first: int, transaction: Transaction
     ) -> None:
         """Wait for the revisions of the keys in `requests[first]`."""
         super().__init__(asker, requests, first, first + 1)
@@ -245,7 +245,7 @@ class WatchRun(Run):
         return "OK"
 
 
-class Announcements:
+class PendingPublishes:
     """The PUBLISH commands of one pipeline's in-flight transactions."""
 
     def __init__(self, publish: Callable[[list[bytes]], int]) -> None:
@@ -287,7 +287,7 @@ class Announcements:
 
     def _completed(self, result: object, messages: _Messages) -> object:
         """Publish the messages and insert their results, if the transaction was executed."""
-        if not isinstance(result, list) or isinstance(result, NoList):
+        if not isinstance(result, list) or isinstance(result, NullArray):
             return result
         # Copy the list: the original may be cached for a retry.
         replies = list(result)

@@ -21,7 +21,7 @@ _QUIET_MS = 100
 _DELAY_MS_MAX = 250
 
 
-class Parting:
+class RedirectedClients:
     """The redirected clients that are waiting to be closed.
 
     Attributes:

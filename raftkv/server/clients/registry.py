@@ -15,8 +15,8 @@ from typing import Generic, Protocol, TypeVar
 
 from raftkv.config.schema import Limits
 from raftkv.seams import Observer
-from raftkv.server.clients.client_eviction import ClientMemory, Holder
-from raftkv.server.clients.flush_queue import Agenda
+from raftkv.server.clients.client_eviction import BufferedClient, ClientMemory
+from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.statistics import Statistics
 
 # Redis' default; CONFIG SET tcp-keepalive changes it.
@@ -25,14 +25,14 @@ _CLIENTS_POSSIBLE = 1 << 30
 _LOG_INTERVAL_SECONDS = 60
 # Limit: bytes from large reads per loop iteration, beyond one read per client. Without it, the loop
 # would read megabytes from every client before executing anything.
-READ_BYTES_A_PASS = 1024 * 1024
+READ_BYTES_PER_ITERATION = 1024 * 1024
 # Limit: connections closed per loop iteration; this takes about 1 ms.
-CLOSES_A_PASS = 32
+CLOSES_PER_ITERATION = 32
 # Limit: disconnected but still open sockets that do not count towards `clients_max`.
 LEFT_MAX = 1024
 
 
-class OpenClient(Holder, Protocol):
+class OpenClient(BufferedClient, Protocol):
     """The connection interface that the registry needs.
 
     Attributes:
@@ -54,7 +54,7 @@ class OpenClient(Holder, Protocol):
         """Pause or resume reading, depending on whether more input can be accepted."""
         ...
 
-    def check_taking(self) -> None:
+    def check_output_stall(self) -> None:
         """Disconnect a stalled client that is over its output limit; called once per second."""
         ...
 
@@ -66,7 +66,7 @@ class OpenClient(Holder, Protocol):
 C = TypeVar("C", bound=OpenClient)
 
 
-class Clients(Generic[C]):
+class ClientRegistry(Generic[C]):
     """The client connections of one node.
 
     CONFIG SET can change `clients_max`, `idle_seconds_max` and `keepalive_seconds`.
@@ -88,7 +88,7 @@ class Clients(Generic[C]):
         limits: Limits,
         *,
         seconds: int,
-        agenda: Agenda,
+        flush_queue: FlushQueue,
         statistics: Statistics,
         observer: Observer,
     ) -> None:
@@ -101,7 +101,7 @@ class Clients(Generic[C]):
         self.clients_possible = _CLIENTS_POSSIBLE
         self.seconds = seconds
         self.emptied: asyncio.Event | None = None
-        self._agenda = agenda
+        self._flush_queue = flush_queue
         self._statistics = statistics
         self._observer = observer
         self._last_number = 0
@@ -169,23 +169,23 @@ class Clients(Generic[C]):
         self._left.add(client.number)
         self._leaving.append(client)
         if not self._close_scheduled:
-            self._close_scheduled = self._agenda.call_soon(self._close_some) is not None
+            self._close_scheduled = self._flush_queue.call_soon(self._close_some) is not None
 
     def _close_some(self) -> None:
         self._close_scheduled = False
-        for _ in range(min(len(self._leaving), CLOSES_A_PASS)):
+        for _ in range(min(len(self._leaving), CLOSES_PER_ITERATION)):
             self._leaving.popleft().close()
         if self._leaving:
-            self._close_scheduled = self._agenda.call_soon(self._close_some) is not None
+            self._close_scheduled = self._flush_queue.call_soon(self._close_some) is not None
 
     # ------------------------------------------------------------------- input and memory
 
     def note_large_read(self, client: C, size: int) -> None:
         """Pause a client until the next loop iteration if this one's read budget is used up."""
         if not self._pass_bytes:
-            self._agenda.call_soon(self._end_pass)
+            self._flush_queue.call_soon(self._end_pass)
         self._pass_bytes += size
-        if self._pass_bytes > READ_BYTES_A_PASS and not client.resting:
+        if self._pass_bytes > READ_BYTES_PER_ITERATION and not client.resting:
             client.resting = True
             self._resting.append(client)
             client.update_reading()
@@ -228,7 +228,7 @@ class Clients(Generic[C]):
         """Close stalled and idle clients; called about once per second."""
         self.seconds = now_ms // 1000
         for client in list(self.stalled):
-            client.check_taking()
+            client.check_output_stall()
         if self.idle_seconds_max:
             for client in self.all():
                 idle_seconds = self.seconds - client.active_second

@@ -34,7 +34,7 @@ NO_LEADER_REPLY = encode_error("CLUSTERDOWN no leader elected")
 NOT_LEADER_REPLY = encode_error("NOTAPPLIED not leader")
 
 
-class Replies:
+class ReplyQueue:
     """A queue of pending runs and of the encoded replies that follow them.
 
     Attributes:
@@ -97,7 +97,7 @@ class Replies:
         self._messages: list[bytes] = []  # push messages that wait for the current reply to end
         self.has_messages = False
 
-    def empty_copy(self, kind: type[Replies]) -> Replies:
+    def empty_copy(self, kind: type[ReplyQueue]) -> ReplyQueue:
         """Return an empty queue of class `kind` with the same limits."""
         return kind(self._pipeline_max, self._bytes_max, self._report)
 

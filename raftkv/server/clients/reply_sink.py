@@ -1,7 +1,7 @@
 """The interface through which a request pipeline sends replies to its client.
 
 It is implemented by socket connections (`connection`), by the stand-in for another node's client
-(`forwarding`), and by `GoneClient`.
+(`forwarding`), and by `ClosedSink`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 
-class Client(Protocol):
+class ReplySink(Protocol):
     """The source of a pipeline's requests and the destination of its replies.
 
     Attributes:
@@ -49,7 +49,7 @@ class Client(Protocol):
         ...
 
 
-class GoneClient:
+class ClosedSink:
     """Stand-in for a closed connection; discards all output."""
 
     __slots__ = ("origin", "writable")

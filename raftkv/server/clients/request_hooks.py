@@ -1,8 +1,8 @@
 """Hooks that see a client's requests between parsing and execution.
 
 A connection normally has no hooks and uses its parser directly, at no cost. CLIENT PAUSE, MONITOR,
-SELECT and CLIENT TRACKING each install a hook. A `StagedParser` then wraps the parser and passes
-its output through the hooks, in the order of `Place`.
+SELECT and CLIENT TRACKING each install a hook. A `HookedParser` then wraps the parser and passes
+its output through the hooks, in the order of `HookOrder`.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from collections.abc import Callable
 from raftkv.resp.parser import Request, RequestParser
 
 # Receives complete requests and returns those that continue.
-Stage = Callable[[list[Request]], list[Request]]
+RequestHook = Callable[[list[Request]], list[Request]]
 
 
-class Place(enum.IntEnum):
+class HookOrder(enum.IntEnum):
     """Order of the hooks; a request held by one hook is not seen by later ones."""
 
     PAUSE = 0
@@ -25,14 +25,14 @@ class Place(enum.IntEnum):
     TRACKING = 3
 
 
-class StagedParser:
+class HookedParser:
     """Wraps a `RequestParser` and runs hooks on its output."""
 
     __slots__ = ("inner", "stages")
 
     def __init__(self, inner: RequestParser) -> None:
         self.inner = inner
-        self.stages: dict[Place, Stage] = {}
+        self.stages: dict[HookOrder, RequestHook] = {}
 
     @property
     def error(self) -> str | None:
@@ -62,11 +62,11 @@ class StagedParser:
         return requests
 
 
-def with_stage(
-    parser: RequestParser | StagedParser, place: Place, stage: Stage | None
-) -> RequestParser | StagedParser:
+def with_hook(
+    parser: RequestParser | HookedParser, place: HookOrder, stage: RequestHook | None
+) -> RequestParser | HookedParser:
     """Install a hook, or remove it if `stage` is None; return the parser to use from now on."""
-    staged = parser if isinstance(parser, StagedParser) else StagedParser(parser)
+    staged = parser if isinstance(parser, HookedParser) else HookedParser(parser)
     if stage is None:
         staged.stages.pop(place, None)
     else:

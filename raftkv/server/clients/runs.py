@@ -2,7 +2,7 @@
 
 A run is a sequence of consecutive requests from one pipeline that the replica, or another node,
 executes together. It is completed exactly once, on the state thread, and accesses its pipeline only
-through `Asker`.
+through `RunOwner`.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import Protocol
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import client_name
 from raftkv.resp.encoder import SLICE_ELEMENTS, encode_slices
-from raftkv.seams import READ_TIMEOUT, TIMEOUT, Clock, Failure, Slot
-from raftkv.server.clients.session import Session
+from raftkv.seams import READ_TIMEOUT, TIMEOUT, Clock, Completion, Failure
+from raftkv.server.clients.session import ClientSession
 
 
-class Asker(Protocol):
+class RunOwner(Protocol):
     """The pipeline interface that a run needs.
 
     Attributes:
@@ -27,7 +27,7 @@ class Asker(Protocol):
         quitting: The client has disconnected or accepts no more replies.
     """
 
-    session: Session
+    session: ClientSession
     clock: Clock
     waiting_since_ms: int
     quitting: bool
@@ -36,7 +36,7 @@ class Asker(Protocol):
         """Called when a run has its results or has failed."""
         ...
 
-    def refresh_rights(self) -> None:
+    def refresh_permissions(self) -> None:
         """Update the client's permissions to the ACL state that this node has applied."""
         ...
 
@@ -50,7 +50,7 @@ class Asker(Protocol):
 
 
 class Run:
-    """Receives the results of `requests[first:end]`; implements `seams.Slot`.
+    """Receives the results of `requests[first:end]`; implements `seams.Completion`.
 
     Attributes:
         asker: The pipeline that the requests came from.
@@ -82,7 +82,7 @@ class Run:
     slices: Iterator[bytes] | None = None
     failure: Failure | None = None
 
-    def __init__(self, asker: Asker, requests: list[list[bytes]], first: int, end: int) -> None:
+    def __init__(self, asker: RunOwner, requests: list[list[bytes]], first: int, end: int) -> None:
         self.asker = asker
         self.requests = requests
         self.first = first
@@ -112,7 +112,7 @@ class Run:
         self.asker.run_finished(self)
 
 
-class JudgedRun(Run):
+class AclCheckedRun(Run):
     """Reads that a follower serves once it has applied the leader's read index.
 
     The ACL check is repeated at that point, because the node may have been behind when the requests
@@ -121,10 +121,10 @@ class JudgedRun(Run):
 
     def resolve(self, results: Sequence[object]) -> None:
         """Complete the run, replacing the results of requests that are now denied."""
-        self.asker.refresh_rights()
-        judge = self.asker.session.judge
-        if judge is not None:
-            refusals = (judge.refusal(args) for args in self.requests[self.first : self.end])
+        self.asker.refresh_permissions()
+        acl_checker = self.asker.session.acl_checker
+        if acl_checker is not None:
+            refusals = (acl_checker.refusal(args) for args in self.requests[self.first : self.end])
             results = [
                 result if refusal is None else CommandError(refusal.message)
                 for result, refusal in zip(results, refusals, strict=True)
@@ -147,7 +147,7 @@ class SlicedRun(Run):
             super().resolve(results)
 
 
-class TimedSlot:
+class TimedCompletion:
     """Enforces the remaining timeout of a run whose requests have already waited.
 
     The replica gives every run the full `timing.request_timeout_ms`. This wrapper fails the run at
@@ -180,7 +180,7 @@ class TimedSlot:
         return self._run is None
 
 
-class Later:
+class DeferredResult:
     """Returned by a local command handler whose result arrives asynchronously.
 
     Attributes:
@@ -190,6 +190,6 @@ class Later:
 
     __slots__ = ("forwarded", "start")
 
-    def __init__(self, start: Callable[[Slot], None], *, forwarded: bool = False) -> None:
+    def __init__(self, start: Callable[[Completion], None], *, forwarded: bool = False) -> None:
         self.start = start
         self.forwarded = forwarded

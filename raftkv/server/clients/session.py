@@ -7,13 +7,13 @@ gives RESET, AUTH and SELECT one place to update. MULTI state is in `multi`.
 from __future__ import annotations
 
 from raftkv.config.schema import Config
-from raftkv.kv.acl.checker import Judge
+from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.acl.users import DEFAULT
 from raftkv.server.clients.select_db import SelectedDatabase
 from raftkv.types import Index
 
 
-class Session:
+class ClientSession:
     """The settings of one client connection.
 
     Attributes:
@@ -34,13 +34,14 @@ class Session:
         user: The user's name.
         user_number: Distinguishes the user from a later one with the same name.
         is_logged_in: The client has authenticated as `user`; otherwise it acts as `default`.
-        judge: The user's ACL checker, set by `accounts`; None if everything is allowed.
+        acl_checker: The user's ACL checker, set by `accounts`; None if everything is allowed.
         is_tls: The client connected over TLS, so it can use only TLS addresses.
         is_page: The client is a browser page, which cannot follow redirects.
     """
 
     __slots__ = (
         "_config",
+        "acl_checker",
         "bound_ms",
         "database",
         "floor_index",
@@ -49,7 +50,6 @@ class Session:
         "is_relayed",
         "is_subscribed",
         "is_tls",
-        "judge",
         "lease_reads",
         "library_name",
         "library_version",
@@ -69,7 +69,7 @@ class Session:
         self.library_name = self.library_version = b""
         self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
         self.selected: SelectedDatabase | None = None
-        self.judge: Judge | None = None
+        self.acl_checker: AclChecker | None = None
         self.reset()
 
     def reset(self) -> None:
@@ -105,12 +105,12 @@ class Session:
         return self.is_subscribed and self.protocol == 2
 
 
-def relayed_session(config: Config, protocol: int) -> Session:
+def relayed_session(config: Config, protocol: int) -> ClientSession:
     """Return a session for requests forwarded by another node.
 
     The client's own node has already handled its read level.
     """
-    session = Session(config)
+    session = ClientSession(config)
     session.protocol = protocol
     session.is_relayed = True
     session.choose_reads("linearizable")

@@ -9,29 +9,33 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raftkv.kv.acl.checker import Judge
+from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.acl.requests import requests_in
-from raftkv.kv.catalog.key_specs import key_places, name_of
+from raftkv.kv.catalog.key_specs import key_positions, name_of
 
 _SCRIPTS: Final = frozenset(b"EVAL EVALSHA FCALL EVAL_RO EVALSHA_RO FCALL_RO".split())
 
 
-def may_see(judge: Judge | None, args: Sequence[bytes], *, is_whole: bool = True) -> bool:
+def may_see(
+    acl_checker: AclChecker | None, args: Sequence[bytes], *, is_whole: bool = True
+) -> bool:
     """Whether a user may see a request.
 
     Args:
-        judge: The user's ACL checker; None if everything is allowed.
+        acl_checker: The user's ACL checker; None if everything is allowed.
         args: A request for a known command.
         is_whole: False if the request was truncated, so that some keys may be missing.
     """
-    if judge is None:
+    if acl_checker is None:
         return True
-    if judge.refusal(args) is not None:
+    if acl_checker.refusal(args) is not None:
         return False
-    if judge.may_read_all_keys:
+    if acl_checker.may_read_all_keys:
         return True
     if not is_whole or any(name in _SCRIPTS for name, _ in requests_in(name_of(args), args)):
         return False
     return all(
-        judge.may_read(args[position]) for position in key_places(args) if position < len(args)
+        acl_checker.may_read(args[position])
+        for position in key_positions(args)
+        if position < len(args)
     )

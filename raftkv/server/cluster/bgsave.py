@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftkv.seams import Clock, Failure, Slot
+from raftkv.seams import Clock, Completion, Failure
 from raftkv.server.ports import Replica
 
 
@@ -27,7 +27,7 @@ class SaveTracker:
         """Wall clock time at which a snapshot was last known to be up to date."""
         return max(self._completed_ms, self._replica.status().saving.saved_ms)
 
-    def begin(self, slot: Slot | None = None) -> None:
+    def begin(self, slot: Completion | None = None) -> None:
         """Take a snapshot, and resolve `slot`, if given, with `OK` once it is written."""
         self._replica.take_snapshot(_Save(self, slot))
 
@@ -39,7 +39,7 @@ class SaveTracker:
 class _Save:
     """Receives the result of one snapshot request and passes it on to the client."""
 
-    def __init__(self, saves: SaveTracker, slot: Slot | None) -> None:
+    def __init__(self, saves: SaveTracker, slot: Completion | None) -> None:
         self._saves = saves
         self._slot = slot
 

@@ -20,7 +20,7 @@ from raftkv.types import Member, NodeId
 _ELECTIONS = 2
 
 
-class Situation:
+class LeaderTracker:
     """Combines the replica's view with the state of the peer links; implements `router.Node`.
 
     Attributes:
@@ -29,7 +29,7 @@ class Situation:
         draining: The node is about to stop and accepts no new work.
         is_catching_up: This node is a new leader that has not yet applied its whole initial log, or
             the cluster version is about to rise.
-        awaits_level: A request is held until the cluster version has risen.
+        awaits_cluster_version: A request is held until the cluster version has risen.
         addresses: The members' client addresses.
     """
 
@@ -38,7 +38,7 @@ class Situation:
         self.linked: set[NodeId] = set()
         self.draining = False
         self.is_catching_up = False
-        self.awaits_level = False
+        self.awaits_cluster_version = False
         self._own_index = self._leads_since_ms = 0
         self.addresses = ClientAddresses()
         self._clock = clock
@@ -127,7 +127,7 @@ class Situation:
             return False
         # The wait is bounded: a full disk blocks the version change, and reads must continue.
         is_new = self._clock.now_ms() - self._leads_since_ms < self._grace_ms
-        if is_new and self.replica.is_raising_level:
+        if is_new and self.replica.is_raising_cluster_version:
             return False
         self.is_catching_up = False
         return True

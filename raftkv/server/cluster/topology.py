@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass
 
-from raftkv.server.cluster.leader_tracker import Situation
+from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.types import Member
 
 
@@ -55,19 +55,19 @@ def redis_address(address: str) -> str:
     return f"{host}:{port}"
 
 
-def shard_nodes(situation: Situation, *, tls: bool | None = None) -> list[ShardNode]:
+def shard_nodes(leader_tracker: LeaderTracker, *, tls: bool | None = None) -> list[ShardNode]:
     """Return the members that a client can reach, master first and then by id.
 
     `tls` selects TLS or plain addresses. None returns all members with their addresses in the log.
     """
-    replica = situation.replica
+    replica = leader_tracker.replica
     status = replica.status()
     members = replica.configuration.members
     leader = replica.leader
     master_id = leader.id if leader is not None else None
     if replica.is_leader:
         master_id = replica.node_id
-    if master_id is not None and situation.is_recently_lost(master_id):
+    if master_id is not None and leader_tracker.is_recently_lost(master_id):
         master_id = None
     if master_id is None and members:
         # There is no leader yet, or it was just lost. Naming this node keeps the reply well-formed;
@@ -76,7 +76,7 @@ def shard_nodes(situation: Situation, *, tls: bool | None = None) -> list[ShardN
         master_id = (own or members[0]).id
     addresses = {member.id: member.client for member in members}
     if tls is not None:
-        addresses = {member.id: situation.addresses.of(member, tls=tls) for member in members}
+        addresses = {member.id: leader_tracker.addresses.of(member, tls=tls) for member in members}
         if master_id is not None and not addresses.get(master_id):
             # The client cannot reach the leader, so this node forwards its requests.
             master_id = replica.node_id

@@ -8,7 +8,7 @@ from raftkv.kv.catalog.arguments import integer_argument
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.client_control import ClientHandle
 from raftkv.server.commands.context import CommandContext
-from raftkv.types import NoList
+from raftkv.types import NullArray
 
 _NAME_ERROR = "ERR Client names cannot contain spaces, newlines or special characters."
 _INFO_ERROR = "ERR {} cannot contain spaces, newlines or special characters."
@@ -162,7 +162,7 @@ def handle_unblock(context: CommandContext, arguments: list[bytes]) -> object:
     if reason not in (b"timeout", b"error"):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     other = context.node.clients.find(integer_argument(arguments[2]))
-    result = NoList() if reason == b"timeout" else CommandError(_UNBLOCKED)
+    result = NullArray() if reason == b"timeout" else CommandError(_UNBLOCKED)
     return int(other is not None and other.unblock(result))
 
 

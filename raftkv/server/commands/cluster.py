@@ -10,7 +10,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hash_slots import SLOT_COUNT, key_slot
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import Verbatim
-from raftkv.server.clients.runs import Later
+from raftkv.server.clients.runs import DeferredResult
 from raftkv.server.cluster.topology import ShardNode, cluster_node_id
 from raftkv.server.commands.connection import parse_integer
 from raftkv.server.commands.context import CommandContext
@@ -127,7 +127,7 @@ def handle_countkeysinslot(context: CommandContext, arguments: list[bytes]) -> o
         raise CommandError("ERR Invalid slot")
     command = (Opcode.COUNTKEYSINSLOT.value, slot)
     replica = context.node.replica
-    return Later(lambda slot: replica.read_sliced(command, slot, linearizable=False))
+    return DeferredResult(lambda slot: replica.read_sliced(command, slot, linearizable=False))
 
 
 def handle_help(context: CommandContext, arguments: list[bytes]) -> object:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.algorithms.numbers import parse_integer
-from raftkv.kv.catalog.key_specs import key_places, name_of, takes_keys
+from raftkv.kv.catalog.key_specs import key_positions, name_of, takes_keys
 from raftkv.kv.catalog.syntax import Argument, arguments_of
 from raftkv.resp.encoder import NULL_ARRAY
 from raftkv.server.command_table import CommandSpec
@@ -157,7 +157,7 @@ def handle_getkeys(context: CommandContext, arguments: list[bytes]) -> object:
         raise CommandError("ERR The command has no key arguments")
     if not spec.low <= len(args) <= spec.high:
         raise CommandError("ERR Invalid number of arguments specified for command")
-    keys = [args[position] for position in key_places(args)]
+    keys = [args[position] for position in key_positions(args)]
     if spec.key_count_at:
         # Only some of the announced keys are there, or the count is invalid.
         count = len(keys) - bool(spec.first_key)

@@ -18,13 +18,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from raftkv.config.limits import Caps, exceptions_in
+from raftkv.config.limits import QuotaLimits, parse_user_overrides
 from raftkv.config.schema import Config
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.state.collection import LISTPACK_BYTES_MAX, LISTPACK_ENTRIES_MAX
 from raftkv.server.auth.quotas import Quotas
-from raftkv.server.clients.registry import Clients
+from raftkv.server.clients.registry import ClientRegistry
 from raftkv.server.diagnostics.node_info import NodeInfo
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.ports import ReplicaControl
@@ -42,9 +42,9 @@ class ParameterOwners:
 
     config: Config
     replica: ReplicaControl
-    clients: Clients[Any]
+    clients: ClientRegistry[Any]
     quotas: Quotas
-    slow_runs: SlowlogSampler
+    slow_requests: SlowlogSampler
     info: NodeInfo
     keyspace_events: KeyspaceEvents
     set_notify_flags: Callable[[frozenset[str]], None]
@@ -192,7 +192,7 @@ _LOG_REASON: Final = (
 
 
 def _change_exceptions(owners: ParameterOwners, text: str) -> Change:
-    exceptions_in(text)
+    parse_user_overrides(text)
     return lambda: owners.quotas.change_exceptions(text, owners.clients.all())
 
 
@@ -241,7 +241,7 @@ SETTINGS: Final[dict[str, Setting]] = {
     "hz": _ignored_number(20, 1, 2**31 - 1),
     "io-threads": _immutable(lambda _: "1"),
     "latency-monitor-threshold": _number(
-        lambda owners: owners.slow_runs, "latency_threshold_ms", 0, _LONG_MAX
+        lambda owners: owners.slow_requests, "latency_threshold_ms", 0, _LONG_MAX
     ),
     "latency-tracking": _derived(
         lambda _: "no", "commands run in batches and are not timed individually"
@@ -283,9 +283,11 @@ SETTINGS: Final[dict[str, Setting]] = {
     "save": _derived(lambda _: "", f"{_LOG_REASON}; limits.snapshot_log_bytes controls snapshots"),
     "set-max-intset-entries": _ignored_number(512),
     "slowlog-log-slower-than": _number(
-        lambda owners: owners.slow_runs, "log_slower_than_us", -1, _LONG_MAX
+        lambda owners: owners.slow_requests, "log_slower_than_us", -1, _LONG_MAX
     ),
-    "slowlog-max-len": _number(lambda owners: owners.slow_runs.log, "length_max", 0, _SLOW_LOG_MAX),
+    "slowlog-max-len": _number(
+        lambda owners: owners.slow_requests.log, "length_max", 0, _SLOW_LOG_MAX
+    ),
     "stream-node-max-bytes": _ignored_number(0),
     "stream-node-max-entries": _ignored_number(0),
     # Linux accepts at most 32,767 seconds.
@@ -301,6 +303,6 @@ SETTINGS.update(
     {
         f"{owner}_{name}".replace("_", "-"): _cap(owner, name)
         for owner in ("address", "user")
-        for name in Caps._fields
+        for name in QuotaLimits._fields
     }
 )

@@ -9,9 +9,9 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import parse_database
 from raftkv.kv.scripts.shebang import REDIS_VERSION as REDIS_VERSION
-from raftkv.server.auth.accounts import STRANGER
+from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.client_control import NO_PASSWORD_SET
-from raftkv.server.clients.runs import Later, Run
+from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.commands.client import check_client_name
 from raftkv.server.commands.context import CommandContext
 
@@ -66,7 +66,7 @@ def handle_select(context: CommandContext, arguments: list[bytes]) -> object:
     """SELECT index; an error closes the connection, so no request runs in the wrong database."""
     try:
         database = parse_database(arguments[1])
-        if database and context.node.replica.status().level < cluster_version.SAID:
+        if database and context.node.replica.status().level < cluster_version.VERSION_3:
             raise CommandError(_ONE_DATABASE)
     except CommandError:
         context.client.quit()
@@ -80,8 +80,10 @@ def _log_in(
     name: bytes | None,
     password: bytes,
     reply: Callable[[Run], object],
-) -> Later:
-    return Later(lambda slot: context.client.log_in(name, password, cast(Run, slot), reply))
+) -> DeferredResult:
+    return DeferredResult(
+        lambda slot: context.client.log_in(name, password, cast(Run, slot), reply)
+    )
 
 
 def handle_auth(context: CommandContext, arguments: list[bytes]) -> object:
@@ -91,7 +93,7 @@ def handle_auth(context: CommandContext, arguments: list[bytes]) -> object:
     node = context.node
     name = arguments[1] if len(arguments) == 3 else None
     # Only the leader can be sure: another node may not have applied the password yet.
-    if name is None and node.situation.leads and not node.clients.default_needs_password:
+    if name is None and node.leader_tracker.leads and not node.clients.default_needs_password:
         raise CommandError(NO_PASSWORD_SET)
     return _log_in(context, name, arguments[-1], lambda _: "OK")
 
@@ -133,7 +135,7 @@ def handle_hello(context: CommandContext, arguments: list[bytes]) -> object:
 
     if login:
         return _log_in(context, login[0], login[1], begin)
-    if context.client.session.judge is STRANGER:
+    if context.client.session.acl_checker is UNAUTHENTICATED:
         raise CommandError(_NOT_LOGGED_IN)
     return begin()
 

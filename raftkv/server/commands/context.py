@@ -11,19 +11,19 @@ from dataclasses import dataclass
 
 from raftkv.config.schema import Config
 from raftkv.seams import Clock
-from raftkv.server.auth.acl_log import Denials
+from raftkv.server.auth.acl_log import AclLog
 from raftkv.server.client_control import ClientControl, ClientHandle
 from raftkv.server.cluster.bgsave import SaveTracker
-from raftkv.server.cluster.leader_tracker import Situation
+from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.cluster.topology import ShardNode, shard_nodes
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters
 from raftkv.server.diagnostics.node_info import NodeInfo
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
-from raftkv.server.pipeline.acl_reset import Resets
+from raftkv.server.pipeline.acl_reset import PasswordResets
 from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.pubsub import Subscriptions
-from raftkv.server.push.pubsub_relay import Publications
+from raftkv.server.push.pubsub_relay import PubSubRelay
 from raftkv.types import Member
 
 
@@ -33,13 +33,13 @@ class NodeContext:
 
     Attributes:
         replica: Raft status, local reads and administration.
-        situation: The current leader and the members' client addresses.
+        leader_tracker: The current leader and the members' client addresses.
         clients: Lists and pauses this node's clients.
         parameters: For CONFIG GET and CONFIG SET.
         info: Counters and gauges for INFO, MEMORY and LATENCY.
         subscriptions: For PUBSUB.
         publications: For PUBLISH.
-        slow_runs: For SLOWLOG and LATENCY.
+        slow_requests: For SLOWLOG and LATENCY.
         saves: For SAVE, BGSAVE and LASTSAVE.
         denials: For ACL LOG.
         resets: For RAFT RESETUSER.
@@ -49,16 +49,16 @@ class NodeContext:
     clock: Clock
     table: CommandTable
     replica: ReplicaControl
-    situation: Situation
+    leader_tracker: LeaderTracker
     clients: ClientControl
     parameters: ConfigParameters
     info: NodeInfo
     subscriptions: Subscriptions
-    publications: Publications
-    slow_runs: SlowlogSampler
+    publications: PubSubRelay
+    slow_requests: SlowlogSampler
     saves: SaveTracker
-    denials: Denials
-    resets: Resets
+    denials: AclLog
+    resets: PasswordResets
 
 
 @dataclass(slots=True)
@@ -73,8 +73,8 @@ class CommandContext:
 
     def shard_nodes(self) -> list[ShardNode]:
         """Return the members that the caller can reach, master first."""
-        return shard_nodes(self.node.situation, tls=self.client.session.is_tls)
+        return shard_nodes(self.node.leader_tracker, tls=self.client.session.is_tls)
 
     def address_of(self, member: Member) -> str:
         """Return the member's TLS or plain address, whichever the caller uses; empty if none."""
-        return self.node.situation.addresses.of(member, tls=self.client.session.is_tls)
+        return self.node.leader_tracker.addresses.of(member, tls=self.client.session.is_tls)

@@ -152,7 +152,7 @@ def _stats(context: CommandContext) -> Fields:
 def _replication(context: CommandContext) -> Fields:
     replica = context.node.replica
     status = replica.status()
-    nodes = shard_nodes(context.node.situation)
+    nodes = shard_nodes(context.node.leader_tracker)
     cluster_id = status.configuration.cluster_id
     fields: Fields = {"role": "master" if replica.is_leader else "slave"}
     if replica.is_leader:

@@ -30,7 +30,7 @@ from raftkv.kv.catalog.opcodes import (
     RangeReadFlag,
 )
 from raftkv.kv.scripts.eval import SCRIPT_COMMANDS, SCRIPT_KIND_BITS
-from raftkv.server.command_table import CommandTable, check_inside, printable
+from raftkv.server.command_table import CommandTable, check_allowed_in_transaction, printable
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.commands.kv_lease import HELP as LEASE_HELP
 from raftkv.server.commands.kv_lease import parse_lease, parse_leased_set
@@ -252,7 +252,7 @@ class KvParser:
         self, args: list[bytes], limits: Limits, *, errors_as_results: bool
     ) -> Command:
         spec = self.table.resolve(args)
-        check_inside(spec)
+        check_allowed_in_transaction(spec)
         if spec.group == "scripting" and not errors_as_results:
             # Whether the script runs would depend on the branch taken.
             raise CommandError("ERR scripts are not allowed in KV TXN; use MULTI or KV EXEC")

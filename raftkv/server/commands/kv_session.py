@@ -15,7 +15,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import NOT_AN_INTEGER, SYNTAX_ERROR
-from raftkv.kv.catalog.key_specs import ONCE_WORDS
+from raftkv.kv.catalog.key_specs import ONCE_ARGS
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Command, Opcode
 from raftkv.kv.state.sessions import TTL_MS_DEFAULT, TTL_MS_MAX, TTL_MS_MIN
 from raftkv.server.command_table import CommandTable, Kind
@@ -40,8 +40,8 @@ def parse_once(table: CommandTable, args: list[bytes], limits: Limits) -> Comman
         raise CommandError(
             f"ERR lowest must not exceed the write's number ({number}), got {lowest}"
         )
-    inner = args[ONCE_WORDS:]
-    spec = table.by_word.get(inner[0])
+    inner = args[ONCE_ARGS:]
+    spec = table.by_command.get(inner[0])
     if spec is None or not spec.low <= len(inner) <= spec.high:
         spec = table.resolve(inner)
     if spec.kind != _WRITE or spec.name in _NEVER_WRAPPED:

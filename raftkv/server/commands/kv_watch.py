@@ -72,7 +72,7 @@ def handle_progress(context: CommandContext, arguments: list[bytes]) -> object:
     """KV PROGRESS [number ...]"""
     numbers = _watch_ids(context, arguments[2:])
     for number in numbers:
-        context.client.mailbox.tell_progress(number)
+        context.client.mailbox.send_progress(number)
     return len(numbers)
 
 

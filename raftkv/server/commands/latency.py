@@ -54,19 +54,19 @@ def handle_slowlog_get(context: CommandContext, arguments: list[bytes]) -> objec
         count = parse_integer(arguments[2])
         if count is None or count < -1:
             raise CommandError(_COUNT_WRONG)
-    log = context.node.slow_runs.log
-    entries = log.newest(None if count == -1 else count, context.client.session.judge)
+    log = context.node.slow_requests.log
+    entries = log.newest(None if count == -1 else count, context.client.session.acl_checker)
     return [list(entry) for entry in entries]
 
 
 def handle_slowlog_len(context: CommandContext, arguments: list[bytes]) -> object:
     """SLOWLOG LEN"""
-    return len(context.node.slow_runs.log)
+    return len(context.node.slow_requests.log)
 
 
 def handle_slowlog_reset(context: CommandContext, arguments: list[bytes]) -> object:
     """SLOWLOG RESET"""
-    context.node.slow_runs.log.clear()
+    context.node.slow_requests.log.clear()
     return "OK"
 
 
@@ -77,7 +77,7 @@ def handle_slowlog_help(context: CommandContext, arguments: list[bytes]) -> obje
 
 def handle_latest(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY LATEST"""
-    latest = context.node.slow_runs.latency.latest()
+    latest = context.node.slow_requests.latency.latest()
     return [[name.encode(), *numbers] for name, *numbers in latest]
 
 
@@ -87,14 +87,14 @@ def _name(arg: bytes) -> str:
 
 def handle_history(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY HISTORY event"""
-    history = context.node.slow_runs.latency.history(_name(arguments[2]))
+    history = context.node.slow_requests.latency.history(_name(arguments[2]))
     return [list(second) for second in history]
 
 
 def handle_reset(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY RESET [event ...]"""
     names = list(map(_name, arguments[2:])) or None
-    return context.node.slow_runs.latency.clear(names)
+    return context.node.slow_requests.latency.clear(names)
 
 
 def handle_histogram(context: CommandContext, arguments: list[bytes]) -> object:
@@ -118,7 +118,7 @@ def _cumulative(times: WriteTimes) -> dict[int, int]:
 
 def handle_doctor(context: CommandContext, arguments: list[bytes]) -> object:
     """LATENCY DOCTOR"""
-    slow = context.node.slow_runs
+    slow = context.node.slow_requests
     lines = []
     if not slow.latency_threshold_ms:
         lines.append(

@@ -7,10 +7,10 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, parse_timeout_ms
 from raftkv.server.clients.client_reply import MutedReplies, SkippedReply
-from raftkv.server.clients.reply_queue import Replies
+from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.commands.context import CommandContext
 
-_REPLIES: Final = {b"on": Replies, b"off": MutedReplies, b"skip": SkippedReply}
+_REPLIES: Final = {b"on": ReplyQueue, b"off": MutedReplies, b"skip": SkippedReply}
 
 
 def handle_monitor(context: CommandContext, arguments: list[bytes]) -> object:

@@ -13,9 +13,9 @@ from typing import cast
 from raftkv.config.schema import is_node_id, split_address
 from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
-from raftkv.seams import Slot
-from raftkv.server.clients.runs import Later, Run
-from raftkv.server.clients.session import Session
+from raftkv.seams import Completion
+from raftkv.server.clients.runs import DeferredResult, Run
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.cluster.topology import redis_address
 from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
@@ -185,7 +185,7 @@ def handle_reads(context: CommandContext, arguments: list[bytes]) -> object:
     return "OK"
 
 
-def _read_level(session: Session) -> bytes:
+def _read_level(session: ClientSession) -> bytes:
     if session.bound_ms is not None:
         return b"bounded %d" % session.bound_ms
     if session.stale_reads:
@@ -225,7 +225,7 @@ def handle_token(context: CommandContext, arguments: list[bytes]) -> object:
     elsewhere = ask and not replica.is_leader
     if elsewhere and context.client.leader_wait_expired:
         raise CommandError(_NO_LEADER)
-    return Later(lambda slot: replica.take_token(slot, ask=ask), forwarded=elsewhere)
+    return DeferredResult(lambda slot: replica.take_token(slot, ask=ask), forwarded=elsewhere)
 
 
 def handle_after(context: CommandContext, arguments: list[bytes]) -> object:
@@ -239,12 +239,12 @@ def handle_after(context: CommandContext, arguments: list[bytes]) -> object:
     session = context.client.session
     session.floor_index = max(session.floor_index, position)
     replica = context.node.replica
-    return Later(lambda slot: replica.await_token(Term(int(term)), position, slot))
+    return DeferredResult(lambda slot: replica.await_token(Term(int(term)), position, slot))
 
 
 def handle_snapshot(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT SNAPSHOT"""
-    return Later(context.node.replica.take_snapshot)
+    return DeferredResult(context.node.replica.take_snapshot)
 
 
 def handle_resetuser(context: CommandContext, arguments: list[bytes]) -> object:
@@ -256,14 +256,16 @@ def handle_resetuser(context: CommandContext, arguments: list[bytes]) -> object:
         raise CommandError("ERR wrong number of arguments for 'raft|resetuser' command")
     _, _, name, record, proof = arguments
     resets.check(context.client.id, name, record, proof)
-    return Later(lambda slot: resets.begin(name, record, context.client.address, cast(Run, slot)))
+    return DeferredResult(
+        lambda slot: resets.begin(name, record, context.client.address, cast(Run, slot))
+    )
 
 
-def _on_leader(context: CommandContext, start: Callable[[Slot], None]) -> Later:
+def _on_leader(context: CommandContext, start: Callable[[Completion], None]) -> DeferredResult:
     """Run `start` if this node is the leader; otherwise raise an error that names the leader."""
     if context.node.replica.is_leader:
-        return Later(start)
-    leader = context.node.situation.leader
+        return DeferredResult(start)
+    leader = context.node.leader_tracker.leader
     if leader is None:
         raise CommandError(_NO_LEADER)
     address = context.address_of(leader)
@@ -311,7 +313,7 @@ def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
     replica = context.node.replica
     if (
         any(".:" in address for address in addresses)
-        and replica.status().level < cluster_version.SAID
+        and replica.status().level < cluster_version.VERSION_3
     ):
         raise CommandError("ERR host names ending in a dot require all members to be upgraded")
     return _on_leader(context, lambda slot: replica.change_membership(change, slot))

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, integer_argument, parse_timeout_ms
-from raftkv.server.clients.runs import Later
+from raftkv.server.clients.runs import DeferredResult
 from raftkv.server.commands.context import CommandContext
 
 
 def handle_save(context: CommandContext, arguments: list[bytes]) -> object:
     """SAVE"""
-    return Later(context.node.saves.begin)
+    return DeferredResult(context.node.saves.begin)
 
 
 def handle_bgsave(context: CommandContext, arguments: list[bytes]) -> object:

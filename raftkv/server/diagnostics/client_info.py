@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple, Protocol
 
 from raftkv.server.clients.multi import Transaction
-from raftkv.server.clients.session import Session
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.clients.session import ClientSession
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.tracked_client import TrackedClient
 
@@ -32,16 +32,16 @@ class Buffers(NamedTuple):
 class ListedConnection(Protocol):
     """The part of a connection that CLIENT LIST shows."""
 
-    session: Session
+    session: ClientSession
     transaction: Transaction
-    stream: RequestStream
+    stream: RequestPipeline
     mailbox: Mailbox
     number: int
     client_address: str
     local_address: str
     opened_second: int
     active_second: int
-    last_word: bytes
+    last_command: bytes
     bytes_received: int
     bytes_sent: int
     request_count: int

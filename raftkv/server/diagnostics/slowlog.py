@@ -9,7 +9,7 @@ from collections import deque
 from itertools import islice
 from typing import NamedTuple
 
-from raftkv.kv.acl.checker import Judge
+from raftkv.kv.acl.checker import AclChecker
 from raftkv.server.clients.redaction import HIDDEN, inside, summary, without_secrets
 from raftkv.server.clients.visibility import may_see
 
@@ -47,8 +47,8 @@ class _StoredEntry(NamedTuple):
     request: list[bytes]
     is_whole: bool
 
-    def shown_to(self, judge: Judge | None) -> SlowEntry:
-        if may_see(judge, self.request, is_whole=self.is_whole):
+    def shown_to(self, acl_checker: AclChecker | None) -> SlowEntry:
+        if may_see(acl_checker, self.request, is_whole=self.is_whole):
             return self.entry
         return self.entry._replace(args=[self.entry.args[0], HIDDEN])
 
@@ -93,9 +93,9 @@ class SlowLog:
             _StoredEntry(entry, without_secrets(request) if is_whole else args, is_whole)
         )
 
-    def newest(self, count: int | None, judge: Judge | None) -> list[SlowEntry]:
+    def newest(self, count: int | None, acl_checker: AclChecker | None) -> list[SlowEntry]:
         """Return up to `count` entries, or all, hiding arguments that the user may not see."""
-        return [kept.shown_to(judge) for kept in islice(self._entries, count)]
+        return [kept.shown_to(acl_checker) for kept in islice(self._entries, count)]
 
     def clear(self) -> None:
         """Delete all entries. Their numbers are not reused."""

@@ -16,9 +16,9 @@ from __future__ import annotations
 from raftkv.kv.catalog.request_keys import without_prefixes
 from raftkv.seams import NOT_LEADER, Clock
 from raftkv.server.blocking.blocked_clients import BlockedRun
-from raftkv.server.clients.flush_queue import Writer
+from raftkv.server.clients.flush_queue import Flushable
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.diagnostics.latency_monitor import LatencyMonitor
 from raftkv.server.diagnostics.slowlog import SlowLog
 
@@ -72,7 +72,7 @@ class SlowlogSampler:
             thresholds.append(self._latency_threshold_ms)
         self.slow_ms = min(thresholds, default=None)
 
-    def look(self, writers: list[Writer]) -> None:
+    def look(self, writers: list[Flushable]) -> None:
         """Record the slow runs among the replies that are about to be written."""
         assert self.slow_ms is not None
         now_ms = self._clock.now_ms()
@@ -91,7 +91,7 @@ class SlowlogSampler:
                     self._note_slow(each, before_ms)
                 break
 
-    def _note_slow(self, writer: Writer, before_ms: int) -> None:
+    def _note_slow(self, writer: Flushable, before_ms: int) -> None:
         session = writer.session
         if session.is_relayed:
             return  # The client's own node measures it.
@@ -104,7 +104,7 @@ class SlowlogSampler:
                 run.is_noted = True
                 self._note(run, session, writer.client.origin)
 
-    def _note(self, run: Run, session: Session, address: str) -> None:
+    def _note(self, run: Run, session: ClientSession, address: str) -> None:
         taken_ms = self._clock.now_ms() - run.arrived_ms
         wall_seconds = self._clock.wall_ms() // 1000
         if 0 <= self._log_slower_than_us <= taken_ms * 1000:

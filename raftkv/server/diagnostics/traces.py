@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from raftkv.resp.parser import Request
 from raftkv.server.clients.runs import Run
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
 # Limit: otherwise a client that always has a pending request would be traced forever.
 STEPS_MAX: Final = 64
@@ -29,7 +29,7 @@ class Step(NamedTuple):
 class Trace:
     """Records the steps of a connection's next request."""
 
-    def __init__(self, stream: RequestStream) -> None:
+    def __init__(self, stream: RequestPipeline) -> None:
         self._stream = stream
         self._steps: list[Step] = []
         self._begun_ns: int | None = None

@@ -23,9 +23,9 @@ from raftkv.resp.encoder import encode_error
 from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser
 from raftkv.server.auth.rate_limiter import Quota
 from raftkv.server.clients.multi import Transaction
-from raftkv.server.clients.request_hooks import Place, Stage, StagedParser, with_stage
+from raftkv.server.clients.request_hooks import HookedParser, HookOrder, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
@@ -92,7 +92,7 @@ class ClientConnection(asyncio.Protocol):
         local_address: The server's `host:port`.
         opened_second: Clock second at which it connected.
         active_second: Clock second of the last input.
-        last_word: Command name of the latest request.
+        last_command: Command name of the latest request.
         bytes_received: Total for this connection, like `bytes_sent` and `request_count`.
         writable: The client is reading its replies.
         resting: Reading is paused until the next pass of the event loop.
@@ -120,7 +120,7 @@ class ClientConnection(asyncio.Protocol):
         "bytes_sent",
         "client_address",
         "is_paused",
-        "last_word",
+        "last_command",
         "local_address",
         "mailbox",
         "number",
@@ -140,11 +140,11 @@ class ClientConnection(asyncio.Protocol):
         self.service = service
         config = service.config
         limits = config.limits
-        self.session = Session(config)
-        self.transaction = Transaction(limits, service.allowance)
-        self.stream = service.open_stream(self, self.session, self.transaction)
+        self.session = ClientSession(config)
+        self.transaction = Transaction(limits, service.memory_budget)
+        self.stream = service.open_pipeline(self, self.session, self.transaction)
         self.mailbox = Mailbox(service.senders, self.stream)
-        self._parser: RequestParser | StagedParser = RequestParser(
+        self._parser: RequestParser | HookedParser = RequestParser(
             request_bytes_max=limits.request_bytes_max,
             request_arguments_max=limits.request_arguments_max,
         )
@@ -166,14 +166,14 @@ class ClientConnection(asyncio.Protocol):
         self.number = 0
         self.client_address = self.local_address = ""
         self.opened_second = self.active_second = service.clients.seconds
-        self.last_word = b"NULL"
+        self.last_command = b"NULL"
 
     # ------------------------------------------------------------ socket events
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the client, or reject it if the node is full or draining."""
         clients = self.service.clients
-        draining = self.service.situation.draining
+        draining = self.service.leader_tracker.draining
         self._transport = cast(asyncio.Transport, transport)
         if clients.is_full or draining:
             clients.refuse(draining=draining)
@@ -190,7 +190,7 @@ class ClientConnection(asyncio.Protocol):
         self.service.connected(self)
         # Deferred: uvloop starts reading when this method returns, even if told to pause.
         is_accepting = self.service.replica.accepting
-        if not is_accepting and self.service.agenda.call_soon(self.update_reading) is None:
+        if not is_accepting and self.service.flush_queue.call_soon(self.update_reading) is None:
             self.update_reading()
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -201,10 +201,10 @@ class ClientConnection(asyncio.Protocol):
             self.service.quotas.forget(self)
         self.mailbox.clear()
         self.transaction.discard()
-        if isinstance(self._parser, StagedParser):
+        if isinstance(self._parser, HookedParser):
             self.service.disconnected(self)
-            for place in Place:
-                self.set_stage(place, None)
+            for place in HookOrder:
+                self.set_hook(place, None)
         self.service.clients.forget(self)
         self.stream.part()
 
@@ -233,7 +233,7 @@ class ClientConnection(asyncio.Protocol):
                 requests = self.service.quotas.admit(self, requests, size)
             if requests:
                 # Truncated, because an unknown command name can be very long.
-                self.last_word = requests[-1][0][:_SHOWN_BYTES]
+                self.last_command = requests[-1][0][:_SHOWN_BYTES]
                 self.request_count += len(requests)
                 (trace or stream).take(requests)
             if stream.replies.ready or stream.dirty:
@@ -262,7 +262,7 @@ class ClientConnection(asyncio.Protocol):
         """Execute requests that were read earlier and held back."""
         stream = self.stream
         try:
-            if isinstance(self._parser, StagedParser):
+            if isinstance(self._parser, HookedParser):
                 requests = self._parser.pass_on(requests)
             if self.quotas:
                 requests = self.service.quotas.admit(self, requests, 0)
@@ -324,7 +324,7 @@ class ClientConnection(asyncio.Protocol):
         if stream.replies.queue or (stream.is_stopped and not stream.is_held):
             stream.flush()
 
-    def check_taking(self) -> None:
+    def check_output_stall(self) -> None:
         """Disconnect a client that reads nothing while its output exceeds the limit."""
         transport = self._transport
         if transport is None:
@@ -369,9 +369,9 @@ class ClientConnection(asyncio.Protocol):
             self.service.clients.memory.holders.add(self)
         self.update_reading()
 
-    def set_stage(self, place: Place, stage: Stage | None) -> None:
+    def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a hook that sees requests before they are executed; None removes it."""
-        self._parser = with_stage(self._parser, place, stage)
+        self._parser = with_hook(self._parser, place, stage)
 
     def set_paused(self, paused: bool) -> None:
         """Pause or resume reading for CLIENT PAUSE."""
@@ -458,7 +458,7 @@ class ClientConnection(asyncio.Protocol):
         session = self.session
         if session.selected is None:
             session.selected = SelectedDatabase(session.database)
-            self.set_stage(Place.DATABASE, session.selected.rename)
+            self.set_hook(HookOrder.DATABASE, session.selected.rename)
         return session.selected
 
     def rename(self, name: bytes) -> None:
@@ -545,7 +545,7 @@ class ClientConnection(asyncio.Protocol):
         if self.trace is not None:
             self.trace.end()
         self.service.clients.let_go(self)
-        self.service.parting.forget(self.stream)
+        self.service.redirected_clients.forget(self.stream)
         self.stream.quit()
         self.stream.release()
 

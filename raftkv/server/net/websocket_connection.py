@@ -10,7 +10,7 @@ import asyncio
 from typing import Final
 
 from raftkv.config.schema import Config, is_loopback
-from raftkv.server.auth.accounts import STRANGER
+from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.net.connection import ClientConnection, ClientService
 
 TOO_SLOW: Final = "This page read its replies too slowly and exceeded the output buffer limit."
@@ -20,7 +20,7 @@ INTERNAL_ERROR: Final = (
 )
 
 
-class PageClient(ClientConnection):
+class WebSocketConnection(ClientConnection):
     """The asyncio protocol of one page's connection.
 
     Attributes:
@@ -47,7 +47,7 @@ class PageClient(ClientConnection):
         super()._disconnect_slow()
 
 
-class PageEntrance:
+class WebSocketAcceptor:
     """Accepts pages as clients; implements `observe.console_socket.Entrance`."""
 
     def __init__(self, service: ClientService) -> None:
@@ -55,15 +55,18 @@ class PageEntrance:
 
     def connect(self) -> asyncio.Protocol:
         """Return the protocol object for a new client."""
-        return PageClient(self._service)
+        return WebSocketConnection(self._service)
 
-    def is_stranger(self, client: asyncio.Protocol) -> bool:
+    def is_unauthenticated(self, client: asyncio.Protocol) -> bool:
         """Whether the client must log in before it can run commands."""
-        return isinstance(client, PageClient) and client.session.judge is STRANGER
+        return (
+            isinstance(client, WebSocketConnection)
+            and client.session.acl_checker is UNAUTHENTICATED
+        )
 
     def reason(self, client: asyncio.Protocol) -> str:
         """Return why the server disconnected the client; empty if it did not."""
-        return client.close_reason if isinstance(client, PageClient) else ""
+        return client.close_reason if isinstance(client, WebSocketConnection) else ""
 
     @property
     def is_open(self) -> bool:
@@ -73,7 +76,7 @@ class PageEntrance:
     @property
     def is_draining(self) -> bool:
         """Whether the node is about to stop."""
-        return self._service.situation.draining
+        return self._service.leader_tracker.draining
 
     def needs_certificate(self, *, is_local: bool) -> bool:
         """Whether every client port that the client can reach requires a certificate."""

@@ -18,9 +18,9 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import NOT_LEADER, Failure
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import Session
-from raftkv.server.pipeline.context import Context
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.clients.session import ClientSession
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
 _ANY_READ: Final = (int(Opcode.ACL_USERS),)
 
@@ -30,13 +30,13 @@ class _Confirmation:
 
     __slots__ = ("_pipeline", "_run")
 
-    def __init__(self, pipeline: RequestStream, run: Run) -> None:
+    def __init__(self, pipeline: RequestPipeline, run: Run) -> None:
         self._pipeline = pipeline
         self._run = run
 
     def resolve(self, _results: Sequence[object]) -> None:
-        self._pipeline.refresh_rights()
-        self._pipeline.judged_again = self._run.requests[0]
+        self._pipeline.refresh_permissions()
+        self._pipeline.rechecked_request = self._run.requests[0]
         # The request was definitely not executed; NOT_LEADER reroutes it in order.
         self._run.fail(NOT_LEADER)
 
@@ -44,24 +44,24 @@ class _Confirmation:
         self.resolve(())
 
 
-class Judgement:
+class AclCheck:
     """ACL checks for the requests that the dispatcher handles, outside runs."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: PipelineContext) -> None:
         self._context = context
 
-    def check(self, session: Session, arguments: list[bytes]) -> None:
+    def check(self, session: ClientSession, arguments: list[bytes]) -> None:
         """Check a request against the permissions of the session's user.
 
         Raises:
             DeniedError: The request is not allowed.
         """
-        judge = session.judge
-        if judge is not None and (refusal := judge.refusal(arguments)) is not None:
+        acl_checker = session.acl_checker
+        if acl_checker is not None and (refusal := acl_checker.refusal(arguments)) is not None:
             raise DeniedError(refusal)
 
     def begins_again(
-        self, pipeline: RequestStream, error: CommandError, arguments: list[bytes]
+        self, pipeline: RequestPipeline, error: CommandError, arguments: list[bytes]
     ) -> bool:
         """Retry a denied request if this node's ACL state may be stale; return whether it will."""
         replica = self._context.replica
@@ -71,16 +71,16 @@ class Judgement:
             or pipeline.session.is_relayed
             or replica.is_leader
             or not replica.can_read_by_index
-            or pipeline.judged_again is arguments
+            or pipeline.rechecked_request is arguments
         ):
-            pipeline.judged_again = None
+            pipeline.rechecked_request = None
             return False
         run = Run(pipeline, [arguments], 0, 1)
         pipeline.begin_alone(run)
         replica.read_by_index((_ANY_READ,), _Confirmation(pipeline, run))
         return True
 
-    def note(self, pipeline: RequestStream, error: CommandError, context: str) -> None:
+    def note(self, pipeline: RequestPipeline, error: CommandError, context: str) -> None:
         """Record a denial in the ACL log of the client's own node.
 
         Missing authentication is not recorded: every client starts that way, and some probe.

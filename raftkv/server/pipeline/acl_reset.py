@@ -21,13 +21,13 @@ from raftkv.kv.acl.checker import AUTH, Refusal
 from raftkv.kv.acl.passwords import is_record
 from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.server.auth.accounts import OPERATOR
-from raftkv.server.auth.acl_log import Denials
-from raftkv.server.clients.reply_sink import Client
+from raftkv.server.auth.acl_log import AclLog
+from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import Session
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.clients.session import ClientSession
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.ports import PeerLinks
-from raftkv.transport.peer_secret import text_of_reset
+from raftkv.transport.peer_secret import reset_message
 
 _WRONG_PROOF: Final = (
     "WRONGPASS invalid proof: it must be made from this node's peer secret and this connection's "
@@ -39,22 +39,22 @@ _RULES: Final = (b"reset", b"on", b"~*", b"&*", b"+@all")
 _NAME: Final = b"(peer secret)"
 
 
-class Resets:
+class PasswordResets:
     """Verifies and executes the password resets of one node."""
 
     def __init__(
         self,
         config: Config,
         links: PeerLinks,
-        denials: Denials,
-        open_stream: Callable[[Client, Session], RequestStream],
+        denials: AclLog,
+        open_pipeline: Callable[[ReplySink, ClientSession], RequestPipeline],
         answered: Callable[[], None],
     ) -> None:
         """Generate this process' challenge key; `answered` triggers the flush of replies."""
         self._config = config
         self._links = links
         self._denials = denials
-        self._open_stream = open_stream
+        self._open_pipeline = open_pipeline
         self._answered = answered
         self._key = secrets.token_bytes(32)
 
@@ -73,8 +73,8 @@ class Resets:
             raise CommandError(
                 "ERR the password must be a hash in the format that `raftkv acl reset` sends"
             )
-        text = text_of_reset(self.challenge(number), name, record)
-        if not self._links.has_signed(text, proof):
+        text = reset_message(self.challenge(number), name, record)
+        if not self._links.verify_signature(text, proof):
             # Always the same name, so that failed attempts cannot flood ACL LOG.
             self._denials.add(Refusal(AUTH, _NAME), user=_NAME, context="toplevel")
             raise CommandError(_WRONG_PROOF)
@@ -88,10 +88,10 @@ class Resets:
             origin: The client's address, for the audit log.
             run: Receives the reply.
         """
-        session = Session(self._config)
+        session = ClientSession(self._config)
         session.proxied = session.is_logged_in = True
         session.user, session.user_number = _NAME, OPERATOR
-        pipeline = self._open_stream(_Operator(origin, run, self._answered), session)
+        pipeline = self._open_pipeline(_Operator(origin, run, self._answered), session)
         pipeline.ending = True
         first, *others = _RULES
         pipeline.take([PreparedRequest((b"ACL", b"SETUSER", name, first, b"$" + record, *others))])
@@ -99,7 +99,7 @@ class Resets:
 
 
 class _Operator:
-    """Internal client that sends the one ACL SETUSER request; implements `reply_sink.Client`."""
+    """Internal client that sends the one ACL SETUSER request; implements `reply_sink.ReplySink`."""
 
     __slots__ = ("_answered", "_parts", "_run", "origin", "writable")
 

@@ -20,24 +20,24 @@ from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.seams import NOT_LEADER
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.logins import Logins
-from raftkv.server.clients.flush_queue import Agenda
+from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.clients.runs import Run
 from raftkv.server.pipeline.audit import AuditedRun, note_for
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
 # ACL SETUSER name ...
 _RULES_AT = 3
 
 
-class ChangesOfUsers:
+class UserChanges:
     """Prepares the ACL SETUSER requests of one node."""
 
-    def __init__(self, accounts: Accounts, logins: Logins, agenda: Agenda) -> None:
+    def __init__(self, accounts: Accounts, logins: Logins, flush_queue: FlushQueue) -> None:
         self._accounts = accounts
         self._logins = logins
-        self._agenda = agenda
+        self._flush_queue = flush_queue
 
-    def prepare(self, pipeline: RequestStream, args: list[bytes]) -> None:
+    def prepare(self, pipeline: RequestPipeline, args: list[bytes]) -> None:
         """Hash the request's passwords, then reroute it; later requests wait."""
         note = note_for(pipeline.context.observer, pipeline, args)
         run = AuditedRun(pipeline, [args], 0, note)
@@ -60,7 +60,7 @@ class ChangesOfUsers:
             run.requests = [PreparedRequest((*run.requests[0][:_RULES_AT], *outcome))]
             # The request was definitely not proposed; NOT_LEADER reroutes it in order.
             run.fail(NOT_LEADER)
-        self._agenda.flush_soon()
+        self._flush_queue.flush_soon()
 
 
 def _outcome(user: User, rules: list[bytes], salt: bytes) -> list[bytes] | CommandError:

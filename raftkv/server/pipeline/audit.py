@@ -13,7 +13,11 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.audited_commands import ActInside, ScriptAct, acts_inside
+from raftkv.kv.acl.audited_commands import (
+    AuditedScriptCommand,
+    NestedAuditedCommand,
+    nested_audited_commands,
+)
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.resp.parser import Request
 from raftkv.seams import NOT_LEADER, Failure, Observer
@@ -26,8 +30,8 @@ from raftkv.server.clients.redaction import (
     without_secrets,
 )
 from raftkv.server.clients.runs import Run
-from raftkv.server.pipeline.request_pipeline import RequestStream
-from raftkv.types import NoList
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.types import NullArray
 
 _ARGUMENTS_MAX: Final = 64
 # Outcome of a command in the branch of KV TXN that was not taken.
@@ -51,13 +55,13 @@ def shown(args: Sequence[bytes]) -> str:
     return b" ".join(cut(args)).decode("utf-8", "backslashreplace")
 
 
-def note_for(observer: Observer, pipeline: RequestStream, args: Request) -> Note:
+def note_for(observer: Observer, pipeline: RequestPipeline, args: Request) -> Note:
     """Return a callback that logs a request once its result is known."""
     session = pipeline.session
     if isinstance(args, AuditedRequest):
-        acts = [ActInside(inner, None) for inner in args.noted]
+        acts = [NestedAuditedCommand(inner, None) for inner in args.noted]
     else:
-        acts = acts_inside(inside(args)) or [ActInside(args, None)]
+        acts = nested_audited_commands(inside(args)) or [NestedAuditedCommand(args, None)]
     actions = [(shown(act.words), act.branch) for act in acts]
     client_fields = _client_fields(pipeline)
 
@@ -74,13 +78,13 @@ def note_for(observer: Observer, pipeline: RequestStream, args: Request) -> Note
     return note
 
 
-def note_script(observer: Observer, act: ScriptAct) -> None:
+def note_script(observer: Observer, act: AuditedScriptCommand) -> None:
     """Log an audited command that a script executed and that has taken effect."""
-    client_fields = _client_fields(act.asker) if isinstance(act.asker, RequestStream) else {}
+    client_fields = _client_fields(act.asker) if isinstance(act.asker, RequestPipeline) else {}
     observer.event("audit", **client_fields, action=f"{shown(act)} (by a script)", result="OK")
 
 
-def _client_fields(pipeline: RequestStream) -> dict[str, str]:
+def _client_fields(pipeline: RequestPipeline) -> dict[str, str]:
     session = pipeline.session
     return {
         "user": session.user.decode("utf-8", "backslashreplace"),
@@ -112,7 +116,7 @@ def _outcome(result: object) -> str:
         return result.message
     if isinstance(result, bytes) and result.startswith(b"-"):
         return result[1:].partition(b"\r\n")[0].decode("utf-8", "backslashreplace")
-    if isinstance(result, NoList) or (isinstance(result, bytes) and result in _NULLS):
+    if isinstance(result, NullArray) or (isinstance(result, bytes) and result in _NULLS):
         return "not executed: a watched key has changed"
     return "OK"
 
@@ -121,7 +125,7 @@ class AuditedRun(Run):
     """The run of a single request whose result goes to the audit log."""
 
     def __init__(
-        self, pipeline: RequestStream, requests: list[Request], at: int, note: Note
+        self, pipeline: RequestPipeline, requests: list[Request], at: int, note: Note
     ) -> None:
         super().__init__(pipeline, requests, at, at + 1)
         self._note = note

@@ -11,17 +11,17 @@ from dataclasses import dataclass
 from raftkv.config.schema import Config
 from raftkv.seams import Clock, Observer
 from raftkv.server.auth.accounts import Accounts
-from raftkv.server.auth.acl_log import Denials
-from raftkv.server.clients.flush_queue import Agenda
-from raftkv.server.cluster.leader_tracker import Situation
+from raftkv.server.auth.acl_log import AclLog
+from raftkv.server.clients.flush_queue import FlushQueue
+from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.command_table import CommandTable
-from raftkv.server.pipeline.leader_wait import Holding
+from raftkv.server.pipeline.leader_wait import LeaderWait
 from raftkv.server.ports import Replica
 from raftkv.server.statistics import Statistics
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Context:
+class PipelineContext:
     """Dependencies shared by all pipelines of a node.
 
     Attributes:
@@ -31,8 +31,8 @@ class Context:
         observer: Receives log events.
         table: The command table.
         statistics: The server's counters.
-        situation: Leadership and drain state of this node.
-        agenda: Schedules the flushing of replies.
+        leader_tracker: Leadership and drain state of this node.
+        flush_queue: Schedules the flushing of replies.
         holding: Retries requests that wait for a leader.
         accounts: Users and their permissions.
         denials: The ACL log.
@@ -44,8 +44,8 @@ class Context:
     observer: Observer
     table: CommandTable
     statistics: Statistics
-    situation: Situation
-    agenda: Agenda
-    holding: Holding
+    leader_tracker: LeaderTracker
+    flush_queue: FlushQueue
+    holding: LeaderWait
     accounts: Accounts
-    denials: Denials
+    denials: AclLog

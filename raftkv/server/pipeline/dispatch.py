@@ -18,7 +18,7 @@ from raftkv.config.schema import OVERHEAD_BYTES
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.catalog.databases import client_name
-from raftkv.kv.catalog.key_specs import key_places
+from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, InfoKind, Opcode
 from raftkv.kv.catalog.result_keys import client_result
 from raftkv.kv.commands.acl import UnpreparedError
@@ -30,26 +30,26 @@ from raftkv.server.blocking.requests import blocking_pop, with_last_ids
 from raftkv.server.clients.memory_budget import OVERLOADED
 from raftkv.server.clients.multi import (
     ABORTED,
-    Announcements,
     AuditedRequest,
+    PendingPublishes,
     Transaction,
     WatchRun,
     publishes,
     request_of,
 )
-from raftkv.server.clients.redirect_close import Parting
+from raftkv.server.clients.redirect_close import RedirectedClients
 from raftkv.server.clients.reply_queue import NO_LEADER_REPLY, NOT_LEADER_REPLY
-from raftkv.server.clients.reply_sink import Client
-from raftkv.server.clients.runs import JudgedRun, Later, Run, SlicedRun
+from raftkv.server.clients.reply_sink import ReplySink
+from raftkv.server.clients.runs import AclCheckedRun, DeferredResult, Run, SlicedRun
 from raftkv.server.cluster.topology import redis_address
 from raftkv.server.command_table import CommandSpec, Kind
-from raftkv.server.pipeline.acl_check import Judgement
-from raftkv.server.pipeline.acl_setuser import ChangesOfUsers
+from raftkv.server.pipeline.acl_check import AclCheck
+from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import AuditedRun, note_for
-from raftkv.server.pipeline.context import Context
+from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forwarding import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX, forward_bytes
-from raftkv.server.pipeline.request_pipeline import RequestStream
-from raftkv.server.pipeline.router import Way, looks, route
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.pipeline.router import Route, looks, route
 from raftkv.types import Member, NodeId
 
 _LOCAL = int(Kind.LOCAL)
@@ -104,14 +104,14 @@ class RequestDispatcher:
 
     def __init__(
         self,
-        context: Context,
+        context: PipelineContext,
         *,
         forwards: Forwards,
         blocked: BlockedClients,
-        parting: Parting,
+        redirected_clients: RedirectedClients,
         publish: Callable[[list[bytes]], int],
-        changes_of_users: ChangesOfUsers,
-        command_context: Callable[[Client], object],
+        user_changes: UserChanges,
+        command_context: Callable[[ReplySink], object],
     ) -> None:
         """Connect the dispatcher to the components that it delegates to.
 
@@ -119,41 +119,41 @@ class RequestDispatcher:
             context: Dependencies shared by all pipelines.
             forwards: Sends requests to the leader.
             blocked: Manages clients that block on keys.
-            parting: Closes redirected clients after a leader change.
+            redirected_clients: Closes redirected clients after a leader change.
             publish: Executes a PUBLISH that was queued in a transaction.
-            changes_of_users: Hashes the passwords in ACL SETUSER requests.
+            user_changes: Hashes the passwords in ACL SETUSER requests.
             command_context: Returns the context that a command handler receives for a client.
         """
         self._context = context
         self._table = context.table
         self._replica = context.replica
-        self._situation = context.situation
+        self._leader_tracker = context.leader_tracker
         self._limits = context.config.limits
         self._forwards = forwards
         self._blocked = blocked
-        self._parting = parting
+        self._redirected_clients = redirected_clients
         self._publish = publish
-        self._changes_of_users = changes_of_users
+        self._user_changes = user_changes
         self._command_context = command_context
-        self._judgement = Judgement(context)
-        self._route_handlers: dict[int, Callable[[RequestStream, Single], int]] = {
-            Way.HERE: self._execute_local,
-            Way.PROPOSE: self._propose,
-            Way.READ: self._read,
-            Way.LOOK: self._read_local,
-            Way.READ_BY_INDEX: self._read_by_index,
-            Way.FORWARD: self._forward,
-            Way.REDIRECT: self._redirect,
-            Way.WAIT: self._wait,
-            Way.HOLD: self._hold,
-            Way.REFUSE_GROWTH: self._refuse_growth,
-            Way.REFUSE_LEADERLESS: _refuse_with(NO_LEADER_REPLY),
-            Way.REFUSE_DRAINING: _refuse_with(SHUTTING_DOWN_REPLY),
-            Way.REFUSE_RELAYED: _refuse_with(NOT_LEADER_REPLY),
-            Way.REFUSE_LOCAL: self._refuse_local,
+        self._acl_check = AclCheck(context)
+        self._route_handlers: dict[int, Callable[[RequestPipeline, Single], int]] = {
+            Route.HERE: self._execute_local,
+            Route.PROPOSE: self._propose,
+            Route.READ: self._read,
+            Route.LOOK: self._read_local,
+            Route.READ_BY_INDEX: self._read_by_index,
+            Route.FORWARD: self._forward,
+            Route.REDIRECT: self._redirect,
+            Route.WAIT: self._wait,
+            Route.HOLD: self._hold,
+            Route.REFUSE_GROWTH: self._refuse_growth,
+            Route.REFUSE_LEADERLESS: _refuse_with(NO_LEADER_REPLY),
+            Route.REFUSE_DRAINING: _refuse_with(SHUTTING_DOWN_REPLY),
+            Route.REFUSE_RELAYED: _refuse_with(NOT_LEADER_REPLY),
+            Route.REFUSE_LOCAL: self._refuse_local,
         }
 
-    def carry_out(self, pipeline: RequestStream, requests: list[list[bytes]], position: int) -> int:
+    def execute(self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int) -> int:
         """Execute the request at `position`; return the number consumed, or 0 to stop."""
         if pipeline.replies.is_full:
             pipeline.wait(requests, position)
@@ -165,31 +165,31 @@ class RequestDispatcher:
         try:
             spec, command = self._parse(pipeline, arguments)
         except UnpreparedError:
-            self._changes_of_users.prepare(pipeline, arguments)
+            self._user_changes.prepare(pipeline, arguments)
             pipeline.wait(requests, position + 1)
             return 0
         except CommandError as error:
-            if self._judgement.begins_again(pipeline, error, arguments):
+            if self._acl_check.begins_again(pipeline, error, arguments):
                 pipeline.wait(requests, position + 1)
                 return 0
-            self._judgement.note(pipeline, error, "toplevel")
+            self._acl_check.note(pipeline, error, "toplevel")
             return int(pipeline.refuse(error, arguments))
-        handler = self._route_handlers[route(spec, pipeline, self._situation)]
+        handler = self._route_handlers[route(spec, pipeline, self._leader_tracker)]
         return handler(pipeline, (requests, position, spec, command))
 
     def _parse(
-        self, pipeline: RequestStream, arguments: list[bytes]
+        self, pipeline: RequestPipeline, arguments: list[bytes]
     ) -> tuple[CommandSpec, Command]:
         """Look up, authorize and parse a request; the command is empty for a local command.
 
         Raises:
             CommandError: The request is invalid or not allowed.
         """
-        spec = self._table.by_word.get(arguments[0])
+        spec = self._table.by_command.get(arguments[0])
         if spec is None or not spec.low <= len(arguments) <= spec.high:
             spec = self._table.resolve(arguments)
         session = pipeline.session
-        self._judgement.check(session, arguments)
+        self._acl_check.check(session, arguments)
         if (
             session.is_subscribed
             and session.is_restricted
@@ -202,10 +202,10 @@ class RequestDispatcher:
         if spec.kind == _LOCAL:
             return spec, ()
         command = spec.parse(arguments, self._limits)
-        judge = session.judge
-        if judge is None:
+        acl_checker = session.acl_checker
+        if acl_checker is None:
             return spec, command
-        if (shown := judge.shown_keys(spec.name.upper().encode())) is not None:
+        if (shown := acl_checker.shown_keys(spec.name.upper().encode())) is not None:
             command = (*command, shown)
         elif has_script(command):
             command = as_user(command, session.user_number)
@@ -213,13 +213,13 @@ class RequestDispatcher:
 
     # ---------------------------------------------------- on this node
 
-    def _execute_local(self, pipeline: RequestStream, single: Single) -> int:
+    def _execute_local(self, pipeline: RequestPipeline, single: Single) -> int:
         """Run the handler of a local command, which may change the session."""
         requests, position, spec, _ = single
         arguments = requests[position]
         needs_databases = spec.name == "select" and arguments[1] != b"0"
-        if needs_databases and pipeline.is_patient and self._replica.is_raising_level:
-            self._situation.awaits_level = True
+        if needs_databases and pipeline.is_patient and self._replica.is_raising_cluster_version:
+            self._leader_tracker.awaits_cluster_version = True
             return self._hold(pipeline, single)
         spec.calls += 1
         selected = pipeline.session.selected
@@ -231,11 +231,11 @@ class RequestDispatcher:
                 note(error)
             pipeline.reply_error(error)
             return int(not pipeline.quitting)
-        pipeline.choose_words()
+        pipeline.update_run_commands()
         if selected is None and pipeline.session.selected is not None:
             # These requests were read before the key translator existed.
             requests[position + 1 :] = pipeline.session.selected.rename(requests[position + 1 :])
-        if isinstance(value, Later):
+        if isinstance(value, DeferredResult):
             run = Run(pipeline, [arguments], 0, 1)
             if note is not None:
                 run = AuditedRun(pipeline, [arguments], 0, note)
@@ -249,7 +249,7 @@ class RequestDispatcher:
         pipeline.replies.add(encode(value, pipeline.session.protocol))
         return int(not pipeline.quitting)
 
-    def _propose(self, pipeline: RequestStream, single: Single) -> int:
+    def _propose(self, pipeline: RequestPipeline, single: Single) -> int:
         """Propose a write that cannot join a run, such as a blocking pop."""
         requests, position, spec, command = single
         spec.calls += 1
@@ -269,7 +269,7 @@ class RequestDispatcher:
         pipeline.propose(pipeline.for_log([command]), pipeline.begin(run))
         return 1
 
-    def _read(self, pipeline: RequestStream, single: Single) -> int:
+    def _read(self, pipeline: RequestPipeline, single: Single) -> int:
         """Read linearizably on the leader; later requests wait for the result."""
         requests, position, spec, command = single
         spec.calls += 1
@@ -280,7 +280,7 @@ class RequestDispatcher:
             pipeline.wait(requests, position + 1)
         return 0
 
-    def _read_local(self, pipeline: RequestStream, single: Single) -> int:
+    def _read_local(self, pipeline: RequestPipeline, single: Single) -> int:
         """Read the local store, unless it is staler than the client allows."""
         requests, position, spec, command = single
         spec.calls += 1
@@ -302,40 +302,44 @@ class RequestDispatcher:
         pipeline.replies.add(encode(value, session.protocol), slow=spec.kind == _ALONE)
         return 1
 
-    def _read_sliced(self, pipeline: RequestStream, single: Single, *, linearizable: bool) -> None:
+    def _read_sliced(
+        self, pipeline: RequestPipeline, single: Single, *, linearizable: bool
+    ) -> None:
         requests, position, _, command = single
         slot = pipeline.begin_alone(SlicedRun(pipeline, requests, position, position + 1))
         self._replica.read_sliced(command, slot, linearizable=linearizable)
         pipeline.wait(requests, position + 1)
 
-    def _refuse_growth(self, pipeline: RequestStream, single: Single) -> int:
+    def _refuse_growth(self, pipeline: RequestPipeline, single: Single) -> int:
         requests, position, _, _ = single
         pipeline.refuse(CommandError(OUT_OF_MEMORY), requests[position])
         return 1
 
-    def _refuse_local(self, pipeline: RequestStream, single: Single) -> int:
+    def _refuse_local(self, pipeline: RequestPipeline, single: Single) -> int:
         _, _, spec, _ = single
         pipeline.replies.add(encode_error(f"ERR '{spec.name}' cannot be proxied"))
         return 1
 
     # --------------------------------------------------- through the leader
 
-    def _redirect(self, pipeline: RequestStream, single: Single) -> int:
+    def _redirect(self, pipeline: RequestPipeline, single: Single) -> int:
         requests, position, _, _ = single
         leader = self._replica.leader
         assert leader is not None
         self._reply_moved(pipeline, requests[position], leader)
         return 1
 
-    def _reply_moved(self, pipeline: RequestStream, arguments: list[bytes], leader: Member) -> None:
-        positions = key_places(arguments)
+    def _reply_moved(
+        self, pipeline: RequestPipeline, arguments: list[bytes], leader: Member
+    ) -> None:
+        positions = key_positions(arguments)
         slot = key_slot(client_name(arguments[positions[0]])) if positions else 0
-        address = self._situation.addresses.of(leader, tls=pipeline.session.is_tls)
+        address = self._leader_tracker.addresses.of(leader, tls=pipeline.session.is_tls)
         pipeline.replies.add(encode_error(f"MOVED {slot} {redis_address(address)}"))
-        if self._situation.is_settling and not pipeline.session.readonly:
-            self._parting.redirected(pipeline)
+        if self._leader_tracker.is_settling and not pipeline.session.readonly:
+            self._redirected_clients.redirected(pipeline)
 
-    def _read_by_index(self, pipeline: RequestStream, single: Single) -> int:
+    def _read_by_index(self, pipeline: RequestPipeline, single: Single) -> int:
         """Serve consecutive reads locally once the leader's read index is applied."""
         requests, position, _, _ = single
         commands: list[Command] = []
@@ -348,12 +352,12 @@ class RequestDispatcher:
                 break
             spec.calls += 1
             commands.append(command)
-        run = JudgedRun(pipeline, requests, position, position + len(commands))
+        run = AclCheckedRun(pipeline, requests, position, position + len(commands))
         run.forwarded = True
         self._replica.read_by_index(commands, pipeline.begin(run))
         return len(commands)
 
-    def _forward(self, pipeline: RequestStream, single: Single) -> int:
+    def _forward(self, pipeline: RequestPipeline, single: Single) -> int:
         """Forward consecutive requests to the leader; one forward at a time preserves order."""
         leader = self._replica.leader
         assert leader is not None
@@ -373,7 +377,7 @@ class RequestDispatcher:
             if spec.kind not in _FORWARDED_ALONE:
                 return run.end - position
             # The result of a WATCH decides a later EXEC, and no request may overtake a blocked one.
-            pipeline.let_nothing_pass(run)
+            pipeline.block_later_requests(run)
             pipeline.wait(requests, position + 1)
             return 0
         pipeline.replies.withdraw(run)
@@ -384,7 +388,9 @@ class RequestDispatcher:
         pipeline.hold(requests, position)
         return 0
 
-    def _forward_end(self, pipeline: RequestStream, requests: list[list[bytes]], first: int) -> int:
+    def _forward_end(
+        self, pipeline: RequestPipeline, requests: list[list[bytes]], first: int
+    ) -> int:
         """Return the end of the consecutive requests that fit in one forward."""
         size_max = min(FORWARD_BYTES_MAX, self._limits.peer_frame_bytes_max - OVERHEAD_BYTES)
         size = 0
@@ -407,18 +413,18 @@ class RequestDispatcher:
             position += 1
         return position
 
-    def _wait(self, pipeline: RequestStream, single: Single) -> int:
+    def _wait(self, pipeline: RequestPipeline, single: Single) -> int:
         requests, position, _, _ = single
         pipeline.wait(requests, position)
         return 0
 
-    def _hold(self, pipeline: RequestStream, single: Single) -> int:
+    def _hold(self, pipeline: RequestPipeline, single: Single) -> int:
         requests, position, _, _ = single
         pipeline.hold(requests, position)
         return 0
 
     def _blocked_run(
-        self, pipeline: RequestStream, arguments: list[bytes], command: Command
+        self, pipeline: RequestPipeline, arguments: list[bytes], command: Command
     ) -> BlockedRun | None:
         """Return the run for a blocking request; None if this request does not block."""
         pop = blocking_pop(arguments, command)
@@ -437,30 +443,30 @@ class RequestDispatcher:
 
     def _handle_in_multi(
         self,
-        pipeline: RequestStream,
+        pipeline: RequestPipeline,
         transaction: Transaction,
         requests: list[list[bytes]],
         position: int,
     ) -> int:
-        """Queue or execute a request inside MULTI; the result is that of `carry_out`."""
+        """Queue or execute a request inside MULTI; the result is that of `execute`."""
         arguments = requests[position]
         try:
             spec = self._table.resolve(arguments)
-            self._judgement.check(pipeline.session, arguments)
+            self._acl_check.check(pipeline.session, arguments)
             if spec.name == "exec":
                 return self._execute(pipeline, transaction, requests, position)
             if spec.name not in _NOT_QUEUED:
                 self._enqueue(pipeline, transaction, spec, arguments)
                 return 1
         except CommandError as error:
-            if self._judgement.begins_again(pipeline, error, arguments):
+            if self._acl_check.begins_again(pipeline, error, arguments):
                 pipeline.wait(requests, position + 1)
                 return 0
             transaction.has_failed = True
-            self._judgement.note(pipeline, error, "multi")
+            self._acl_check.note(pipeline, error, "multi")
             if arguments[0].lower() == b"exec":
                 transaction.discard()
-                pipeline.choose_words()
+                pipeline.update_run_commands()
                 if isinstance(error, DeniedError):
                     text = f"EXECABORT Transaction discarded because of: {error.message}"
                     error = CommandError(text)
@@ -472,7 +478,7 @@ class RequestDispatcher:
 
     def _enqueue(
         self,
-        pipeline: RequestStream,
+        pipeline: RequestPipeline,
         transaction: Transaction,
         spec: CommandSpec,
         arguments: list[bytes],
@@ -487,7 +493,7 @@ class RequestDispatcher:
             # EXEC may or may not run, so the database of later requests would be unknown.
             pipeline.quit()
             raise CommandError(_SELECT_INSIDE)
-        if spec.grows and self._situation.leads and self._situation.is_full:
+        if spec.grows and self._leader_tracker.leads and self._leader_tracker.is_full:
             raise CommandError(OUT_OF_MEMORY)
         if spec.kind != _LOCAL and (leader := self._redirects_to(pipeline)) is not None:
             transaction.has_failed = True
@@ -498,15 +504,15 @@ class RequestDispatcher:
 
     def _execute(
         self,
-        pipeline: RequestStream,
+        pipeline: RequestPipeline,
         transaction: Transaction,
         requests: list[list[bytes]],
         position: int,
     ) -> int:
-        """Submit the transaction as one request; the result is that of `carry_out`."""
+        """Submit the transaction as one request; the result is that of `execute`."""
         queue, watched, has_failed = transaction.take()
-        pipeline.choose_words()
-        self._table.by_word[b"exec"].calls += 1
+        pipeline.update_run_commands()
+        self._table.by_command[b"exec"].calls += 1
         if has_failed:
             pipeline.reply_error(CommandError(ABORTED))
         elif not queue and not watched:
@@ -519,11 +525,11 @@ class RequestDispatcher:
             noted = [args for args in queue if self._table.resolve(args).is_audited]
             for args in filter(publishes, queue):
                 # The other commands are checked again as part of the combined request.
-                self._judgement.check(pipeline.session, args)
+                self._acl_check.check(pipeline.session, args)
             if any(map(publishes, queue)):
-                if pipeline.announcements is None:
-                    pipeline.announcements = Announcements(self._publish)
-                request = pipeline.announcements.separate(queue, watched, noted)
+                if pipeline.pending_publishes is None:
+                    pipeline.pending_publishes = PendingPublishes(self._publish)
+                request = pipeline.pending_publishes.separate(queue, watched, noted)
             else:
                 request = request_of(queue, watched, noted)
             pipeline.take([request])
@@ -532,17 +538,17 @@ class RequestDispatcher:
                 return 0
         return 1
 
-    def _redirects_to(self, pipeline: RequestStream) -> Member | None:
+    def _redirects_to(self, pipeline: RequestPipeline) -> Member | None:
         """Return the leader that a request would be redirected to, if any."""
-        situation = self._situation
-        return None if pipeline.session.proxied or situation.leads else situation.leader
+        leader_tracker = self._leader_tracker
+        return None if pipeline.session.proxied or leader_tracker.leads else leader_tracker.leader
 
 
 def _is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:
     return spec.is_audited or type(arguments) is AuditedRequest
 
 
-def _run_of(pipeline: RequestStream, single: Single) -> Run:
+def _run_of(pipeline: RequestPipeline, single: Single) -> Run:
     """Return the run for a single request; audited commands and WATCH inspect the result."""
     requests, position, spec, _ = single
     if _is_audited(spec, requests[position]):
@@ -553,10 +559,10 @@ def _run_of(pipeline: RequestStream, single: Single) -> Run:
     return Run(pipeline, requests, position, position + 1)
 
 
-def _refuse_with(reply: bytes) -> Callable[[RequestStream, Single], int]:
+def _refuse_with(reply: bytes) -> Callable[[RequestPipeline, Single], int]:
     """Return a route handler that replies with a fixed error."""
 
-    def refuse(pipeline: RequestStream, _: Single) -> int:
+    def refuse(pipeline: RequestPipeline, _: Single) -> int:
         pipeline.replies.add(reply)
         return 1
 

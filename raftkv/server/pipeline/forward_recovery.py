@@ -15,18 +15,18 @@ from collections.abc import Callable, Sequence
 
 from raftkv.kv.apply.forward_markers import NOT_KEPT, PART, name_of
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
-from raftkv.seams import DISCARDED, NOT_LEADER, Failure, Slot
+from raftkv.seams import DISCARDED, NOT_LEADER, Completion, Failure
 from raftkv.server.clients.runs import Run
 from raftkv.server.ports import Replica
 from raftkv.types import Term
 
 
-class MarkedSlot:
+class MarkedCompletion:
     """The leader's completion for marked commands; strips the marker's result."""
 
     __slots__ = ("_slot", "asker")
 
-    def __init__(self, slot: Slot) -> None:
+    def __init__(self, slot: Completion) -> None:
         self._slot = slot
         self.asker = getattr(slot, "asker", slot)
 
@@ -38,7 +38,12 @@ class MarkedSlot:
 
 
 def propose_marked(
-    replica: Replica, term: int, mark: bytes, count: int, commands: Sequence[Command], slot: Slot
+    replica: Replica,
+    term: int,
+    mark: bytes,
+    count: int,
+    commands: Sequence[Command],
+    slot: Completion,
 ) -> None:
     """Propose commands, preceded by a forward marker.
 
@@ -57,7 +62,7 @@ def propose_marked(
         return
     if len(commands) != count:
         mark += PART
-    replica.propose([(int(Opcode.MARK), mark), *commands], MarkedSlot(slot))
+    replica.propose([(int(Opcode.MARK), mark), *commands], MarkedCompletion(slot))
 
 
 class Sent:
@@ -108,7 +113,7 @@ class LostForwards:
         """Stop watching for a forward's marker."""
         self._sent.pop(name_of(self._replica.node_id, number), None)
 
-    def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
+    def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
         """Record the results of this node's forwards among an applied entry's markers."""
         for name in marks:
             sent = self._sent.get(name.removesuffix(PART))

@@ -34,13 +34,13 @@ from raftkv.resp.parser import RequestParser
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, Failure, Network
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.reply_queue import NOT_LEADER_REPLY
-from raftkv.server.clients.reply_sink import Client
+from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import Session, relayed_session
+from raftkv.server.clients.session import ClientSession, relayed_session
 from raftkv.server.command_table import Kind
-from raftkv.server.pipeline.context import Context
+from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_recovery import LostForwards, propose_marked
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.types import NodeId
 
 PEER_FORWARD = 16
@@ -113,20 +113,20 @@ class Forwarder:
 
     def __init__(
         self,
-        context: Context,
+        context: PipelineContext,
         network: Network,
-        open_stream: Callable[[Client, Session], RequestStream],
+        open_pipeline: Callable[[ReplySink, ClientSession], RequestPipeline],
     ) -> None:
         """Create the forwarder; links count as up until they are reported down.
 
         Args:
             context: Dependencies shared by all pipelines.
             network: Carries the frames.
-            open_stream: Creates a pipeline for the requests of another node's client.
+            open_pipeline: Creates a pipeline for the requests of another node's client.
         """
         self._context = context
         self._network = network
-        self._open_stream = open_stream
+        self._open_pipeline = open_pipeline
         # Greater than any number used by an earlier process on this node.
         self._number = context.clock.wall_ms() << 20
         self._forwards: dict[int, _Forward] = {}
@@ -176,7 +176,7 @@ class Forwarder:
         """Whether a request has more arguments than a 0.2.0 leader accepts by default."""
         context = self._context
         return (
-            context.replica.store.level < cluster_version.VERSION_4
+            context.replica.store.cluster_version < cluster_version.VERSION_4
             and context.config.limits.request_arguments_max == Limits().request_arguments_max
             and max(map(len, run.requests[run.first : run.end])) > OLD_REQUEST_ARGUMENTS_MAX
         )
@@ -194,14 +194,16 @@ class Forwarder:
             return [_FORWARD.pack(_VERSION, run.protocol, 0, self._number)]
         session = run.asker.session
         user = session.user_number if session.is_logged_in else _ANONYMOUS
-        run.has_stored_names = self._context.replica.store.level < cluster_version.VERSION_4
+        run.has_stored_names = (
+            self._context.replica.store.cluster_version < cluster_version.VERSION_4
+        )
         database = 0 if run.has_stored_names else run.database
         head = _FORWARD.pack(_WITH_ORIGIN, run.protocol, database, self._number)
         return [head, _ORIGIN.pack(user, self._context.replica.term)]
 
     def _has_older(self) -> bool:
         """Whether some members may be older than 0.2.0."""
-        return self._context.replica.store.level < cluster_version.SAID
+        return self._context.replica.store.cluster_version < cluster_version.VERSION_3
 
     def _deadline_ms(self, run: Run) -> int:
         """Return a forward's deadline; 0 if it waits until the link is lost."""
@@ -233,7 +235,7 @@ class Forwarder:
         for origin, number in list(self._relayed):
             if origin == node:
                 self._relayed.pop((origin, number)).stop_waiting()
-        self._context.agenda.end_turn()
+        self._context.flush_queue.end_turn()
 
     def expire(self, now_ms: int) -> None:
         """Time out overdue forwards; time spent in long commands does not count."""
@@ -290,7 +292,7 @@ class Forwarder:
         """Handle a peer's frame of kind 16 or 17; a malformed one is logged and dropped."""
         try:
             if kind == PEER_FORWARD:
-                self._carry_out(node, bytes(body))
+                self._execute_forward(node, bytes(body))
             elif kind == PEER_FORWARD_REPLY:
                 self._take_reply(node, bytes(body))
         except (struct.error, ValueError) as error:
@@ -324,7 +326,7 @@ class Forwarder:
             if outcome == _ANSWERED_UNKNOWN:
                 run.asker.poison()
             run.relay(forward.pieces)
-        self._context.agenda.end_turn()
+        self._context.flush_queue.end_turn()
 
     # ------------------------------------------- executing on the leader
 
@@ -334,8 +336,8 @@ class Forwarder:
         for node, body in early:
             self.received(node, PEER_FORWARD, body)
 
-    def _carry_out(self, node: NodeId, body: bytes) -> None:
-        if self._context.situation.is_catching_up and self._context.replica.is_leader:
+    def _execute_forward(self, node: NodeId, body: bytes) -> None:
+        if self._context.leader_tracker.is_catching_up and self._context.replica.is_leader:
             self._early.append((node, body))
             return
         version, protocol, database, number = _FORWARD.unpack_from(body)
@@ -358,7 +360,7 @@ class Forwarder:
             mark = name_of(node, number)
         if user_number != _ANONYMOUS:
             accounts.log_in(session, accounts.name_of(user_number) or b"", user_number)
-        elif self._context.replica.store.level < cluster_version.SAID:
+        elif self._context.replica.store.cluster_version < cluster_version.VERSION_3:
             accounts.log_in(session, DEFAULT, 0)
         elif accounts.is_open:
             accounts.admit(session)
@@ -375,25 +377,25 @@ class Forwarder:
         if parser.error is not None or not requests:
             raise ValueError(parser.error or "forward contains no complete request")
         self._context.statistics.forwards_received += 1
-        if not self._context.situation.leads or (mark and term != self._context.replica.term):
+        if not self._context.leader_tracker.leads or (mark and term != self._context.replica.term):
             # The sender reroutes a forward once it applies an entry of a later term, so the forward
             # must not execute in any other term.
             self.reply(node, number, _REFUSED, ())
             return
         client = RelayedClient(self, node, number, len(requests))
         self._relayed[node, number] = client
-        pipeline = self._open_stream(client, session)
+        pipeline = self._open_pipeline(client, session)
         if mark:
             pipeline.propose = partial(
                 propose_marked, self._context.replica, term, mark, len(requests)
             )
-        client.carry_out(pipeline, requests)
+        client.execute(pipeline, requests)
 
     def _cancelled(self, node: NodeId, number: int) -> None:
         client = self._relayed.get((node, number))
         if client is not None:
             client.stop_waiting()
-            self._context.agenda.end_turn()
+            self._context.flush_queue.end_turn()
 
     def forget(self, node: NodeId, number: int) -> None:
         """Stop tracking another node's forward."""
@@ -417,7 +419,7 @@ class Forwarder:
 
 
 class RelayedClient:
-    """The leader's stand-in for another node's client; implements `reply_sink.Client`.
+    """The leader's stand-in for another node's client; implements `reply_sink.ReplySink`.
 
     Attributes:
         writable: Always true.
@@ -444,9 +446,9 @@ class RelayedClient:
         self._parts: list[bytes] = []
         self._size = 0
         # Cleared at the end, to break the reference cycle with the pipeline.
-        self._pipeline: RequestStream | None = None
+        self._pipeline: RequestPipeline | None = None
 
-    def carry_out(self, pipeline: RequestStream, requests: list[list[bytes]]) -> None:
+    def execute(self, pipeline: RequestPipeline, requests: list[list[bytes]]) -> None:
         """Execute the requests; the replies are sent when the last one finishes."""
         self._pipeline = pipeline
         pipeline.ending = True

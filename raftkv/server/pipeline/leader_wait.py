@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from raftkv.server.clients.runs import Run, TimedSlot
-from raftkv.server.cluster.leader_tracker import Situation
+from raftkv.server.clients.runs import Run, TimedCompletion
+from raftkv.server.cluster.leader_tracker import LeaderTracker
 
 
-class HeldStream(Protocol):
+class HeldPipeline(Protocol):
     """A pipeline whose requests wait for a leader."""
 
     @property
@@ -28,29 +28,31 @@ class HeldStream(Protocol):
         ...
 
 
-class Holding:
+class LeaderWait:
     """The requests of one node that wait, or have waited, for a leader.
 
     Attributes:
         streams: Pipelines with held requests.
     """
 
-    def __init__(self, situation: Situation, request_timeout_ms: int) -> None:
-        self.streams: set[HeldStream] = set()
-        self._timed: list[TimedSlot] = []
-        self._situation = situation
+    def __init__(self, leader_tracker: LeaderTracker, request_timeout_ms: int) -> None:
+        self.streams: set[HeldPipeline] = set()
+        self._timed: list[TimedCompletion] = []
+        self._leader_tracker = leader_tracker
         self._request_timeout_ms = request_timeout_ms
 
-    def timed(self, run: Run) -> TimedSlot:
+    def timed(self, run: Run) -> TimedCompletion:
         """Return a completion that fails the run at its original deadline."""
-        slot = TimedSlot(run, run.arrived_ms + self._request_timeout_ms)
+        slot = TimedCompletion(run, run.arrived_ms + self._request_timeout_ms)
         self._timed.append(slot)
         return slot
 
     def retry(self) -> None:
         """Retry the held requests if a leader is known or the node is draining."""
-        situation = self._situation
-        if self.streams and (situation.leads or situation.leader is not None or situation.draining):
+        leader_tracker = self._leader_tracker
+        if self.streams and (
+            leader_tracker.leads or leader_tracker.leader is not None or leader_tracker.draining
+        ):
             for pipeline in list(self.streams):
                 pipeline.try_again()
 

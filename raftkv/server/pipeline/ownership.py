@@ -11,7 +11,7 @@ from typing import Final
 
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, session_of_user
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.session import ClientSession
 
 _ONCE: Final = int(Opcode.ONCE)
 _OUTCOME: Final = int(Opcode.OUTCOME)
@@ -26,7 +26,7 @@ _FOR_THE_OWNER: Final = frozenset(
 _CONDITION_FIELDS: Final = {int(Opcode.EXEC): 2, int(Opcode.TXN): 4}
 
 
-def on_behalf_of(session: Session, command: Command) -> Command:
+def on_behalf_of(session: ClientSession, command: Command) -> Command:
     """Return a client's command in the form in which it is logged."""
     opcode, user = command[0], session.user_number
     if opcode == _OPEN:
@@ -35,7 +35,7 @@ def on_behalf_of(session: Session, command: Command) -> Command:
         command = (*command, session.database)
     if opcode in _FOR_THE_OWNER and user:
         command = (opcode, session_of_user(command[1], user), *command[2:])
-    if session.judge is None:
+    if session.acl_checker is None:
         # A user with all permissions sees every session, and may revoke every lease.
         return command
     if opcode == _INFO:

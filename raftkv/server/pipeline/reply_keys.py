@@ -18,27 +18,29 @@ from raftkv.resp.encoder import encode
 from raftkv.server.clients.runs import Run
 
 
-def remove_prefixes(run: Run, level: int) -> None:
+def remove_prefixes(run: Run, version: int) -> None:
     """Convert the results or replies of a finished run in database 1 to 15."""
     if run.results is not None:
         if may_hold_keys(run.results):
             run.results = [
-                _converted(args, result, run.database, level)
+                _converted(args, result, run.database, version)
                 for args, result in zip(run.requests[run.first : run.end], run.results, strict=True)
             ]
     elif run.has_stored_names and run.replies and MARK in (data := b"".join(run.replies)):
         requests = run.requests[run.first : run.end]
         run.replies = [
-            _encoded(_converted(args, _decoded(reply, 0)[0], run.database, cluster_version.SAID))
+            _encoded(
+                _converted(args, _decoded(reply, 0)[0], run.database, cluster_version.VERSION_3)
+            )
             if MARK in reply
             else reply
             for args, reply in zip(requests, split_values(data), strict=False)
         ]
 
 
-def _converted(args: list[bytes], result: Any, database: int, level: int) -> Any:
+def _converted(args: list[bytes], result: Any, database: int, version: int) -> Any:
     result = client_result(args, result, database)
-    if level < cluster_version.VERSION_4 and name_of(args) == b"KV|OUTCOME":
+    if version < cluster_version.VERSION_4 and name_of(args) == b"KV|OUTCOME":
         return of_unknown_command(result, database)
     return result
 

@@ -12,8 +12,8 @@ Invariants:
 * Every request gets exactly one reply, or the pipeline ends.
 * After an UNKNOWN reply nothing more is executed, and the pipeline ends.
 
-The pipeline does no I/O: its `Client` is a connection, or a node that forwarded the requests. Runs
-only on the state thread.
+The pipeline does no I/O: its `ReplySink` is a connection, or a node that forwarded the requests.
+Runs only on the state thread.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError, format_traceback
-from raftkv.kv.acl.checker import Judge
+from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.resp.encoder import encode_error
-from raftkv.seams import NOT_LEADER, Observer, Slot
+from raftkv.seams import NOT_LEADER, Completion, Observer
 from raftkv.server.blocking.blocked_clients import BlockedRun
-from raftkv.server.clients.multi import Announcements, AuditedRequest, Transaction
-from raftkv.server.clients.reply_queue import Replies
-from raftkv.server.clients.reply_sink import Client, GoneClient
+from raftkv.server.clients.multi import AuditedRequest, PendingPublishes, Transaction
+from raftkv.server.clients.reply_queue import ReplyQueue
+from raftkv.server.clients.reply_sink import ClosedSink, ReplySink
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import Session
-from raftkv.server.command_table import WRONG, CommandSpec, Kind
-from raftkv.server.pipeline.context import Context
+from raftkv.server.clients.session import ClientSession
+from raftkv.server.command_table import INVALID_SPEC, CommandSpec, Kind
+from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.ownership import on_behalf_of
 from raftkv.server.pipeline.reply_keys import remove_prefixes
 
@@ -65,12 +65,12 @@ def _holds_scripts(spec: CommandSpec) -> bool:
 class Dispatcher(Protocol):
     """Executes the requests that do not join a run; implemented in `dispatch`."""
 
-    def carry_out(self, pipeline: RequestStream, requests: list[list[bytes]], position: int) -> int:
+    def execute(self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int) -> int:
         """Execute the request at `position`; return the number consumed, or 0 to stop."""
         ...
 
 
-class RequestStream:
+class RequestPipeline:
     """Executes one client's requests and writes their replies in order.
 
     Attributes:
@@ -84,29 +84,28 @@ class RequestStream:
         quitting: Like `ending`, but requests that have not started are dropped.
         farewell: A final reply, sent after all others just before the pipeline ends.
         is_stopped: The backlog waits for an earlier request or for a leader.
-        is_held: The backlog waits for a leader; `Context.holding` retries it.
+        is_held: The backlog waits for a leader; `PipelineContext.holding` retries it.
         is_patient: Requests may wait for a leader; otherwise those without a route are rejected.
         waiting_since_ms: Start of the timeout for held or rerouted requests in the backlog; 0 if
             there are none.
         blocked: The blocking command that all later requests wait for.
         was_forwarded: Some request of this pipeline was forwarded to another node.
-        announcements: PUBLISH commands of in-flight transactions; None until there are any.
+        pending_publishes: PUBLISH commands of in-flight transactions; None until there are any.
         dirty: The pipeline is in the flush queue.
         propose: Proposes commands to the log.
-        judged_again: A denied request that is being rechecked; a second denial is final.
+        rechecked_request: A denied request that is being rechecked; a second denial is final.
     """
 
     __slots__ = (
         "_backlog",
         "_dispatcher",
         "_exclusive",
+        "_leader_tracker",
         "_limits",
         "_pipeline_max",
         "_replica",
         "_rerouting",
-        "_situation",
         "_specs",
-        "announcements",
         "blocked",
         "client",
         "clock",
@@ -117,9 +116,10 @@ class RequestStream:
         "is_held",
         "is_patient",
         "is_stopped",
-        "judged_again",
+        "pending_publishes",
         "propose",
         "quitting",
+        "rechecked_request",
         "replies",
         "session",
         "transaction",
@@ -129,10 +129,10 @@ class RequestStream:
 
     def __init__(
         self,
-        context: Context,
+        context: PipelineContext,
         dispatcher: Dispatcher,
-        client: Client,
-        session: Session,
+        client: ReplySink,
+        session: ClientSession,
         transaction: Transaction | None = None,
     ) -> None:
         self.context = context
@@ -147,24 +147,24 @@ class RequestStream:
         self.waiting_since_ms = 0
         self.blocked: BlockedRun | None = None
         self.was_forwarded = False
-        self.announcements: Announcements | None = None
+        self.pending_publishes: PendingPublishes | None = None
         self.dirty = False
-        self.judged_again: list[bytes] | None = None
+        self.rechecked_request: list[bytes] | None = None
         self._dispatcher = dispatcher
         self._replica = context.replica
         self.propose = context.replica.propose
-        self._situation = context.situation
+        self._leader_tracker = context.leader_tracker
         # Commands that may join a run, by name.
         self._specs = context.table.in_runs
         self._limits = context.config.limits
         self._pipeline_max = self._limits.pipeline_commands_max
         report = partial(_report_reply, context.observer)
-        self.replies = Replies(self._pipeline_max, self._limits.output_buffer_bytes_max, report)
+        self.replies = ReplyQueue(self._pipeline_max, self._limits.output_buffer_bytes_max, report)
         self._backlog: list[list[bytes]] = []
         self._exclusive = False  # a pending run blocks all later requests
         self._rerouting = False  # that run is rerouted once the earlier ones finish
 
-    def choose_words(self) -> None:
+    def update_run_commands(self) -> None:
         """Allow runs, except inside MULTI and for a RESP2 subscriber."""
         transaction = self.transaction
         is_plain = not self.session.is_restricted and (
@@ -183,7 +183,7 @@ class RequestStream:
         elif self.replies.has_unknown:
             for _ in requests:
                 self.replies.add(EARLIER_UNKNOWN_REPLY)
-        elif self._situation.leads:
+        elif self._leader_tracker.leads:
             position = self._gather(requests, 0)
             if position < len(requests):
                 self._take_rest(requests, position, leads=True)
@@ -194,7 +194,7 @@ class RequestStream:
         """Process the remaining requests, starting with one that does not join a run."""
         count = len(requests)
         while position < count:
-            done = self._dispatcher.carry_out(self, requests, position)
+            done = self._dispatcher.execute(self, requests, position)
             if not done:
                 return
             position += done
@@ -212,8 +212,8 @@ class RequestStream:
         replies = self.replies
         session = self.session
         end = min(len(requests), first + self._pipeline_max - replies.unanswered)
-        if session.judge is not None:
-            end = self._end_of_allowed(session.judge, requests, first, end)
+        if session.acl_checker is not None:
+            end = self._end_of_allowed(session.acl_checker, requests, first, end)
         position = first
         logged = replies.writes_pending > 0
         needs_user = False
@@ -226,7 +226,9 @@ class RequestStream:
                 spec = self._find_unusual(arguments)
                 # The log does not name user 0 in KV ONCE, the most common of these commands.
                 needs_user |= spec.group in _KV_GROUPS and (
-                    spec.name != "kv|once" or session.user_number != 0 or session.judge is not None
+                    spec.name != "kv|once"
+                    or session.user_number != 0
+                    or session.acl_checker is not None
                 )
             kind = spec.kind
             if kind == _WRITE:
@@ -271,22 +273,26 @@ class RequestStream:
         return run.end
 
     def _end_of_allowed(
-        self, judge: Judge, requests: list[list[bytes]], first: int, end: int
+        self, acl_checker: AclChecker, requests: list[list[bytes]], first: int, end: int
     ) -> int:
         """Return the position of the first request that may not join a run, or `end`.
 
         That is a request which the ACL denies, or which has a script that needs to know the user.
         """
-        beginnings = judge.beginnings
+        key_prefixes = acl_checker.key_prefixes
         for position in range(first, end):
             arguments = requests[position]
-            allowed = beginnings.get(arguments[0])
+            allowed = key_prefixes.get(arguments[0])
             if allowed and len(arguments) > 1 and arguments[1].startswith(allowed):
                 continue
             spec = self._specs.get(arguments[0])
             if spec is None or not spec.low <= len(arguments) <= spec.high:
                 spec = self._find_unusual(arguments)
-            if spec is WRONG or _holds_scripts(spec) or judge.refusal(arguments) is not None:
+            if (
+                spec is INVALID_SPEC
+                or _holds_scripts(spec)
+                or acl_checker.refusal(arguments) is not None
+            ):
                 return position
         return end
 
@@ -294,39 +300,39 @@ class RequestStream:
         """Look up a command with a mixed-case name or a subcommand.
 
         Returns:
-            `WRONG` if the request is invalid or may not join a run.
+            `INVALID_SPEC` if the request is invalid or may not join a run.
         """
         if not self._specs:
-            return WRONG
+            return INVALID_SPEC
         try:
             spec = self.context.table.resolve(arguments)
         except CommandError:
-            return WRONG
-        return WRONG if spec.is_audited or type(arguments) is AuditedRequest else spec
+            return INVALID_SPEC
+        return INVALID_SPEC if spec.is_audited or type(arguments) is AuditedRequest else spec
 
     # ------------------------------------------------------------ for the dispatcher
 
     def for_log(self, commands: list[Command]) -> list[Command]:
         """Add the user to those commands for which the store needs it."""
-        if self._replica.store.level < cluster_version.VERSION_4:
+        if self._replica.store.cluster_version < cluster_version.VERSION_4:
             return commands
         return [on_behalf_of(self.session, command) for command in commands]
 
-    def begin(self, run: Run) -> Slot:
+    def begin(self, run: Run) -> Completion:
         """Reserve a run's position in the reply order; return its completion for the replica."""
         self.replies.expect(run)
         return self.timed(run)
 
-    def begin_alone(self, run: Run) -> Slot:
+    def begin_alone(self, run: Run) -> Completion:
         """Like `begin`, for a run that blocks all later requests."""
-        self.let_nothing_pass(run)
+        self.block_later_requests(run)
         return self.begin(run)
 
-    def let_nothing_pass(self, run: Run) -> None:
+    def block_later_requests(self, run: Run) -> None:
         """Block all later requests until a started run finishes."""
         run.exclusive = self._exclusive = True
 
-    def timed(self, run: Run) -> Slot:
+    def timed(self, run: Run) -> Completion:
         """Return a completion that enforces the run's remaining timeout."""
         return self.context.holding.timed(run) if self.waiting_since_ms else run
 
@@ -414,7 +420,7 @@ class RequestStream:
     @property
     def gives_up(self) -> bool:
         """Whether held requests may no longer wait for a leader."""
-        return self.is_late or (not self.is_patient and self.context.situation.leader is None)
+        return self.is_late or (not self.is_patient and self.context.leader_tracker.leader is None)
 
     def try_again(self, *, expired: bool = False) -> None:
         """Reroute the held requests; if `expired`, reject those that still have no route."""
@@ -435,9 +441,9 @@ class RequestStream:
     def run_finished(self, run: Run) -> None:
         """Record that a run has its results or has failed; `flush` writes the replies."""
         if run.database:
-            remove_prefixes(run, self._replica.store.level)
-        if self.announcements is not None:
-            self.announcements.run_finished(run)
+            remove_prefixes(run, self._replica.store.cluster_version)
+        if self.pending_publishes is not None:
+            self.pending_publishes.run_finished(run)
         replies = self.replies
         if run.logged:
             replies.writes_pending -= 1
@@ -452,9 +458,9 @@ class RequestStream:
             replies.has_unknown = True
         if not self.dirty:
             self.dirty = True
-            self.context.agenda.dirty.append(self)
+            self.context.flush_queue.dirty.append(self)
 
-    def refresh_rights(self) -> None:
+    def refresh_permissions(self) -> None:
         """Update the client's permissions to the ACL state that this node has applied."""
         self.context.accounts.follow()
 
@@ -469,11 +475,11 @@ class RequestStream:
 
     def flush_soon(self) -> None:
         """Flush in the next event loop iteration."""
-        agenda = self.context.agenda
+        flush_queue = self.context.flush_queue
         if not self.dirty:
             self.dirty = True
-            agenda.dirty.append(self)
-        agenda.flush_soon()
+            flush_queue.dirty.append(self)
+        flush_queue.flush_soon()
 
     def flush(self) -> None:
         """Write all replies that are ready, and resume the backlog if possible."""
@@ -609,7 +615,7 @@ class RequestStream:
 
         The garbage collector only examines very young objects (ADR 22).
         """
-        self.client = GoneClient(self.client.origin)
+        self.client = ClosedSink(self.client.origin)
 
     def break_off(self, error: Exception) -> None:
         """Log an internal error and disconnect, without affecting other pipelines."""

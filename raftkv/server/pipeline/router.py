@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 from typing import Protocol
 
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.types import Member
 
@@ -21,7 +21,7 @@ _READS = (_READ, int(Kind.ALONE), int(Kind.SLICED))
 _WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
 
 
-class Way(enum.IntEnum):
+class Route(enum.IntEnum):
     """The route of a request."""
 
     HERE = 0  # run a local command handler
@@ -40,7 +40,7 @@ class Way(enum.IntEnum):
     REFUSE_LOCAL = 13  # forwarded here, but only the client's own node can execute it
 
 
-class Node(Protocol):
+class NodeState(Protocol):
     """Leadership and drain state of this node."""
 
     @property
@@ -73,11 +73,11 @@ class Node(Protocol):
         ...
 
 
-class Stream(Protocol):
+class PipelineState(Protocol):
     """The pipeline state that routing depends on."""
 
     @property
-    def session(self) -> Session:
+    def session(self) -> ClientSession:
         """The client's connection settings."""
         ...
 
@@ -107,26 +107,26 @@ class Stream(Protocol):
         ...
 
 
-def route(spec: CommandSpec, pipeline: Stream, node: Node) -> Way:
+def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
     """Choose the route of a request."""
     kind, session = spec.kind, pipeline.session
     if kind == _LOCAL:
         if session.is_relayed:
-            return Way.REFUSE_LOCAL
-        return Way.WAIT if spec.ordered and pipeline.awaits_answers else Way.HERE
+            return Route.REFUSE_LOCAL
+        return Route.WAIT if spec.ordered and pipeline.awaits_answers else Route.HERE
     leads = node.leads
     if (session.stale_reads or session.readonly) and looks(spec, pipeline, leads=leads):
-        return Way.WAIT if pipeline.awaits_answers else Way.LOOK
+        return Route.WAIT if pipeline.awaits_answers else Route.LOOK
     if not leads:
         return _route_to_leader(kind, pipeline, node)
     if spec.grows and node.is_full and not pipeline.awaits_writes:
-        return Way.REFUSE_GROWTH
+        return Route.REFUSE_GROWTH
     if pipeline.awaits_answers:
-        return Way.WAIT
-    return Way.PROPOSE if kind in _WRITES else Way.READ
+        return Route.WAIT
+    return Route.PROPOSE if kind in _WRITES else Route.READ
 
 
-def looks(spec: CommandSpec, pipeline: Stream, *, leads: bool) -> bool:
+def looks(spec: CommandSpec, pipeline: PipelineState, *, leads: bool) -> bool:
     """Whether a request is served directly from the local, possibly stale, store."""
     session = pipeline.session
     return (
@@ -136,20 +136,20 @@ def looks(spec: CommandSpec, pipeline: Stream, *, leads: bool) -> bool:
     )
 
 
-def _route_to_leader(kind: int, pipeline: Stream, node: Node) -> Way:
+def _route_to_leader(kind: int, pipeline: PipelineState, node: NodeState) -> Route:
     """Route a request that needs the leader, on a node that is not the leader."""
     session = pipeline.session
     if session.is_relayed:
-        return Way.REFUSE_RELAYED
+        return Route.REFUSE_RELAYED
     if node.leader is None:
         if node.draining:
-            return Way.REFUSE_DRAINING
-        return Way.HOLD if pipeline.is_patient else Way.REFUSE_LEADERLESS
+            return Route.REFUSE_DRAINING
+        return Route.HOLD if pipeline.is_patient else Route.REFUSE_LEADERLESS
     if not session.proxied and node.leader_address(tls=session.is_tls):
-        return Way.REDIRECT
+        return Route.REDIRECT
     if pipeline.is_late:
-        return Way.REFUSE_LEADERLESS
+        return Route.REFUSE_LEADERLESS
     if pipeline.awaits_answers:
         # One at a time, so that earlier requests have taken effect.
-        return Way.WAIT
-    return Way.READ_BY_INDEX if kind == _READ and node.can_read_by_index else Way.FORWARD
+        return Route.WAIT
+    return Route.READ_BY_INDEX if kind == _READ and node.can_read_by_index else Route.FORWARD

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from raftkv.kv.acl.checker import Refusal
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.tracked_client import TrackedClient
 
@@ -18,7 +18,7 @@ from raftkv.server.push.tracked_client import TrackedClient
 class Listening(Protocol):
     """The connection interface that the recheck needs."""
 
-    session: Session
+    session: ClientSession
     mailbox: Mailbox
 
 
@@ -32,18 +32,18 @@ def first_refusal(
         monitors: Whether the connection is in MONITOR mode.
         tracked: Its CLIENT TRACKING state; None if tracking is off.
     """
-    judge = client.session.judge
-    if judge is None:
+    acl_checker = client.session.acl_checker
+    if acl_checker is None:
         return None
     requests = _requests_of(client.mailbox)
     for args in requests:
-        if (refusal := judge.refusal(args)) is not None:
+        if (refusal := acl_checker.refusal(args)) is not None:
             return refusal
-    if monitors and (refusal := judge.refusal([b"MONITOR"])) is not None:
+    if monitors and (refusal := acl_checker.refusal([b"MONITOR"])) is not None:
         return refusal
     if tracked is not None and tracked.modes.broadcasts:
         prefixes = [arg for prefix in tracked.prefixes for arg in (b"PREFIX", prefix)]
-        return judge.refusal([b"CLIENT", b"TRACKING", b"ON", b"BCAST", *prefixes])
+        return acl_checker.refusal([b"CLIENT", b"TRACKING", b"ON", b"BCAST", *prefixes])
     return None
 
 

@@ -23,13 +23,13 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import client_name
 from raftkv.kv.state.history import Change
 from raftkv.resp.encoder import Push, encode
-from raftkv.seams import Slot
-from raftkv.server.clients.request_hooks import Place
+from raftkv.seams import Completion
+from raftkv.server.clients.request_hooks import HookOrder
 from raftkv.server.command_table import CommandTable
 from raftkv.server.ports import Replica
-from raftkv.server.push.invalidations import Interjection, Invalidation
+from raftkv.server.push.invalidations import Invalidation, QueuedInvalidation
 from raftkv.server.push.monitor import Line
-from raftkv.server.push.tracked_client import Connection, Modes, TrackedClient
+from raftkv.server.push.tracked_client import Modes, TrackedClient, TrackedConnection
 from raftkv.server.push.watch_index import Watch, WatchIndex
 
 # Limit: memory for registered keys, estimated with the next two constants.
@@ -54,7 +54,7 @@ class Tracking:
         self,
         table: CommandTable,
         replica: Replica,
-        connections: Mapping[int, Connection],
+        connections: Mapping[int, TrackedConnection],
         *,
         behind_ms: int,
         wake: Callable[[], None],
@@ -77,30 +77,30 @@ class Tracking:
         self._behind_ms = behind_ms
         self._wake = wake
         self._used = used
-        self.clients: dict[Connection, TrackedClient] = {}
+        self.clients: dict[TrackedConnection, TrackedClient] = {}
         self._readers: OrderedDict[bytes, dict[TrackedClient, None]] = OrderedDict()
         self._bytes = 0
         self._prefixes = WatchIndex()
         self._broadcasts: dict[Watch, TrackedClient] = {}
-        self._starting: list[tuple[TrackedClient, Slot]] = []
+        self._starting: list[tuple[TrackedClient, Completion]] = []
         self._due: dict[TrackedClient, None] = {}
         # Clients that may be reading an evicted key. All their keys are invalidated repeatedly,
         # until that happens while they have no pending request.
         self._unsure: dict[TrackedClient, None] = {}
         # Redirected invalidations that wait until the replies before their marker are written.
-        self._late: list[tuple[Interjection, TrackedClient]] = []
+        self._late: list[tuple[QueuedInvalidation, TrackedClient]] = []
 
     def __len__(self) -> int:
         return len(self.clients)
 
-    def of(self, connection: Connection) -> TrackedClient | None:
+    def of(self, connection: TrackedConnection) -> TrackedClient | None:
         """Return a connection's tracking state; None if tracking is off."""
         return self.clients.get(connection)
 
     # --------------------------------------------------------- enabling and disabling
 
     def begin(
-        self, connection: Connection, modes: Modes, prefixes: list[bytes], slot: Slot
+        self, connection: TrackedConnection, modes: Modes, prefixes: list[bytes], slot: Completion
     ) -> None:
         """Turn tracking on or change its modes, and resolve `slot` once that is in effect.
 
@@ -110,7 +110,7 @@ class Tracking:
         if client is None:
             client = TrackedClient(connection, self._table, self._register)
             self.clients[connection] = client
-            connection.set_stage(Place.TRACKING, client.see)
+            connection.set_hook(HookOrder.TRACKING, client.see)
             self._used()
         client.modes = modes
         client.is_redirect_broken = False
@@ -123,13 +123,13 @@ class Tracking:
         self._starting.append((client, slot))
         self._wake()
 
-    def end(self, connection: Connection) -> None:
+    def end(self, connection: TrackedConnection) -> None:
         """Turn tracking off; the client's registered keys are dropped when they next change."""
         client = self.clients.pop(connection, None)
         if client is None:
             return
         client.leave()
-        connection.set_stage(Place.TRACKING, None)
+        connection.set_hook(HookOrder.TRACKING, None)
         self._used()
         for watch in [watch for watch, other in self._broadcasts.items() if other is client]:
             self._prefixes.remove(watch)
@@ -226,8 +226,8 @@ class Tracking:
     def _notify(self, client: TrackedClient) -> None:
         due = client.take_due()
         if not client.modes.redirect:
-            client.tell(due)
-        elif (mark := client.mark_place(due)) is not None:
+            client.invalidate(due)
+        elif (mark := client.queue_after_replies(due)) is not None:
             self._late.append((mark, client))
         else:
             self._redirect(client, due)

@@ -1,8 +1,8 @@
 """Invalidation messages for client-side caching.
 
-An `Interjection` puts an invalidation in the client's reply queue, after all pending requests. A
-pending read may return a value older than the change, so its reply must arrive first. The reply
-queue treats an interjection like a run answered by another node.
+An `QueuedInvalidation` puts an invalidation in the client's reply queue, after all pending
+requests. A pending read may return a value older than the change, so its reply must arrive first.
+The reply queue treats an interjection like a run answered by another node.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Invalidation:
         return encode(Push(fields), protocol)
 
 
-class Interjection:
+class QueuedInvalidation:
     """An invalidation queued between replies; it answers no request.
 
     Attributes:

@@ -206,7 +206,7 @@ class WatchHub:
                     listener(change)
                 self._find(change, revision, found)
             if found:
-                bodies = watch_messages.Bodies()
+                bodies = watch_messages.EventCache()
                 for watch, matching in found.items():
                     # Delivery to an earlier watch may have ended this one.
                     if watch.is_live:
@@ -224,7 +224,7 @@ class WatchHub:
                 found.setdefault(watch, []).append(change)
 
     def _deliver(
-        self, watch: Watch, revision: int, changes: list[Change], bodies: watch_messages.Bodies
+        self, watch: Watch, revision: int, changes: list[Change], bodies: watch_messages.EventCache
     ) -> None:
         """Deliver one revision to a live watch, or mark the watch as lagging."""
         if self._cost_left > 0 and watch.watcher.has_room():
@@ -235,7 +235,7 @@ class WatchHub:
         self._wait(watch)
 
     def _push(
-        self, watch: Watch, revision: int, changes: list[Change], bodies: watch_messages.Bodies
+        self, watch: Watch, revision: int, changes: list[Change], bodies: watch_messages.EventCache
     ) -> None:
         watch.position = watch.told = revision
         watcher = watch.watcher
@@ -291,7 +291,7 @@ class WatchHub:
                 if self._cost_left <= 0 or not watcher.has_room():
                     self._wait(watch)
                     return count
-                self._push(watch, revision, matching, watch_messages.Bodies())
+                self._push(watch, revision, matching, watch_messages.EventCache())
             watch.position = revision
         if count < SLICE_CHANGES:
             watch.position = max(watch.position, history.revision)
@@ -313,7 +313,7 @@ class WatchHub:
 
     # ------------------------------------------------------------ progress
 
-    def tell_progress(self, watch: Watch) -> None:
+    def send_progress(self, watch: Watch) -> None:
         """Send a watch the revision up to which it has received everything."""
         watch.told = self.reached(watch)
         watcher = watch.watcher
@@ -333,10 +333,10 @@ class WatchHub:
                 continue
             self._progress_queue.append(watch)
             if watch.is_live and self.reached(watch) > watch.told and watch.watcher.has_room():
-                self.tell_progress(watch)
+                self.send_progress(watch)
 
 
 def _revisions(history: History, after: int, limit: int) -> Iterator[tuple[int, list[Change]]]:
     """Yield whole revisions with their changes, oldest first, up to about `limit` changes."""
-    for revision, changes in groupby(history.stretch(after, limit), revision_of):
+    for revision, changes in groupby(history.changes_after(after, limit), revision_of):
         yield revision, list(changes)

@@ -22,8 +22,8 @@ from raftkv.config.schema import Limits
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import Observer
-from raftkv.server.clients.memory_budget import Allowance
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.clients.memory_budget import MemoryBudget
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.pubsub import Encoded, Subscriptions
 from raftkv.server.push.watch_index import Watch
@@ -38,13 +38,13 @@ TOO_SLOW: Final = "ERR client too slow: messages exceed limits.push_buffer_bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Senders:
+class PushSources:
     """The message sources and limits that all mailboxes of a node share.
 
     Attributes:
         subscriptions: The Pub/Sub subscriptions.
         watches: The watches.
-        allowance: Memory budget for both.
+        memory_budget: Memory budget for both.
         limits: The configured limits.
         statistics: The server's counters.
         observer: Receives the log event for a slow subscriber.
@@ -52,14 +52,14 @@ class Senders:
 
     subscriptions: Subscriptions
     watches: WatchHub
-    allowance: Allowance
+    memory_budget: MemoryBudget
     limits: Limits
     statistics: Statistics
     observer: Observer
 
 
 class Mailbox:
-    """One client's push messages; implements `pubsub.Listener` and `watch_index.Watcher`.
+    """One client's push messages; implements `pubsub.Subscriber` and `watch_index.Watcher`.
 
     Attributes:
         channels: Subscribed channels, in subscription order.
@@ -82,7 +82,7 @@ class Mailbox:
         "watches",
     )
 
-    def __init__(self, senders: Senders, pipeline: RequestStream) -> None:
+    def __init__(self, senders: PushSources, pipeline: RequestPipeline) -> None:
         self._senders = senders
         self._pipeline = pipeline
         self.channels: dict[bytes, None] = {}
@@ -101,11 +101,11 @@ class Mailbox:
 
     def _changed(self, size: int) -> None:
         """Account for an added or removed subscription; `size` is the change in bytes."""
-        self._senders.allowance.used_bytes += size
+        self._senders.memory_budget.used_bytes += size
         self._pipeline.session.is_subscribed = bool(
             self.channels or self.patterns or self.shard_channels or self.watches
         )
-        self._pipeline.choose_words()
+        self._pipeline.update_run_commands()
 
     # ------------------------------------------------------------ subscriptions
 
@@ -125,7 +125,7 @@ class Mailbox:
             for name in names:
                 compile_pattern(name)
         size = sum(len(name) + _SUBSCRIPTION_BYTES for name in names if name not in own)
-        self._senders.allowance.check(size)
+        self._senders.memory_budget.check(size)
         subscriptions = self._senders.subscriptions
         listeners = getattr(subscriptions, kind)
         for name in names:
@@ -166,7 +166,7 @@ class Mailbox:
             CompactedError: `first_revision` has been compacted.
         """
         size = len(key) + _WATCH_BYTES
-        self._senders.allowance.check(size)
+        self._senders.memory_budget.check(size)
         number = self._watch_number + 1
         watch = Watch(self, number, key, is_prefix=is_prefix, previous=previous)
         position = self._senders.watches.add(watch, first_revision)
@@ -184,9 +184,9 @@ class Mailbox:
         self.watch_ended(number)
         return True
 
-    def tell_progress(self, number: int) -> None:
+    def send_progress(self, number: int) -> None:
         """Send the revision up to which a watch has received everything."""
-        self._senders.watches.tell_progress(self.watches[number])
+        self._senders.watches.send_progress(self.watches[number])
 
     def forget_watches(self) -> None:
         """Drop all watches after the hub has dropped them."""
@@ -220,10 +220,10 @@ class Mailbox:
         """Whether another watch message may be sent now."""
         return self.is_writable and self._watch_bytes < _ROOM_BYTES
 
-    def may_know(self, key: bytes) -> bool:
+    def may_read_key(self, key: bytes) -> bool:
         """Whether the user may read a key."""
-        judge = self._pipeline.session.judge
-        return judge is None or judge.may_read(key)
+        acl_checker = self._pipeline.session.acl_checker
+        return acl_checker is None or acl_checker.may_read(key)
 
     def push(self, message: Encoded) -> None:
         """Send a Pub/Sub, MONITOR or tracking message; disconnect a client that is too slow."""

@@ -16,8 +16,8 @@ from typing import Final, Protocol
 from raftkv.resp.parser import Request
 from raftkv.seams import Clock
 from raftkv.server.clients.redaction import cut, inside, without_secrets
-from raftkv.server.clients.request_hooks import Place, Stage
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.request_hooks import HookOrder, RequestHook
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.clients.visibility import may_see
 from raftkv.server.command_table import CommandTable
 from raftkv.server.push.mailbox import Mailbox
@@ -48,9 +48,9 @@ class Monitored(Protocol):
 
     client_address: str
     mailbox: Mailbox
-    session: Session
+    session: ClientSession
 
-    def set_stage(self, place: Place, stage: Stage | None) -> None:
+    def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a request hook, or remove it if `stage` is None."""
         ...
 
@@ -94,11 +94,11 @@ class Monitors:
             del self._readers[reader]
             if not self._readers:
                 for client in clients:
-                    client.set_stage(Place.MONITOR, None)
+                    client.set_hook(HookOrder.MONITOR, None)
 
     def listen_to(self, client: Monitored) -> None:
         """Start monitoring a client's requests."""
-        client.set_stage(Place.MONITOR, partial(self._report, client))
+        client.set_hook(HookOrder.MONITOR, partial(self._report, client))
 
     def _report(self, client: Monitored, requests: list[Request]) -> list[Request]:
         wall_ms = self._clock.wall_ms()
@@ -114,7 +114,7 @@ class Monitors:
                 continue
             line = Line(b"%b %b\r\n" % (head, _quoted(args)))
             for reader in list(self._readers):
-                if may_see(reader.session.judge, args):
+                if may_see(reader.session.acl_checker, args):
                     reader.mailbox.push(line)
         return requests
 

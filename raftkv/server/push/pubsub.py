@@ -44,7 +44,7 @@ class Message:
         return data
 
 
-class Listener(Protocol):
+class Subscriber(Protocol):
     """The connection interface that a subscription needs."""
 
     @property
@@ -56,12 +56,12 @@ class Listener(Protocol):
         """Send a push message; must not raise."""
         ...
 
-    def may_know(self, key: bytes) -> bool:
+    def may_read_key(self, key: bytes) -> bool:
         """Whether the client's user may read a key."""
         ...
 
 
-_Listeners = dict[Listener, None]
+_Listeners = dict[Subscriber, None]
 
 
 class Subscriptions:
@@ -79,7 +79,7 @@ class Subscriptions:
         self.patterns: dict[bytes, _Listeners] = {}
         self._matchers: dict[bytes, Matcher] = {}
 
-    def add(self, kind: dict[bytes, _Listeners], name: bytes, listener: Listener) -> None:
+    def add(self, kind: dict[bytes, _Listeners], name: bytes, listener: Subscriber) -> None:
         """Add a subscription; adding it again has no effect.
 
         Args:
@@ -94,7 +94,7 @@ class Subscriptions:
             self._matchers[name] = compile_pattern(name)
         kind.setdefault(name, {})[listener] = None
 
-    def remove(self, kind: dict[bytes, _Listeners], name: bytes, listener: Listener) -> None:
+    def remove(self, kind: dict[bytes, _Listeners], name: bytes, listener: Subscriber) -> None:
         """Remove a subscription, which must exist."""
         listeners = kind[name]
         del listeners[listener]
@@ -142,6 +142,6 @@ class Subscriptions:
 def _push_to(listeners: _Listeners, message: Message, key: bytes | None, tls: bool | None) -> int:
     # Iterate over a copy: a slow subscriber is removed immediately.
     for listener in list(listeners):
-        if (key is None or listener.may_know(key)) and tls in (None, listener.is_tls):
+        if (key is None or listener.may_read_key(key)) and tls in (None, listener.is_tls):
             listener.push(message)
     return len(listeners)

@@ -18,7 +18,7 @@ from __future__ import annotations
 import struct
 
 from raftkv.seams import PEER_PUBLISH
-from raftkv.server.pipeline.context import Context
+from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.types import NodeId
@@ -35,10 +35,12 @@ _FRAME_BYTES = 256 * 1024
 _QUEUE_SHARE = 4
 
 
-class Publications:
+class PubSubRelay:
     """Sends this node's published messages to its peers, and delivers theirs."""
 
-    def __init__(self, context: Context, subscriptions: Subscriptions, network: PeerLinks) -> None:
+    def __init__(
+        self, context: PipelineContext, subscriptions: Subscriptions, network: PeerLinks
+    ) -> None:
         self._context = context
         self._subscriptions = subscriptions
         self._network = network
@@ -64,10 +66,10 @@ class Publications:
                 self.flush()
             elif not self._scheduled:
                 self._scheduled = True
-                context.agenda.call_soon(self.flush)
+                context.flush_queue.call_soon(self.flush)
         return self._subscriptions.deliver(channel, text, sharded=sharded)
 
-    def publish_words(self, args: list[bytes]) -> int:
+    def publish_request(self, args: list[bytes]) -> int:
         """Execute a PUBLISH or SPUBLISH that was queued in a transaction."""
         return self.publish(args[1], args[2], sharded=args[0].lower() == b"spublish")
 
@@ -88,7 +90,7 @@ class Publications:
                 continue
             queued = network.queued_bytes(member.id)
             fits = not queued or queued + len(body) <= room
-            is_linked = member.id in context.situation.linked
+            is_linked = member.id in context.leader_tracker.linked
             if is_linked and fits and len(body) <= limits.peer_frame_bytes_max:
                 network.send(member.id, PEER_PUBLISH, body)
             else:

@@ -11,32 +11,32 @@ from typing import Final, NamedTuple, Protocol
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import client_name, parse_database, prefix_in, prefix_of
-from raftkv.kv.catalog.key_specs import CONDITION_WORDS, key_places, name_of, transaction_parts
+from raftkv.kv.catalog.key_specs import CONDITION_ARGS, key_positions, name_of, transaction_parts
 from raftkv.kv.catalog.request_keys import SCRIPTS_IN_DATABASE
 from raftkv.resp.parser import Request
 from raftkv.server.clients.client_reply import MutedReplies
 from raftkv.server.clients.multi import Transaction
-from raftkv.server.clients.request_hooks import Place, Stage
+from raftkv.server.clients.request_hooks import HookOrder, RequestHook
 from raftkv.server.clients.select_db import database_chosen_by
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.command_table import CommandTable
-from raftkv.server.pipeline.request_pipeline import RequestStream
-from raftkv.server.push.invalidations import Interjection, Invalidation
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.push.invalidations import Invalidation, QueuedInvalidation
 from raftkv.server.push.mailbox import Mailbox
 
 _IN_MULTI: Final = {b"multi": True, b"exec": False, b"discard": False, b"reset": False}
 
 
-class Connection(Protocol):
+class TrackedConnection(Protocol):
     """The connection interface that tracking needs."""
 
     number: int
-    session: Session
-    stream: RequestStream
+    session: ClientSession
+    stream: RequestPipeline
     transaction: Transaction
     mailbox: Mailbox
 
-    def set_stage(self, place: Place, stage: Stage | None) -> None:
+    def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a request hook, or remove it if `stage` is None."""
         ...
 
@@ -78,7 +78,7 @@ class TrackedClient:
 
     def __init__(
         self,
-        connection: Connection,
+        connection: TrackedConnection,
         table: CommandTable,
         register: Callable[[bytes, TrackedClient], None],
     ) -> None:
@@ -151,8 +151,8 @@ class TrackedClient:
 
         Keys that the user may not read are skipped: they cannot be cached and must not be revealed.
         """
-        judge = self.connection.session.judge
-        if judge is None or judge.may_read(key):
+        acl_checker = self.connection.session.acl_checker
+        if acl_checker is None or acl_checker.may_read(key):
             self._due.add(client_name(key))
 
     def note_all(self) -> None:
@@ -166,7 +166,7 @@ class TrackedClient:
             self.has_read = False
         return due
 
-    def tell(self, due: Invalidation) -> None:
+    def invalidate(self, due: Invalidation) -> None:
         """Send an invalidation after the replies to all pending requests."""
         connection = self.connection
         protocol = connection.session.protocol
@@ -175,17 +175,17 @@ class TrackedClient:
             return  # RESP2 has no push type; Redis sends nothing either.
         if not replies.queue or isinstance(replies, MutedReplies):
             connection.mailbox.push(due)
-        elif isinstance(last := replies.queue[-1], Interjection):
+        elif isinstance(last := replies.queue[-1], QueuedInvalidation):
             last.invalidation.include(due)
         else:
-            replies.queue.append(Interjection(due, protocol))
+            replies.queue.append(QueuedInvalidation(due, protocol))
 
-    def mark_place(self, due: Invalidation) -> Interjection | None:
+    def queue_after_replies(self, due: Invalidation) -> QueuedInvalidation | None:
         """Queue and return a marker after all pending requests; None if there are none."""
         queue = self.connection.stream.replies.queue
         if not queue:
             return None
-        mark = Interjection(due, None)
+        mark = QueuedInvalidation(due, None)
         queue.append(mark)
         return mark
 
@@ -193,7 +193,7 @@ class TrackedClient:
 def _keys_read(table: CommandTable, args: Request) -> list[bytes]:
     """Return the stored names of the keys whose values a client may cache after a request."""
     name = name_of(args)
-    if name not in CONDITION_WORDS:
+    if name not in CONDITION_ARGS:
         return _keys_of_command(table, args)
     branches = transaction_parts(name, args).branches
     commands = (args[command] for branch in branches for command in branch)
@@ -212,4 +212,4 @@ def _keys_of_command(table: CommandTable, args: Request) -> list[bytes]:
             return []
     elif "readonly" not in spec.flags and spec.group != "scripting":
         return []
-    return [prefix + args[position] for position in key_places(args)]
+    return [prefix + args[position] for position in key_positions(args)]

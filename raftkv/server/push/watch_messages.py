@@ -30,7 +30,7 @@ _PUSH: Final = b">%d\r\n$8\r\nkv-watch\r\n:%d\r\n"
 _MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n%b*%d\r\n"
 
 
-class Bodies:
+class EventCache:
     """Caches the encoded events of one revision, so that watches with equal options share them."""
 
     __slots__ = ("_encoded",)
@@ -52,7 +52,7 @@ def encode_changes(
     protocol: int,
     number: int,
     changes: list[Change],
-    bodies: Bodies,
+    bodies: EventCache,
     *,
     previous: bool,
     bytes_max: int,

@@ -223,7 +223,7 @@ def local_identity(
     assert known is not None
     hello = LocalHello(**{
         "cluster_id": known.cluster_id, "disk_id": known.disk_id, "term": 0, "last_index": 0,
-        "founding": False, "admitted": True, "level": cluster_version.NEWEST, **facts,
+        "founding": False, "admitted": True, "cluster_version": cluster_version.NEWEST, **facts,
     })  # fmt: skip
     return LocalIdentity(
         node_id=NodeId(node_id), incarnation=os.urandom(16), hello=lambda: hello,

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from raftkv.client.calls import Call
-from raftkv.client.conversations import Outside, Steps
+from raftkv.client.conversations import Environment, Steps
 from raftkv.client.retry_policy import Pause
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError, ConnectFailedError, OutcomeUnknownError, RaftKvError
@@ -21,7 +21,7 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
-from raftkv.types import NoList, Pairs
+from raftkv.types import NullArray, Pairs
 from tests.support.kv.driver import check_invariants
 
 T = TypeVar("T")
@@ -32,7 +32,7 @@ def reply_of(result: Any) -> Any:
     """Convert a result to the reply that a RESP3 client receives."""
     if isinstance(result, ErrorReply):
         return CommandError(result.message)
-    if isinstance(result, NoList):
+    if isinstance(result, NullArray):
         return None
     if isinstance(result, Pairs):
         items = [reply_of(one) for one in result]
@@ -57,7 +57,7 @@ class World:
         self.now_s = 1000.0
         self.random = random.Random(seed)
         self.lose: Callable[[tuple[bytes, ...]], str] = lambda words: ""
-        self.outside = Outside(lambda: self.now_s, self.random.random)
+        self.env = Environment(lambda: self.now_s, self.random.random)
         self.sent: list[tuple[bytes, ...]] = []
         self._waiting: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.client.topology import Route
-from raftkv.client.watching import Watching
+from raftkv.client.watching import WatchState
 
 HELLO = b"%1\r\n+proto\r\n:3\r\n"
 
@@ -14,10 +14,10 @@ SLOTS = b"*0\r\n"
 NODES = ("a:1", "b:2", "c:3")
 
 
-def watching(*, decode: bool = False, **wish: Any) -> Watching[Any]:
+def watching(*, decode: bool = False, **wish: Any) -> WatchState[Any]:
     wish = {"key": None, "prefix": "", "from_revision": None, "prev": False} | wish
-    core: Watching[Any] = Watching(
-        Route(NODES), **wish, decode=decode, reach_s_max=10.0, chance=lambda: 0.0
+    core: WatchState[Any] = WatchState(
+        Route(NODES), **wish, decode=decode, reach_s_max=10.0, rand=lambda: 0.0
     )
     core.begin(0.0)
     return core

@@ -14,7 +14,7 @@ from raftkv.server.blocking.blocked_clients import BlockedClients
 from raftkv.server.clients.runs import Run
 from raftkv.server.pipeline.forward_recovery import LostForwards
 from raftkv.server.push.key_watches import WatchHub
-from raftkv.server.push.pubsub_relay import Publications
+from raftkv.server.push.pubsub_relay import PubSubRelay
 
 payload_being_applied = b""
 
@@ -100,8 +100,8 @@ def plant_in_commands():
 
 def plant_in_server():
     plant(Run, "resolve", lambda run, _: has("slot", run.requests[run.first : run.end]))
-    plant(Publications, "publish_words", lambda _, words: has("publish", words))
-    plant(LostForwards, "carried_out", in_entry("carried_out"))
+    plant(PubSubRelay, "publish_request", lambda _, words: has("publish", words))
+    plant(LostForwards, "on_forwards_applied", in_entry("carried_out"))
     plant(WatchHub, "turn", in_entry("watches"))
     plant(BlockedClients, "serve", in_entry("blocked"))
 

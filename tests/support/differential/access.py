@@ -16,7 +16,7 @@ from random import Random
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import Judge
+from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.acl.command_sets import CATEGORIES, CONTAINERS, NAMES
 from raftkv.kv.acl.setuser import prepared
 from raftkv.kv.acl.users import User
@@ -64,7 +64,7 @@ class Access:
         theirs = {name.decode() for name in listed}
         self.names = sorted(NAMES & theirs)
         self.user = User(1)
-        self.judge = Judge(self.user)
+        self.acl_checker = AclChecker(self.user)
 
     def check(self) -> None:
         """Change the user once and send some requests."""
@@ -83,7 +83,7 @@ class Access:
         self.seen["refused" if isinstance(expected, Failed) else "taken"] += 1
         assert _without_secret(expected.text) == actual.replace("(redacted)", ""), rules
         self._check_user(rules)
-        self.judge = Judge(self.user)
+        self.acl_checker = AclChecker(self.user)
         for _ in range(5):
             self._check_request(self._request())
 
@@ -112,7 +112,7 @@ class Access:
         expected = self.redis.call(b"ACL", b"DRYRUN", _NAME, *words)
         if isinstance(expected, Failed):
             return  # The request itself is wrong.
-        refusal = self.judge.refusal(words)
+        refusal = self.acl_checker.refusal(words)
         actual = b"OK"
         if refusal is not None:
             # Redis shows a name up to its first NUL.

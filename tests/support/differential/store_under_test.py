@@ -17,10 +17,10 @@ from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.store import KvStore
 from raftkv.resp.encoder import encode
 from raftkv.server.clients.multi import ABORTED
-from raftkv.server.command_table import Kind, check_inside
+from raftkv.server.command_table import Kind, check_allowed_in_transaction
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.ports import Command
-from raftkv.types import NoList
+from raftkv.types import NullArray
 from tests.support.differential.replies import Failed, Simple, read_reply
 from tests.support.kv.driver import apply_scripts, scripting
 
@@ -69,7 +69,7 @@ class StoreUnderTest:
                 for words, value in zip(stored, values, strict=True)
             ]
         return [
-            self._reply(NoList() if value is None and self._waits(request) else value)
+            self._reply(NullArray() if value is None and self._waits(request) else value)
             for request, value in zip(requests, values, strict=True)
         ]
 
@@ -99,7 +99,7 @@ class StoreUnderTest:
         queue: list[bytes] = []
         for arguments in requests:
             try:
-                check_inside(self.table.resolve(list(arguments)))
+                check_allowed_in_transaction(self.table.resolve(list(arguments)))
             except CommandError as error:
                 replies.append(self._reply(error))
             else:
@@ -113,7 +113,7 @@ class StoreUnderTest:
         return read_reply(BytesIO(encode(value, self.protocol)))
 
     def _understand(self, arguments: list[bytes]) -> Command | CommandError:
-        spec = self.table.by_word.get(arguments[0].lower())
+        spec = self.table.by_command.get(arguments[0].lower())
         try:
             if spec is None or not spec.low <= len(arguments) <= spec.high:
                 spec = self.table.resolve(arguments)

@@ -21,19 +21,19 @@ from raftkv.engine.ready import (
     HardStateRecord,
     Inbound,
     LogEntry,
-    Outcome,
     OutgoingMessage,
     PeerDown,
     PeerMessage,
     PeerUp,
     Proposal,
+    ProposalOutcome,
     Ready,
     RecoveredLog,
     SnapshotRecord,
     Synced,
     TruncateRecord,
     WalRecord,
-    Wanted,
+    WantedEntries,
 )
 from raftkv.types import (
     Configuration,
@@ -202,9 +202,9 @@ class Node:
         self.inbox: list[Inbound] = []
         self.held: list[OutgoingMessage] = []
         self.committed: list[CommittedEntry] = []
-        self.outcomes: list[Outcome] = []
+        self.outcomes: list[ProposalOutcome] = []
         self.readies: list[Ready] = []
-        self.wanted: list[Wanted] = []
+        self.wanted: list[WantedEntries] = []
 
     def _replay(self) -> RecoveredLog:
         entries: list[LogEntry] = []

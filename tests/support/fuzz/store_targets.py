@@ -10,7 +10,7 @@ from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.rdb import dump_restore
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.fuzz.target import Script, Target, chunks
 from tests.support.kv.redis_payloads import PAYLOADS
@@ -27,7 +27,7 @@ def _is_bounded(command: tuple[Any, ...]) -> bool:
 
 
 def _image(store: KvStore) -> tuple[bytes, bytes]:
-    image = store.start_image()
+    image = store.start_snapshot()
     data = b"".join(image.slices())
     assert image.image_hash is not None
     return data, image.image_hash
@@ -57,7 +57,7 @@ def run_batch(data: bytes) -> None:
     assert one.state_hash == other.state_hash
     content, image_hash = _image(one)
     assert (content, image_hash) == _image(other)
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     loader.feed(content)
     assert _image(loader.finish()) == (content, image_hash)
 
@@ -95,13 +95,13 @@ def run_image(data: bytes) -> None:
     """Any bytes of an image are refused, or a store whose own image loads again."""
     script = Script(data)
     size, content = script.number(), script.rest()
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     with contextlib.suppress(ProtocolError):
         for chunk in chunks(content, size):
             loader.feed(chunk)
         store = loader.finish()
         written, image_hash = _image(store)
-        again = ImageLoader()
+        again = SnapshotLoader()
         again.feed(written)
         assert _image(again.finish()) == (written, image_hash)
         # The log goes on behind it.

@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 
 from raftkv.client.topology import Route
-from raftkv.client.watching import Watching
+from raftkv.client.watching import WatchState
 from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.engine import messages
 from raftkv.errors import ProtocolError, RequestError
-from raftkv.observe.peer_reports import ORIGINS_MAX, Answer
+from raftkv.observe.peer_reports import ORIGINS_MAX, ReportResponse
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.seams import PEER_PUBLISH
@@ -336,9 +336,9 @@ def published_seeds() -> list[bytes]:
 def run_watch_replies(data: bytes) -> None:
     """Whatever a node says to a watch: changes in order, or the node is left; nothing else."""
     script = Script(data)
-    core: Watching[bytes] = Watching(
+    core: WatchState[bytes] = WatchState(
         Route(("a:1", "b:2")), key=None, prefix=b"", from_revision=None, prev=False,
-        decode=False, reach_s_max=1e9, chance=lambda: 0.5,
+        decode=False, reach_s_max=1e9, rand=lambda: 0.5,
     )  # fmt: skip
     core.begin(0.0)
     last = 0
@@ -394,7 +394,7 @@ def observation_seeds() -> list[bytes]:
     other.exchange.ask([NodeId("n1")], ["127.0.0.1:7202"])
     question = network.frames.pop()[2]
     report, events = other.exchange.own(0, 0)
-    answer = msgspec.json.encode(Answer(1, report, events))
+    answer = msgspec.json.encode(ReportResponse(1, report, events))
     return [some(question) + some(answer), some(answer) + some(answer[:-9])]
 
 

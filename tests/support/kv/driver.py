@@ -13,9 +13,9 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.catalog.opcodes import Command
-from raftkv.kv.commands.hash_expire_value import MortalHash
-from raftkv.kv.lua.effects import Clockwork, Scripting
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.commands.hash_expire_value import ExpiringHash
+from raftkv.kv.lua.effects import ScriptClock, Scripting
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.entries import FIELDS
 from raftkv.kv.state.history import ChangeKind, change_bytes
@@ -31,7 +31,7 @@ def apply(store: KvStore, commands: Sequence[Command], *, at_ms: int = 0) -> lis
 
 def scripting(limits: Limits | None = None) -> Scripting:
     """Return what runs scripts, without a limit of time."""
-    return Scripting(limits or Limits(), Clockwork(lambda: 0, 1))
+    return Scripting(limits or Limits(), ScriptClock(lambda: 0, 1))
 
 
 def rehearsed(
@@ -42,7 +42,7 @@ def rehearsed(
     level: int = cluster_version.NEWEST,
 ) -> tuple[list[Command], dict[int, Any]]:
     """Return commands as the leader would log them, and the results of scripts by their places."""
-    rehearsal = store.rehearse(scripts, stamp, level)
+    rehearsal = store.start_dry_run(scripts, stamp, level)
     try:
         done = [rehearsal.perform(command) for command in commands]
     finally:
@@ -62,8 +62,8 @@ def apply_scripts(
 
 def reload(store: KvStore) -> KvStore:
     """Return the store that an image of this one gives."""
-    loader = ImageLoader()
-    for piece in store.start_image().slices():
+    loader = SnapshotLoader()
+    for piece in store.start_snapshot().slices():
         loader.feed(piece)
     return loader.finish()
 
@@ -84,7 +84,7 @@ def check_invariants(store: KvStore) -> None:
             size += bytes_of(key, entry[0], deadline_ms)
             if deadline_ms:
                 with_deadline.append((deadline_ms, key))
-            if isinstance(entry[0], MortalHash):
+            if isinstance(entry[0], ExpiringHash):
                 _check_times(entry[0], deadline_ms)
                 with_fields.append((entry[0].due_ms, key, FIELDS))
     assert keyspace.dataset_bytes == size
@@ -115,7 +115,7 @@ def _check_databases(keyspace: Keyspace) -> None:
         assert all(names == held[database] for database, names in index._names.items())
 
 
-def _check_times(value: MortalHash, deadline_ms: int) -> None:
+def _check_times(value: ExpiringHash, deadline_ms: int) -> None:
     """Check that the parts of a hash with mortal fields agree, and the deadline of its entry."""
     assert value.now_ms == 0
     times = dict(persistent_map.items(value.times))
@@ -185,8 +185,8 @@ def words(line: str) -> list[bytes]:
 
 
 def snapshot_bytes(store: KvStore) -> bytes:
-    return b"".join(store.start_image().slices())
+    return b"".join(store.start_snapshot().slices())
 
 
 def snapshot_slices(store: KvStore) -> list[bytes]:
-    return list(store.start_image().slices())
+    return list(store.start_snapshot().slices())

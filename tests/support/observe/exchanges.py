@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.observe.event_log import Journal
-from raftkv.observe.peer_reports import Exchange
-from raftkv.observe.reports import NodeReport, Surroundings, node_report
+from raftkv.observe.event_log import EventLog
+from raftkv.observe.peer_reports import ReportExchange
+from raftkv.observe.reports import NodeReport, ReportExtras, node_report
 from raftkv.replica.log.tail import LogTail, TailEntry
 from raftkv.types import NodeId
 from tests.support.observe.statuses import status
@@ -46,8 +46,8 @@ class FakeNode:
         self.started_ms = 1000
         self.changes: dict[str, Any] = {"node_id": NodeId(name)}
         self.reports = 0
-        self.journal = Journal(lambda: round(network.now_s * 1000))
-        self.exchange = Exchange(
+        self.journal = EventLog(lambda: round(network.now_s * 1000))
+        self.exchange = ReportExchange(
             links=self,
             report=self.report,
             journal=self.journal,
@@ -58,7 +58,7 @@ class FakeNode:
     def report(self) -> NodeReport:
         self.reports += 1
         others = [name for name in self.network.nodes if name != self.name]
-        around = Surroundings(
+        around = ReportExtras(
             started_ms=self.started_ms,
             version="1.2.3",
             page=f"{self.name}:7201",

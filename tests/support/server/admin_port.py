@@ -17,8 +17,8 @@ from raftkv.observe.admin_http import AdminServer
 from raftkv.observe.console_socket import Channels
 from raftkv.observe.feed import Feed
 from raftkv.observe.pages import LivePages
-from raftkv.server.admin_auth import Visitors
-from raftkv.server.net.websocket_connection import PageEntrance
+from raftkv.server.admin_auth import AdminLogins
+from raftkv.server.net.websocket_connection import WebSocketAcceptor
 from tests.support.free_ports import free_port
 from tests.support.observe.exchanges import Network
 from tests.support.observe.statuses import LEADER
@@ -36,8 +36,8 @@ class AdminPort:
         self.port = free_port()
         self.links = links = Network("n1", "n2", "n3")
         feed = Feed(links.nodes["n1"].exchange, wall_ms=lambda: 5, monotonic_s=lambda: links.now_s)
-        visitors = Visitors(node.service)
-        self.pages = LivePages(feed, names=tuple, origins=tuple, visitors=visitors)
+        authenticator = AdminLogins(node.service)
+        self.pages = LivePages(feed, names=tuple, origins=tuple, authenticator=authenticator)
         self.server = AdminServer(
             address=f"127.0.0.1:{self.port}",
             version="1.2.3",
@@ -48,9 +48,9 @@ class AdminPort:
             observer=node.observer,
             pages=self.pages,
             channels=Channels(
-                PageEntrance(node.service), names=tuple, pages=tuple, observer=node.observer
+                WebSocketAcceptor(node.service), names=tuple, pages=tuple, observer=node.observer
             ),
-            visitors=visitors,
+            authenticator=authenticator,
         )
         self.session: aiohttp.ClientSession
 
@@ -123,9 +123,9 @@ def run(node: Node, scenario: Callable[[AdminPort], Awaitable[None]]) -> None:
     """Let a scenario ask the admin port of a node."""
 
     async def main() -> None:
-        agenda, loop = node.service.agenda, asyncio.get_running_loop()
-        before = agenda.call_soon, agenda.call_later
-        agenda.call_soon, agenda.call_later = loop.call_soon, loop.call_later
+        flush_queue, loop = node.service.flush_queue, asyncio.get_running_loop()
+        before = flush_queue.call_soon, flush_queue.call_later
+        flush_queue.call_soon, flush_queue.call_later = loop.call_soon, loop.call_later
         port = AdminPort(node)
         await port.server.start()
         answering = asyncio.create_task(port.answer_soon())
@@ -137,7 +137,7 @@ def run(node: Node, scenario: Callable[[AdminPort], Awaitable[None]]) -> None:
             answering.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await answering
-            agenda.call_soon, agenda.call_later = before
+            flush_queue.call_soon, flush_queue.call_later = before
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(main())

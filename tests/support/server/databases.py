@@ -40,7 +40,7 @@ class Session:
 
     def told(self):
         for node in self.cluster.nodes.values():
-            node.service.agenda.end_turn()
+            node.service.flush_queue.end_turn()
         return self.client.replies()
 
 

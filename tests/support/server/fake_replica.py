@@ -18,7 +18,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
-from raftkv.seams import Failure, Slot
+from raftkv.seams import Completion, Failure
 from raftkv.server.ports import Command, ReplicaListener
 from raftkv.transport.peer_secret import sign
 from raftkv.types import (
@@ -29,7 +29,7 @@ from raftkv.types import (
     NodeId,
     PeerStatus,
     Role,
-    Saving,
+    SnapshotStats,
     Status,
     Term,
 )
@@ -100,7 +100,7 @@ class FakeNetwork:
         if not self.is_holding:
             self.deliver()
 
-    def has_signed(self, text: bytes, proof: bytes) -> bool:
+    def verify_signature(self, text: bytes, proof: bytes) -> bool:
         return proof == sign(PEER_SECRET, text)
 
     def queued_bytes(self, node: NodeId) -> int:
@@ -167,21 +167,21 @@ class FakeReplica:
         self.term = 1
         self.applied_term = Term(1)
         shared.replicas.append(self)
-        self.saving = Saving()
-        self.proposed: list[tuple[list[Command], Slot]] = []
-        self.reading: list[tuple[list[Command], Slot]] = []
-        self.sliced: list[tuple[Command, Slot, bool]] = []
-        self.snapshots: list[Slot] = []
-        self.transfers: list[tuple[NodeId | None, Slot]] = []
-        self.changes: list[tuple[MembershipChange, Slot]] = []
+        self.saving = SnapshotStats()
+        self.proposed: list[tuple[list[Command], Completion]] = []
+        self.reading: list[tuple[list[Command], Completion]] = []
+        self.sliced: list[tuple[Command, Completion, bool]] = []
+        self.snapshots: list[Completion] = []
+        self.transfers: list[tuple[NodeId | None, Completion]] = []
+        self.changes: list[tuple[MembershipChange, Completion]] = []
         self.followed = {}
-        self.is_raising_level = False
+        self.is_raising_cluster_version = False
         self.asked: list[tuple[str, list[Command]]] = []
         self._scheduled = False
         self.leased = False
         self.can_read_by_index = False
-        self.indexed: list[tuple[list[Command], Slot]] = []
-        self.awaited: list[tuple[Term, Index, Slot]] = []
+        self.indexed: list[tuple[list[Command], Completion]] = []
+        self.awaited: list[tuple[Term, Index, Completion]] = []
         self.stale_ms: int | None = 0
         self.password_warning = ""
 
@@ -191,13 +191,13 @@ class FakeReplica:
     def dataset_is_full(self) -> bool:
         return self.shared.store.dataset_is_full
 
-    def propose(self, commands: Sequence[Command], slot: Slot) -> None:
+    def propose(self, commands: Sequence[Command], slot: Completion) -> None:
         asked = [command for command in commands if command[0] != Opcode.MARK]
         self.asked.append(("propose", asked))
         self.proposed.append((list(commands), slot))
         self._schedule()
 
-    def read(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read(self, commands: Sequence[Command], slot: Completion) -> None:
         self.asked.append(("read", list(commands)))
         self.reading.append((list(commands), slot))
         self._schedule()
@@ -222,14 +222,14 @@ class FakeReplica:
     def expect_large(self) -> None:
         """Nothing to look for: every command is one entry."""
 
-    def read_leased(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read_leased(self, commands: Sequence[Command], slot: Completion) -> None:
         if not self.leased:
             self.read(commands, slot)
             return
         self.asked.append(("leased", list(commands)))
         slot.resolve([self.shared.store.execute(command) for command in commands])
 
-    def read_by_index(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read_by_index(self, commands: Sequence[Command], slot: Completion) -> None:
         self.asked.append(("indexed", list(commands)))
         self.indexed.append((list(commands), slot))
 
@@ -253,29 +253,29 @@ class FakeReplica:
     def take_ready(self) -> Iterable[bytes]:
         return self.shared.store.take_ready() if self.is_leader else ()
 
-    def take_token(self, slot: Slot, *, ask: bool) -> None:
+    def take_token(self, slot: Completion, *, ask: bool) -> None:
         self.asked.append(("token, asked" if ask else "token", []))
         slot.resolve([b"1/%d" % self.shared.store.applied_index])
 
-    def await_token(self, term: Term, index: Index, slot: Slot) -> None:
+    def await_token(self, term: Term, index: Index, slot: Completion) -> None:
         if self.shared.store.applied_index >= index:
             slot.resolve(["OK"])
         else:
             self.awaited.append((term, index, slot))
 
-    def read_sliced(self, command: Command, slot: Slot, *, linearizable: bool) -> None:
+    def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
         self.asked.append(("sliced", [command]))
         self.sliced.append((command, slot, linearizable))
         self._schedule()
 
-    def take_snapshot(self, slot: Slot) -> None:
+    def take_snapshot(self, slot: Completion) -> None:
         self.snapshots.append(slot)
         self._schedule()
 
-    def transfer_leadership(self, target: NodeId | None, slot: Slot) -> None:
+    def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
         self.transfers.append((target, slot))
 
-    def change_membership(self, change: MembershipChange, slot: Slot) -> None:
+    def change_membership(self, change: MembershipChange, slot: Completion) -> None:
         self.changes.append((change, slot))
 
     def status(self) -> Status:
@@ -367,7 +367,7 @@ class FakeReplica:
         results = self.shared.apply([command for run, _ in proposed for command in run])
         for other in self.shared.replicas:
             if other is not self and other.listener is not None:
-                other.listener.carried_out(self.shared.store.marks, results)
+                other.listener.on_forwards_applied(self.shared.store.forward_markers, results)
         position = 0
         for run, slot in proposed:
             slot.resolve(results[position : position + len(run)])

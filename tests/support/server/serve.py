@@ -17,7 +17,7 @@ import uvloop
 
 from raftkv.config.schema import WritesConfig
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.seams import Slot
+from raftkv.seams import Completion
 from raftkv.server.listener import ClientListener
 from raftkv.server.ports import Command
 from raftkv.types import Configuration
@@ -52,11 +52,11 @@ class PlainReplica(FakeReplica):
         for run, slot in reading:
             slot.resolve(self._run(run))
 
-    def propose(self, commands: Sequence[Command], slot: Slot) -> None:
+    def propose(self, commands: Sequence[Command], slot: Completion) -> None:
         self.proposed.append((commands, slot))  # type: ignore[arg-type]
         self._schedule()
 
-    def read(self, commands: Sequence[Command], slot: Slot) -> None:
+    def read(self, commands: Sequence[Command], slot: Completion) -> None:
         self.reading.append((commands, slot))  # type: ignore[arg-type]
         self._schedule()
 

@@ -307,7 +307,7 @@ class SimNetwork:
 
 def knows_busy_frames(node: SimNode) -> bool:
     """Whether a node runs, and in a version that does not ignore them."""
-    return node.alive and node.replica._levels.newest >= cluster_version.VERSION_4
+    return node.alive and node.replica._version_upgrade.newest >= cluster_version.VERSION_4
 
 
 class NodeNetwork:

@@ -18,8 +18,8 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Ready, WalRecord
 from raftkv.errors import ConfigError, DamagedDataError, DiskFailedError, DiskFullError
 from raftkv.kv.store import KvStore
-from raftkv.replica.log.group_commit import GATHER_CLIENTS_MIN
-from raftkv.replica.log.inbox import ARRIVALS_BYTES_MAX
+from raftkv.replica.log.group_commit import GROUP_COMMIT_CLIENTS_MIN
+from raftkv.replica.log.inbox import INBOX_BYTES_MAX
 from raftkv.replica.ports import Stopped
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
@@ -248,10 +248,10 @@ class SimNode:
             on_stop=self._stopped,
             on_configuration=lambda _: self.world.after(0.1, self._drop_strangers),
             # There are few clients here; where one is enough, newcomers wait often.
-            gather_clients_min=1 if self.world.seed % 2 else GATHER_CLIENTS_MIN,
+            group_commit_clients_min=1 if self.world.seed % 2 else GROUP_COMMIT_CLIENTS_MIN,
             # Messages are small here; one a turn means that some wait for the next one.
-            arrivals_bytes_max=ARRIVALS_BYTES_MAX if self.world.seed % 3 else 0,
-            newest_level=self.cluster.versions.level_of(self.name),
+            inbox_bytes_max=INBOX_BYTES_MAX if self.world.seed % 3 else 0,
+            newest_cluster_version=self.cluster.versions.level_of(self.name),
         )
         self.cluster.versions.seen(self, self.replica.store)
         self._watch()
@@ -265,8 +265,8 @@ class SimNode:
         """Show the invariants what this replica does, where it does it."""
         invariants, replica = self.cluster.invariants, self.replica
         step, append = replica._core.step, replica._wal.append
-        note_applied = replica._agreement.note_applied
-        switch, hand_over = replica._levels.take, replica._handover.begin
+        note_applied = replica._corruption_check.note_applied
+        switch, hand_over = replica._version_upgrade.take, replica._leader_transfer.begin
         batch_clock = replica._batch_clock
         stamp = batch_clock.stamp
 
@@ -311,12 +311,12 @@ class SimNode:
             note_applied(index, state_hash)
             self.effect("apply")
 
-        replica._handover.begin = watched_handover  # type: ignore[method-assign]
-        replica._levels.take = watched_switch  # type: ignore[method-assign]
+        replica._leader_transfer.begin = watched_handover  # type: ignore[method-assign]
+        replica._version_upgrade.take = watched_switch  # type: ignore[method-assign]
         replica._core.step = watched_step  # type: ignore[method-assign]
         replica._wal.append = watched_append  # type: ignore[method-assign]
         batch_clock.stamp = watched_stamp  # type: ignore[method-assign]
-        replica._agreement.note_applied = watched_note_applied  # type: ignore[method-assign]
+        replica._corruption_check.note_applied = watched_note_applied  # type: ignore[method-assign]
         invariants.restarted(self)
 
     def has_other_store(self) -> bool:
@@ -390,7 +390,7 @@ class SimNode:
     def knows(self, other: SimNode) -> bool:
         """Whether that node is one to have a link with."""
         return any(member.id == other.name for member in self.replica.contacts) or (
-            self.replica.is_news(other.replica.hello())
+            self.replica.may_be_new_member(other.replica.hello())
         )
 
     def refused(self, by: SimNode) -> None:

@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.collection_commands import ADD, TYPES
 from tests.support.kv.driver import apply
@@ -56,8 +56,8 @@ def measure(kind: str, elements: int) -> None:
         cost = microseconds_per_change(store, changes(kind, key, size))
         sys.stdout.write(f"{kind:5} {key.decode()} one change  {cost:6.2f} us\n")
     pieces: list[bytes] = []
-    report(f"{kind} image", (pieces.append(piece) for piece in store.start_image().slices()))
-    loader = ImageLoader()
+    report(f"{kind} image", (pieces.append(piece) for piece in store.start_snapshot().slices()))
+    loader = SnapshotLoader()
     report(f"{kind} load", (loader.feed(piece) for piece in pieces))
     loader.finish()
     report(f"{kind} DEL", (apply(store, [(int(Opcode.DEL), b"large")]) for _ in range(1)))

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 from tests.support.kv.incremental_work import batches_of_sets, frees, scan_pages
@@ -94,8 +94,8 @@ def main() -> None:
     for first in range(0, keys, 1000):
         apply(store, [(1, b"key:%012d" % n, b"x" * 50) for n in range(first, first + 1000)])
     pieces: list[bytes] = []
-    loader = ImageLoader()
-    report("image", (pieces.append(piece) for piece in store.start_image().slices()))
+    loader = SnapshotLoader()
+    report("image", (pieces.append(piece) for piece in store.start_snapshot().slices()))
     report("load", (loader.feed(piece) for piece in pieces))
     report("KEYS", store.sliced((int(Opcode.KEYS), b"*7*")))
     report("COUNTKEYSINSLOT", store.sliced((int(Opcode.COUNTKEYSINSLOT), 77)))
@@ -103,7 +103,7 @@ def main() -> None:
     report("SCAN COUNT 1000", scan_pages(store, 1000))
     report("SCAN COUNT 1000000", scan_pages(store, 1_000_000))
     report("100 SETs", batches_of_sets(store, 300))
-    image = store.start_image()
+    image = store.start_snapshot()
     report("100 SETs under an image", batches_of_sets(store, 300))
     image.close()
     report("flush", (apply(store, [(int(Opcode.FLUSH),)]) for _ in range(1)))

@@ -75,8 +75,8 @@ class Log:
         self.now_ms += 7
         stamp = (START_MS + self.now_ms, self.now_ms, len(self.entries))
         if any(map(has_script, commands)):
-            rehearsal = self.store.rehearse(self.scripts, stamp, cluster_version.NEWEST)
-            commands = [rehearsal.perform(one, keeps_answer=forwarded).command for one in commands]
+            rehearsal = self.store.start_dry_run(self.scripts, stamp, cluster_version.NEWEST)
+            commands = [rehearsal.perform(one, logs_reply=forwarded).command for one in commands]
             rehearsal.close()
         payload = encode_batch(*stamp, commands)
         try:
@@ -92,10 +92,10 @@ class Log:
         return results
 
     def take_snapshot(self):
-        self.snapshot = (len(self.entries), b"".join(self.store.start_image().slices()))
+        self.snapshot = (len(self.entries), b"".join(self.store.start_snapshot().slices()))
 
     def finish(self):
-        image = self.store.start_image()
+        image = self.store.start_snapshot()
         for _ in image.slices():
             pass
         return self.entries, image.image_hash, self.snapshot

@@ -54,7 +54,7 @@ def replay(payloads):
         else:
             store.apply(index, payload)
         entries.append((payload, store.state_hash))
-    image = store.start_image()
+    image = store.start_snapshot()
     for _ in image.slices():
         pass
     return entries, image.image_hash

@@ -19,7 +19,7 @@ from tests.support.client.store_driver import World
 
 
 def granted(world: World, ttl_s: float = 3.0) -> LeaseState:
-    steps = grant(7, int(ttl_s * 1000), end_s=world.now_s + 10, outside=world.outside)
+    steps = grant(7, int(ttl_s * 1000), end_s=world.now_s + 10, env=world.env)
     return world.drive(steps)
 
 
@@ -50,7 +50,7 @@ def test_a_lease_is_kept_as_long_as_it_is_wanted() -> None:
     world = World()
     tenure = granted(world)
     ended: list[None] = []
-    world.start(tenure.keep(world.outside), ended.append)
+    world.start(tenure.keep(world.env), ended.append)
     world.run(60)
     assert is_alive(world)
     assert tenure.remaining_s(world.now_s) > 1.5
@@ -66,7 +66,7 @@ def test_lost_answers_are_outlived() -> None:
     world = World(seed=1)
     tenure = granted(world)
     world.lose = lambda words: world.random.choice(["", "", "request", "reply"])
-    world.start(tenure.keep(world.outside), lambda _: None)
+    world.start(tenure.keep(world.env), lambda _: None)
     for _ in range(300):
         world.run(0.2)
         if tenure.remaining_s(world.now_s):
@@ -77,7 +77,7 @@ def test_lost_answers_are_outlived() -> None:
 def test_belief_ends_before_the_lease_does() -> None:
     world = World()
     tenure = granted(world)
-    world.start(tenure.keep(world.outside), lambda _: None)
+    world.start(tenure.keep(world.env), lambda _: None)
     world.run(10)
     world.lose = lambda words: "request"
     while tenure.remaining_s(world.now_s):
@@ -93,7 +93,7 @@ def test_a_lease_that_somebody_revoked_is_lost_at_the_next_renewal() -> None:
     world = World()
     tenure = granted(world)
     ended: list[None] = []
-    world.start(tenure.keep(world.outside), ended.append)
+    world.start(tenure.keep(world.env), ended.append)
     world.execute("KV", "LEASE", "REVOKE", "7")
     world.run(1.1)
     assert ended == [None]
@@ -103,7 +103,7 @@ def test_a_lease_that_somebody_revoked_is_lost_at_the_next_renewal() -> None:
 def test_another_error_is_no_loss() -> None:
     world = World()
     tenure = LeaseState(7, 3.0, sent_s=world.now_s)
-    steps = tenure.keep(world.outside)
+    steps = tenure.keep(world.env)
     next(steps)
     world.now_s += 1.1
     steps.send(None)
@@ -129,7 +129,7 @@ def test_a_grant_is_sent_again_and_counts_from_the_first(lost: str) -> None:
 
 def test_a_grant_that_is_refused_behind_a_lost_request_is_not_believed() -> None:
     world = World()
-    steps = grant(7, 3000, end_s=world.now_s + 10, outside=world.outside)
+    steps = grant(7, 3000, end_s=world.now_s + 10, env=world.env)
     next(steps)
     steps.throw(OutcomeUnknownError("timeout"))
     steps.send(None)
@@ -140,7 +140,7 @@ def test_a_grant_that_is_refused_behind_a_lost_request_is_not_believed() -> None
 
 def test_a_grant_behind_a_lost_request_is_not_said_to_be_definitely_refused() -> None:
     world = World()
-    steps = grant(7, 3000, end_s=world.now_s + 1, outside=world.outside)
+    steps = grant(7, 3000, end_s=world.now_s + 1, env=world.env)
     next(steps)
     steps.throw(OutcomeUnknownError("timeout"))
     steps.send(None)
@@ -154,7 +154,7 @@ def test_a_grant_behind_a_lost_request_is_not_said_to_be_definitely_refused() ->
 
 def test_a_client_that_is_closed_waits_no_longer_for_what_became_of_a_grant() -> None:
     world = World()
-    steps = grant(7, 3000, end_s=world.now_s + 10, outside=world.outside)
+    steps = grant(7, 3000, end_s=world.now_s + 10, env=world.env)
     next(steps)
     steps.throw(ConnectionLostError(CLOSED_DURING_CALL))
     steps.send(None)

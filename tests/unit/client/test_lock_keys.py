@@ -122,7 +122,7 @@ def test_an_asynchronous_holder_learns_that_its_key_was_overwritten(client, addr
 
 def held(world, key):
     claim = Claim([key], b"mark of " + key.encode(), 7, own_ttl_ms=None, request_s_max=3.0)
-    assert world.drive(claim.take(end_s=None, outside=world.outside))
+    assert world.drive(claim.take(end_s=None, env=world.env))
     return claim
 
 
@@ -134,7 +134,7 @@ def world():
 
 
 def verify(world, claims):
-    world.drive(verify_claims(claims, end_s=world.now_s + 1, outside=world.outside))
+    world.drive(verify_claims(claims, end_s=world.now_s + 1, env=world.env))
 
 
 def test_one_read_verifies_all_claims_on_a_lease(world):
@@ -153,8 +153,8 @@ def test_a_leader_recognises_a_value_whose_reply_was_lost(world):
     losses = ["reply"]
     world.lose = lambda words: losses.pop() if losses else ""
     with pytest.raises(OutcomeUnknownError):
-        world.drive(claim.change("second", outside=world.outside))
+        world.drive(claim.change("second", env=world.env))
     verify(world, [claim])
     assert not claim.is_lost
-    assert world.drive(claim.release(end_s=world.now_s + 1, outside=world.outside))
+    assert world.drive(claim.release(end_s=world.now_s + 1, env=world.env))
     assert world.execute("EXISTS", "k") == 0

@@ -53,7 +53,7 @@ def play(
         end_s=10.0,
         reach_s_max=10.0,
         clock=lambda: 0.0,
-        chance=lambda: 0.5,
+        rand=lambda: 0.5,
     )
     sent: list[tuple[str, list[str]]] = []
     try:

@@ -37,7 +37,7 @@ class Contender:
             own_ttl_ms=int(TTL_S * 1000),
             request_s_max=3.0,
         )
-        steps = claim.take(end_s=self.world.now_s + 5, outside=self.world.outside)
+        steps = claim.take(end_s=self.world.now_s + 5, env=self.world.env)
         self.world.start(steps, lambda held: self.taken(claim, held), failed=self.failed)
 
     def failed(self, error: Any) -> None:
@@ -52,7 +52,7 @@ class Contender:
         tenure, began_s = claim.tenure, self.world.now_s
         alive = self.world.random.random() >= self.dies
         if alive:
-            self.world.start(tenure.keep(self.world.outside), lambda _: None)
+            self.world.start(tenure.keep(self.world.env), lambda _: None)
         work_s = self.world.random.uniform(0.0, 3 * TTL_S)
         self.world.after(work_s, lambda: self.leave(claim, tenure, began_s, alive=alive))
 
@@ -66,7 +66,7 @@ class Contender:
         if alive:
             tenure.ended = True
             self.world.start(
-                claim.release(end_s=self.world.now_s + 1, outside=self.world.outside),
+                claim.release(end_s=self.world.now_s + 1, env=self.world.env),
                 lambda _: None,
                 failed=lambda error: None,
             )
@@ -96,7 +96,7 @@ def test_a_claim_finds_its_own_key_behind_a_lost_answer() -> None:
     world.lose = lambda words: losses.pop() if losses else ""
     claim = Claim(["k"], b"mine", 7, own_ttl_ms=2000, request_s_max=3.0)
     began_s = world.now_s
-    assert world.drive(claim.take(end_s=None, outside=world.outside))
+    assert world.drive(claim.take(end_s=None, env=world.env))
     assert claim.tenure is not None
     assert claim.tenure.renewed_s == began_s
     holding = world.drive(read_holding("k"))
@@ -112,7 +112,7 @@ def test_a_claim_whose_fate_is_unknown_is_taken_back(own: bool) -> None:
     claim = Claim(
         ["k"], b"mine", 7 if own else 8, own_ttl_ms=60_000 if own else None, request_s_max=1.0
     )
-    assert not world.drive(claim.take(end_s=None, outside=world.outside))
+    assert not world.drive(claim.take(end_s=None, env=world.env))
     assert world.execute("EXISTS", "k") == 0
 
 
@@ -131,7 +131,7 @@ def test_a_claim_is_taken_back_though_the_last_request_was_certainly_not_execute
         return losses.pop(0) if words[1] == b"TXN" and losses else ""
 
     world.lose = lose
-    assert not world.drive(claim.take(end_s=None, outside=world.outside))
+    assert not world.drive(claim.take(end_s=None, env=world.env))
     assert world.execute("EXISTS", "k") == 0
 
 
@@ -141,7 +141,7 @@ def test_a_claim_waits_as_long_as_it_is_told() -> None:
     for wait_s in (0.0, 2.5):
         began_s = world.now_s
         claim = Claim(["k"], b"mine", 7, own_ttl_ms=2000, request_s_max=3.0)
-        assert not world.drive(claim.take(end_s=began_s + wait_s, outside=world.outside))
+        assert not world.drive(claim.take(end_s=began_s + wait_s, env=world.env))
         assert wait_s <= world.now_s - began_s < wait_s + 0.1
     assert world.execute("KV", "LEASE", "LIST") == []
 
@@ -150,35 +150,35 @@ def test_a_claim_that_is_refused_says_so() -> None:
     world = World()
     claim = Claim(["k"], b"mine", 7, own_ttl_ms=None, request_s_max=3.0)
     with pytest.raises(CommandError, match="NOLEASE"):
-        world.drive(claim.take(end_s=None, outside=world.outside))
+        world.drive(claim.take(end_s=None, env=world.env))
 
 
 def test_a_leader_says_something_else_and_keeps_token_and_lease() -> None:
     world = World()
     mark = b"m" * MARK_BYTES
     claim = Claim(["e"], mark + b"first", 7, own_ttl_ms=2000, request_s_max=3.0)
-    assert world.drive(claim.take(end_s=None, outside=world.outside))
-    first = world.drive(until_holder_changes("e", None, end_s=None, outside=world.outside))
+    assert world.drive(claim.take(end_s=None, env=world.env))
+    first = world.drive(until_holder_changes("e", None, end_s=None, env=world.env))
     assert first is not None
     assert unmarked(first).value == b"first"
-    assert world.drive(claim.change("second", outside=world.outside))
-    second = world.drive(until_holder_changes("e", first, end_s=None, outside=world.outside))
+    assert world.drive(claim.change("second", env=world.env))
+    second = world.drive(until_holder_changes("e", first, end_s=None, env=world.env))
     assert second is not None
     assert (unmarked(second).value, second.token) == (b"second", first.token)
-    nothing = until_holder_changes("e", second, end_s=world.now_s + 1, outside=world.outside)
+    nothing = until_holder_changes("e", second, end_s=world.now_s + 1, env=world.env)
     assert world.drive(nothing) is None
     world.run(2.5)
     assert world.execute("EXISTS", "e") == 0
-    assert not world.drive(claim.change("third", outside=world.outside))
+    assert not world.drive(claim.change("third", env=world.env))
 
 
 def test_a_barrier_opens_when_its_key_is_gone() -> None:
     world = World()
     world.execute("SET", "b", "")
-    assert not world.drive(until_gone("b", end_s=world.now_s + 1, outside=world.outside))
+    assert not world.drive(until_gone("b", end_s=world.now_s + 1, env=world.env))
     world.after(1, lambda: world.execute("DEL", "b"))
     began_s = world.now_s
-    assert world.drive(until_gone("b", end_s=None, outside=world.outside))
+    assert world.drive(until_gone("b", end_s=None, env=world.env))
     assert 1 <= world.now_s - began_s <= 1.6
 
 
@@ -195,14 +195,14 @@ class Worker:
     def __init__(self, world: World, done: list[bytes], *, dies: float) -> None:
         self.world, self.finished, self.dies = world, done, dies
         self.worked_on: list[bytes] = []
-        self.queue = QueueSteps("q", request_s_max=3.0, outside=world.outside)
+        self.queue = QueueSteps("q", request_s_max=3.0, env=world.env)
         self.begin()
 
     def begin(self) -> None:
         self.lease_id = self.world.random.randrange(1, 2**53)
         self.world.execute("KV", "LEASE", "GRANT", "2000", "ID", str(self.lease_id))
         self.tenure = LeaseState(self.lease_id, TTL_S, self.world.now_s)
-        self.world.start(self.tenure.keep(self.world.outside), lambda _: None)
+        self.world.start(self.tenure.keep(self.world.env), lambda _: None)
         self.take()
 
     def take(self) -> None:
@@ -256,7 +256,7 @@ def test_items_come_in_order_and_go_back() -> None:
     for number in range(3):
         put(world, number)
     world.execute("KV", "LEASE", "GRANT", "60000", "ID", "7")
-    queue = QueueSteps("q", request_s_max=3.0, outside=world.outside)
+    queue = QueueSteps("q", request_s_max=3.0, env=world.env)
     first = world.drive(queue.take(7, b"a", end_s=None))
     second = world.drive(queue.take(7, b"b", end_s=None))
     assert first is not None
@@ -278,7 +278,7 @@ def test_a_lost_item_cannot_be_reported_as_done() -> None:
     world = World()
     put(world, 5)
     world.execute("KV", "LEASE", "GRANT", "1000", "ID", "7")
-    queue = QueueSteps("q", request_s_max=3.0, outside=world.outside)
+    queue = QueueSteps("q", request_s_max=3.0, env=world.env)
     taken = world.drive(queue.take(7, b"a", end_s=None))
     assert taken is not None
     world.run(2)

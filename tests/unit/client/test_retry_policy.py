@@ -50,7 +50,7 @@ class Talk:
             end_s=110.0,
             reach_s_max=reach_s_max,
             clock=lambda: self.now_s,
-            chance=lambda: 1.0,
+            rand=lambda: 1.0,
         )
         self.results: list[object] | None = None
         self.effect: Exchange | Pause | None = None
@@ -334,7 +334,7 @@ def test_what_became_of_a_write_is_asked_until_the_deadline() -> None:
     write.is_uncertain = True
     for request in asked:
         conversation = retry_policy.converse(
-            route, [request], end_s=110.0, reach_s_max=10.0, clock=lambda: 100.0, chance=lambda: 1.0
+            route, [request], end_s=110.0, reach_s_max=10.0, clock=lambda: 100.0, rand=lambda: 1.0
         )
         effect = next(conversation)
         assert isinstance(effect, Exchange)
@@ -396,7 +396,7 @@ def test_a_call_whose_deadline_has_passed_sends_nothing() -> None:
         end_s=1.0,
         reach_s_max=9.0,
         clock=lambda: 1.0,
-        chance=lambda: 0.0,
+        rand=lambda: 0.0,
     )
     with pytest.raises(StopIteration) as stop:
         next(conversation)
@@ -431,11 +431,11 @@ def test_a_server_that_is_full_is_not_used() -> None:
 
 def test_a_leader_that_just_failed_is_not_believed_again_from_hearsay() -> None:
     route = Route([A, B])
-    route.follow(B, told_by=A)
+    route.follow(B, reported_by=A)
     route.leave(B)
     route.learn((A, B), leader=B)
     assert route.choose(0.0) == A
-    route.follow(B, told_by=A)
+    route.follow(B, reported_by=A)
     assert route.choose(0.0) == B
 
 

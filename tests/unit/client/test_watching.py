@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.client.watching import ANSWER_S_MAX, SILENCE_S_MAX, Watching
+from raftkv.client.watching import ANSWER_S_MAX, SILENCE_S_MAX, WatchState
 from raftkv.errors import CommandError, CompactedError, ConnectFailedError
 from tests.support.client.watch_messages import (
     HELLO,
@@ -24,7 +24,7 @@ def compacted(oldest: int, reached: int) -> bytes:
     return words % (oldest, reached)
 
 
-def connect(core: Watching[Any], now_s: float = 0.0) -> str:
+def connect(core: WatchState[Any], now_s: float = 0.0) -> str:
     """Connect to the node it chooses; return the words of its watch."""
     core.choose()
     words = core.connected(now_s).split(b"\r\n")
@@ -32,7 +32,7 @@ def connect(core: Watching[Any], now_s: float = 0.0) -> str:
     return b" ".join(words[start::2]).decode()
 
 
-def revisions(core: Watching[Any]) -> list[int]:
+def revisions(core: WatchState[Any]) -> list[int]:
     found = []
     while (change := core.take()) is not None:
         found.append(change.revision)

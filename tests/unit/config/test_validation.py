@@ -9,7 +9,7 @@ import pytest
 from raftkv.config.loader import MISSING, SETTINGS
 from raftkv.config.schema import Address, Choice, FilePath, Name, Number, NumberPair
 from raftkv.config.validation import check_relations, check_value, find_warnings
-from raftkv.config.value_types import Exceptions
+from raftkv.config.value_types import UserOverrides
 from raftkv.types import Member, NodeId
 
 NUMBER = Number(5, 10, "ms", "M.")
@@ -48,11 +48,11 @@ CHOICE = Choice(("redirect", "proxy"), "M.")
         (FilePath("M.", may_be_empty=True), "", ""),
         (FilePath("M."), "a\0b", "contains a NUL byte"),
         (FilePath("M."), {}, "{} is a table, not a string"),
-        (Exceptions("M."), "", ""),
-        (Exceptions("M."), "a clients_max=1 buffer_bytes_max=2; b unlimited;", ""),
-        (Exceptions("M."), "a clients_max=1; a unlimited", "user 'a' is listed twice"),
+        (UserOverrides("M."), "", ""),
+        (UserOverrides("M."), "a clients_max=1 buffer_bytes_max=2; b unlimited;", ""),
+        (UserOverrides("M."), "a clients_max=1; a unlimited", "user 'a' is listed twice"),
         (
-            Exceptions("M."),
+            UserOverrides("M."),
             "a clients_max=x",
             f"the value in 'clients_max=x' must be an integer from 0 to {1 << 50}",
         ),

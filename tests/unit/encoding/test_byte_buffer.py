@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from raftkv.encoding.byte_buffer import GrowingBytes
+from raftkv.encoding.byte_buffer import ByteAssembler
 
 # In a process of its own, whose heap has a hole that is large enough for the string.
 PAGES_TOUCHED = """
@@ -30,7 +30,7 @@ for bit in [b"y" * 65536] * 256 + [b"z" * 262144] * 64 + [None]:
 @pytest.mark.parametrize("step", [1000, 70_000])
 def test_it_holds_what_came_and_nothing_else(size: int, step: int) -> None:
     data = random.Random(size).randbytes(size)
-    whole, unfinished = GrowingBytes(size), GrowingBytes(size + 100)
+    whole, unfinished = ByteAssembler(size), ByteAssembler(size + 100)
     for position in range(0, size, step):
         whole.add(data[position : position + step])
         unfinished.add(data[position : position + step])

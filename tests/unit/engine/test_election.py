@@ -161,9 +161,9 @@ def test_a_learner_and_a_stranger_have_no_vote() -> None:
     engine.refresh_members()
     term = cluster["B"].core.term
     cluster.inject("C", "B", VoteReply(term, True, False, 0))
-    assert engine.voters_heard == {"B"}
+    assert engine.votes_received == {"B"}
     cluster.step("B", [PeerMessage(NodeId("X"), b"")])
-    assert engine.voters_heard == {"B"}
+    assert engine.votes_received == {"B"}
 
 
 @pytest.mark.parametrize(("said", "median"), [((5, 10**15), 5), ((0, 7), 7), ((0, 0), 0)])

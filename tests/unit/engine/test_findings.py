@@ -21,7 +21,7 @@ from raftkv.engine.ready import (
     SnapshotTaken,
 )
 from raftkv.engine.syncobj_library import CANDIDATE
-from raftkv.engine.syncobj_snapshot import SnapshotMends
+from raftkv.engine.syncobj_snapshot import SnapshotOverrides
 from raftkv.engine.syncobj_state import PeerState, SafetyViolationError
 from raftkv.types import Index, NodeId, SnapshotMeta
 from tests.support.engine.harness import (
@@ -37,7 +37,7 @@ from tests.support.engine.harness import (
 NOOP = bytes((KIND_NOOP,))
 
 
-def core_of(engine: type[SnapshotMends]) -> type[RaftCore]:
+def core_of(engine: type[SnapshotOverrides]) -> type[RaftCore]:
     """Return a `RaftCore` subclass that uses another engine class."""
     return type("UnmendedCore", (RaftCore,), {"engine_class": engine})
 
@@ -49,11 +49,11 @@ def write(payload: bytes) -> bytes:
 # ------------------------------------------------- A: replies of another term
 
 
-class RepliesWithoutTerm(SnapshotMends):
+class RepliesWithoutTerm(SnapshotOverrides):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
         round_ = min(message.round, self.round)
         reply = AppendReply(self.term, round_, message.success, message.index, message.full)
-        SnapshotMends.on_append_reply(self, node_id, reply)
+        SnapshotOverrides.on_append_reply(self, node_id, reply)
 
 
 def stale_acknowledgement(core_class: type[RaftCore]) -> list[object]:
@@ -100,14 +100,14 @@ def test_a_unfixed_a_write_is_acknowledged_that_two_of_five_hold() -> None:
 # --------------------------------------- B: truncation without a conflict
 
 
-class TruncatesWithoutConflict(SnapshotMends):
+class TruncatesWithoutConflict(SnapshotOverrides):
     def _skip_held(self, entries: list[WireEntry], previous: int) -> tuple[list[WireEntry], int]:
         return entries, previous
 
     def _add(self, node_id: NodeId, entries: list[WireEntry], previous: int) -> None:
         commit = self.commit_index
         self._SyncObj__raftCommitIndex = Index(0)
-        SnapshotMends._add(self, node_id, entries, previous)
+        SnapshotOverrides._add(self, node_id, entries, previous)
         self._SyncObj__raftCommitIndex = commit
 
 
@@ -192,10 +192,10 @@ def test_n3_a_second_change_waits_until_the_first_is_committed() -> None:
 # ----------------------------- N4: rejections of one burst rewind twice
 
 
-class RewindsEveryTime(SnapshotMends):
+class RewindsEveryTime(SnapshotOverrides):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
         self.peers[node_id].rewind_round = -1
-        SnapshotMends.on_append_reply(self, node_id, message)
+        SnapshotOverrides.on_append_reply(self, node_id, message)
 
 
 def rewinds_of_a_burst(core_class: type[RaftCore]) -> int:
@@ -279,14 +279,14 @@ def test_k_unfixed_it_uses_an_old_quorum() -> None:
 # ----------------------------- AP: applying exactly once
 
 
-class AppliesBeforeAdvancing(SnapshotMends):
+class AppliesBeforeAdvancing(SnapshotOverrides):
     """Uses the library's order: apply, then advance the index. The store fails once."""
 
     failed = False
 
     def _SyncObj__applyLogEntries(self) -> bool:
         start = self.applied_index
-        SnapshotMends._SyncObj__applyLogEntries(self)
+        SnapshotOverrides._SyncObj__applyLogEntries(self)
         if self.applied_index > start and not self.failed:
             self.failed = True
             self._SyncObj__raftLastApplied = start
@@ -360,10 +360,10 @@ def test_d_what_the_library_would_do_with_its_files_is_refused(
 # ----------------------------- V: votes are counted, not voters
 
 
-class CountsMessages(SnapshotMends):
+class CountsMessages(SnapshotOverrides):
     def on_vote_reply(self, node_id: NodeId, message: VoteReply) -> None:
-        self.voters_heard.discard(node_id)
-        SnapshotMends.on_vote_reply(self, node_id, message)
+        self.votes_received.discard(node_id)
+        SnapshotOverrides.on_vote_reply(self, node_id, message)
 
     def is_named(self, node_id: NodeId, state: PeerState) -> bool:
         return True
@@ -393,10 +393,10 @@ def test_v_unfixed_the_same_vote_twice_makes_a_leader() -> None:
 # ----------------------------- SN: snapshots that come late
 
 
-class InstallsBackwards(SnapshotMends):
+class InstallsBackwards(SnapshotOverrides):
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
         self._SyncObj__raftCommitIndex = Index(0)
-        SnapshotMends.on_snapshot_received(self, node_id, meta)
+        SnapshotOverrides.on_snapshot_received(self, node_id, meta)
 
 
 def applied_after_a_late_snapshot(core_class: type[RaftCore]) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv.engine.core import RaftCore
 from raftkv.engine.messages import Append, encode
 from raftkv.engine.ready import KIND_NOOP, PeerHello, PeerMessage, PeerUp
-from raftkv.engine.syncobj_snapshot import SnapshotMends
+from raftkv.engine.syncobj_snapshot import SnapshotOverrides
 from raftkv.engine.syncobj_state import PeerState
 from raftkv.types import NodeId, Role
 from tests.support.engine.harness import (
@@ -149,7 +149,7 @@ def test_waiting_for_the_others_does_not_flood_the_links() -> None:
     assert cluster["A"].engine.round - rounds < 40
 
 
-class CountsAtOnce(SnapshotMends):
+class CountsAtOnce(SnapshotOverrides):
     """Removes the fix: a disk counts as soon as a configuration in the log names it."""
 
     def counts(self, node_id: NodeId, state: PeerState) -> bool:
@@ -177,7 +177,7 @@ def acknowledged_and_overwritten(core_class: type[RaftCore]) -> tuple[bool, bool
         cluster.deliver(other, "C")
     cluster.deliver("C", "B")
     cluster.deliver("B", "C")
-    assert cluster["C"].engine.voters_heard == {"C", "B"}
+    assert cluster["C"].engine.votes_received == {"C", "B"}
     hold = {(other, "C") for other in "ABDE"} | {("C", other) for other in "ABDE"}
     cluster.settle(hold)
     cluster.restart("B", wipe=True)

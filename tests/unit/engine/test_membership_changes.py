@@ -482,10 +482,10 @@ class TestStrangers:
     def test_news_is_a_node_that_counts_and_knows_more(self) -> None:
         node = core("A", log=recovered([(b"\x01", 2)] * 5, term=2))
         hello = PeerHello("d", term=2, last_index=5, founding=False, admitted=True)
-        assert not node.is_news(hello)
-        assert node.is_news(hello._replace(last_index=6))
-        assert node.is_news(hello._replace(term=3))
-        assert not node.is_news(hello._replace(last_index=6, admitted=False))
+        assert not node.may_be_new_member(hello)
+        assert node.may_be_new_member(hello._replace(last_index=6))
+        assert node.may_be_new_member(hello._replace(term=3))
+        assert not node.may_be_new_member(hello._replace(last_index=6, admitted=False))
 
 
 def test_majorities_before_and_after_any_change_meet() -> None:

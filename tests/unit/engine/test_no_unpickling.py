@@ -25,7 +25,7 @@ from raftkv.engine.ready import PeerMessage
 from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.errors import DamagedDataError, ProtocolError
 from raftkv.kv.apply.batch_codec import decode_batch
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.replica.snapshots import transfer
 from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore
@@ -145,7 +145,7 @@ PATHS: dict[str, Callable[[bytes], object]] = {
     "raft message": messages.decode,
     "snapshot message": transfer.decode,
     "batch": lambda body: decode_batch(body),
-    "image": lambda body: ImageLoader().feed(body),
+    "image": lambda body: SnapshotLoader().feed(body),
     "identity": lambda body: load_identity(_disk_with("identity", body), node_id="A"),
     "wal": lambda body: Wal.recover(
         _disk_with("wal/00000000000000000001", body), segment_bytes=65536, observer=_Observer()

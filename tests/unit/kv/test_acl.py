@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl import users as users_module
-from raftkv.kv.acl.checker import Judge, Stranger
+from raftkv.kv.acl.checker import AclChecker, UnauthenticatedChecker
 from raftkv.kv.acl.command_sets import CATEGORIES, NAMES, covered_by
 from raftkv.kv.acl.passwords import derive, redis_hash
 from raftkv.kv.acl.setuser import prepared
@@ -16,7 +16,7 @@ from raftkv.kv.acl.users import DEFAULT, User, Users
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands import acl
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 
@@ -32,7 +32,7 @@ def user(*rules: str) -> User:
 
 
 def refused(rights: User, line: str) -> str | None:
-    refusal = Judge(rights).refusal(line.encode().split())
+    refusal = AclChecker(rights).refusal(line.encode().split())
     return None if refusal is None else f"{refusal.reason} {refusal.subject.decode()}"
 
 
@@ -92,23 +92,27 @@ def test_requests_that_redis_does_not_have(rules: str, line: str, expected: str 
 
 
 def test_keys_of_other_databases_are_judged_by_their_own_names() -> None:
-    judge = Judge(user("~app:*", "+@all"))
-    assert judge.refusal([b"GET", prefix_of(3) + b"app:1"]) is None
-    refusal = judge.refusal([b"GET", prefix_of(3) + b"b"])
+    acl_checker = AclChecker(user("~app:*", "+@all"))
+    assert acl_checker.refusal([b"GET", prefix_of(3) + b"app:1"]) is None
+    refusal = acl_checker.refusal([b"GET", prefix_of(3) + b"b"])
     assert refusal is not None
     assert refusal.subject == b"b"
 
 
 def test_judging_never_fails_whatever_the_words_are() -> None:
     chooser = random.Random(1)
-    judges = [Judge(user("~a", "+@all", "(%R~b +@read)")), Stranger(), Judge(user("+@all", "~*"))]
+    judges = [
+        AclChecker(user("~a", "+@all", "(%R~b +@read)")),
+        UnauthenticatedChecker(),
+        AclChecker(user("+@all", "~*")),
+    ]
     words = [b"", b"1", b"-1", b"99999999999", b"a", b"STREAMS", b"STORE", b"BY", b"GET", b"KEY",
              b"PREFIX", b"KV", b"EXEC", b"ONCE", b"LIST", b"BCAST"]  # fmt: skip
     for name in sorted(NAMES):
         for count in range(12):
             drawn = [chooser.choice(words) for _ in range(count)]
-            for judge in judges:
-                judge.refusal([*name.upper().encode().split(b"|"), *drawn])
+            for acl_checker in judges:
+                acl_checker.refusal([*name.upper().encode().split(b"|"), *drawn])
 
 
 class TestPasswords:
@@ -153,7 +157,7 @@ class TestInTheStore:
         self.run(int(Opcode.ACL_SETUSER), b"ann", b"+get", b"+of-tomorrow", b"-@of-tomorrow")
         ann = self.store.users.by_name[b"ann"]
         assert b"+get +of-tomorrow -@of-tomorrow" in ann.rules()
-        assert Judge(ann).refusal([b"PING"]) is not None
+        assert AclChecker(ann).refusal([b"PING"]) is not None
 
     def test_a_user_who_is_made_again_is_another_one(self) -> None:
         self.run(int(Opcode.ACL_SETUSER), b"ann")
@@ -175,8 +179,8 @@ class TestInTheStore:
         self.run(int(Opcode.ACL_SETUSER), b"ann", b"on", b"~a", b"(%R~b +@read)", b"&c")
         self.run(int(Opcode.ACL_SETUSER), b"bob", b"$" + derive(redis_hash(b"x"), SALT))
         self.run(int(Opcode.ACL_DELUSER), b"bob")
-        loader = ImageLoader()
-        for piece in self.store.start_image().slices():
+        loader = SnapshotLoader()
+        for piece in self.store.start_snapshot().slices():
             loader.feed(piece)
         restored = loader.finish()
         assert restored.users == self.store.users
@@ -206,15 +210,15 @@ def test_a_request_with_a_password_is_no_command() -> None:
     ],
 )
 def test_what_is_allowed_by_the_beginning_of_its_key_is_allowed(rules: tuple[str, ...]) -> None:
-    judge = Judge(user(*rules))
+    acl_checker = AclChecker(user(*rules))
     keys = (b"", b"app:", b"app:\n", b"app:1", b"ap", b"log", b"logs", b"other")
     seen = set()
-    for name, beginnings in judge.beginnings.items():
+    for name, key_prefixes in acl_checker.key_prefixes.items():
         for key in keys:
             # With what makes them read, too.
             for more in ((), (b"1",), (b"1", b"GET"), (b"x", b"IFEQ", b"1"), (b"SET", b"u8", b"0")):
-                if key.startswith(beginnings):
+                if key.startswith(key_prefixes):
                     seen.add(name)
-                    assert judge.refusal([name, key, *more]) is None
+                    assert acl_checker.refusal([name, key, *more]) is None
     assert bool(seen) == (rules[-1] != "+ping")
-    assert b"get" not in judge.beginnings or rules[-1] != "-get"
+    assert b"get" not in acl_checker.key_prefixes or rules[-1] != "-get"

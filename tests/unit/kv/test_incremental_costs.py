@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 from tests.support.kv.incremental_work import KEYS, batches_of_sets, frees, scan_pages
@@ -63,9 +63,9 @@ def measure(steps: Iterable[object]) -> tuple[float, float]:
 
 def test_pieces_of_an_image_and_of_its_loading(store: KvStore) -> None:
     pieces: list[bytes] = []
-    longest, total = measure(pieces.append(piece) for piece in store.start_image().slices())
+    longest, total = measure(pieces.append(piece) for piece in store.start_snapshot().slices())
     assert longest < total * SHARE_MAX
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     longest, total = measure(loader.feed(piece) for piece in pieces)
     assert longest < total * SHARE_MAX
     restored = loader.finish()
@@ -88,7 +88,7 @@ def test_steps_of_sliced_reads_and_pages_of_scans(store: KvStore) -> None:
 
 def test_writes_under_an_open_image_cost_no_copies(store: KvStore) -> None:
     _, usual = measure(batches_of_sets(store, 200))
-    image = store.start_image()
+    image = store.start_snapshot()
     slices = image.slices()
     next(slices)
     _, under_image = measure(batches_of_sets(store, 200))

@@ -13,13 +13,13 @@ from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import reload
 from tests.support.repo import GOLDEN_KV
 
-RELEASED = [cluster_version.WITHOUT_HISTORY, cluster_version.WITH_HISTORY, cluster_version.SAID]
+RELEASED = [cluster_version.VERSION_1, cluster_version.VERSION_2, cluster_version.VERSION_3]
 
 
 def logs(level):
@@ -27,7 +27,7 @@ def logs(level):
 
 
 def snapshot_hash(store):
-    image = store.start_image()
+    image = store.start_snapshot()
     for _ in image.slices():
         pass
     return image.image_hash
@@ -43,7 +43,7 @@ def test_the_log_of_an_older_version_has_the_effects_it_had_there(level):
             else:
                 store.apply(index, payload)
             assert store.state_hash == state_hash, f"entry {index}"
-        assert store.level == level
+        assert store.cluster_version == level
         assert snapshot_hash(store) == image_hash
 
 
@@ -52,12 +52,12 @@ def test_an_image_keeps_the_level(level):
     store = KvStore()
     for index, (payload, _) in enumerate(logs(level)[0][0], 1):
         store.skip(index) if payload is None else store.apply(index, payload)
-    assert reload(store).level == level
+    assert reload(store).cluster_version == level
     store.apply(
         store.applied_index + 1,
         encode_batch(0, 0, 0, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)]),
     )
-    assert reload(store).level == cluster_version.NEWEST
+    assert reload(store).cluster_version == cluster_version.NEWEST
 
 
 # Written by tests/tools/golden/write_command_logs.py.
@@ -86,10 +86,10 @@ def test_every_command_of_version_3_has_the_effects_it_had_there(name):
 @pytest.mark.parametrize("name", NAMES)
 def test_a_snapshot_of_version_3_and_the_rest_of_its_log_give_the_same_state(name):
     entries, image_hash, (index, snapshot) = COMMAND_LOGS[name]
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     loader.feed(snapshot)
     store = loader.finish()
-    assert (store.applied_index, store.level) == (index, cluster_version.SAID)
+    assert (store.applied_index, store.cluster_version) == (index, cluster_version.VERSION_3)
     replay(store, entries)
     assert snapshot_hash(store) == image_hash
 
@@ -102,7 +102,9 @@ def test_the_logs_of_version_3_use_every_opcode_of_that_version():
                 inner = commands_inside(command) if command[0] == Opcode.EXEC else []
                 used |= {one[0] for one in (command, *inner)}
     known = {
-        opcode for opcode in Opcode if cluster_version.BEGAN.get(opcode, 0) <= cluster_version.SAID
+        opcode
+        for opcode in Opcode
+        if cluster_version.INTRODUCED_IN.get(opcode, 0) <= cluster_version.VERSION_3
     }
     # The log holds the effects of a script, never the script.
     assert known - used == {Opcode.EVAL, Opcode.EVAL_RO}

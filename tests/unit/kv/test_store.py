@@ -336,8 +336,8 @@ def test_a_failing_command_gives_back_the_dead_key_it_removed() -> None:
 
 def test_a_view_does_not_see_what_was_undone() -> None:
     store = filled_store()
-    before = list(store.start_image().slices())
-    image = store.start_image()
+    before = list(store.start_snapshot().slices())
+    image = store.start_snapshot()
     store._handlers[int(Opcode.PERSIST)] = failing(lambda: KeyError("surprise"))
     store._run(1, [(int(Opcode.PERSIST), b"k")])
     assert list(image.slices()) == before
@@ -551,8 +551,8 @@ def test_a_flush_frees_its_memory_in_slices() -> None:
 
 def test_a_flush_does_not_disturb_an_open_image() -> None:
     store = filled_store()
-    before = list(store.start_image().slices())
-    image = store.start_image()
+    before = list(store.start_snapshot().slices())
+    image = store.start_snapshot()
     apply(store, [(int(Opcode.FLUSH),), (SET, b"plain", b"new")], at_ms=10_000)
     while store.free_slice():
         pass

@@ -186,8 +186,8 @@ class StoreMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.image is None)
     @rule()
     def begin_an_image(self) -> None:
-        moment = list(self.store.start_image().slices())
-        self.image = (self.store.start_image().slices(), [], moment)
+        moment = list(self.store.start_snapshot().slices())
+        self.image = (self.store.start_snapshot().slices(), [], moment)
 
     @precondition(lambda self: self.image is not None)
     @rule()

@@ -28,7 +28,7 @@ class Echo(asyncio.Protocol):
         self.got = bytearray()
         self.lost = 0
         self.is_full = False
-        self.is_stranger = False
+        self.is_unauthenticated = False
         self.reason = ""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -86,8 +86,8 @@ class Served:
         self.clients.append(Echo())
         return self.clients[-1]
 
-    def is_stranger(self, client: Any) -> bool:
-        return bool(client.is_stranger)
+    def is_unauthenticated(self, client: Any) -> bool:
+        return bool(client.is_unauthenticated)
 
     def reason(self, client: Any) -> str:
         return str(client.reason)
@@ -278,7 +278,7 @@ def test_who_has_logged_in_keeps_his_place() -> None:
         sockets = [await served.open() for _ in range(CHANNELS_MAX)]
         await until(lambda: served.channels.count == CHANNELS_MAX)
         assert await ending(await served.open()) == (1008, console_socket.NO_PLACE)
-        served.clients[3].is_stranger = True
+        served.clients[3].is_unauthenticated = True
         await sockets[0].send_bytes(b"a")
         newest = await served.open()
         await newest.send_bytes(b"a")

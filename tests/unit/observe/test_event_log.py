@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from raftkv.observe.event_log import KIND_MAX, RECORDED_FIELDS, Journal
+from raftkv.observe.event_log import KIND_MAX, RECORDED_FIELDS, EventLog
 from raftkv.transport.handshake import RefusalReason
 
 
 def test_events_are_numbered_and_told_in_order() -> None:
     times = iter(range(100, 200))
-    journal = Journal(lambda: next(times))
+    journal = EventLog(lambda: next(times))
     journal.note("peer_link_up", {"node": "n2", "side": "dialer"})
     journal.note("leader_changed", {"role": "leader", "term": 3, "leader": "n1", "silent_ms": 9})
     first, second = journal.after(0, 10)
@@ -25,7 +25,7 @@ def test_events_are_numbered_and_told_in_order() -> None:
 
 
 def test_a_flood_of_one_kind_leaves_the_others() -> None:
-    journal = Journal(lambda: 0)
+    journal = EventLog(lambda: 0)
     journal.note("leader_changed", {"term": 1})
     for _ in range(10 * KIND_MAX):
         journal.note("client_too_slow", {"client": "10.0.0.1:5"})
@@ -35,7 +35,7 @@ def test_a_flood_of_one_kind_leaves_the_others() -> None:
 
 
 def test_what_could_hold_a_key_a_path_or_an_address_is_not_told() -> None:
-    journal = Journal(lambda: 0)
+    journal = EventLog(lambda: 0)
     for name in ("command_failed", "directory_created", "peer_secret_created", "unheard_of"):
         journal.note(name, {"path": "x", "key": "x"})
     assert journal.after(0, 10) == []
@@ -45,13 +45,13 @@ def test_what_could_hold_a_key_a_path_or_an_address_is_not_told() -> None:
 
 
 def test_a_long_field_is_cut() -> None:
-    journal = Journal(lambda: 0)
+    journal = EventLog(lambda: 0)
     journal.note("peer_link_down", {"node": "n2", "reason": "x" * 10_000})
     assert len(str(journal.after(0, 1)[0].fields["reason"])) == 300
 
 
 def test_what_nodes_settle_among_themselves_is_not_told() -> None:
-    journal = Journal(lambda: 0)
+    journal = EventLog(lambda: 0)
     for reason in (RefusalReason.WRONG_DIRECTION, RefusalReason.WRONG_SECRET):
         journal.note("peer_link_refused", {"node": "n2", "reason": reason.text})
     assert [event.fields["reason"] for event in journal.after(0, 9)] == ["wrong secret"]

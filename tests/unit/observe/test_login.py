@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftkv.observe import login as visitors
+from raftkv.observe import login as authenticator
 from raftkv.observe import pages
 from raftkv.server.auth import logins
 from tests.support.server.admin_port import AdminPort, hear, run
@@ -50,7 +50,7 @@ def test_a_user_with_the_right_to_the_status_sees_it() -> None:
         assert await port.see_live("bob", "pw") == "n1"
         assert await port.see_live("", "pw") == "n1"
         for header in ("Basic", "Basic !", "Basic Ym9i", "Bearer Ym9iOnB3"):
-            assert await port.see_status(Authorization=header) == f"401 {visitors.NO_LOGIN}"
+            assert await port.see_status(Authorization=header) == f"401 {authenticator.NO_LOGIN}"
 
     run(closed_node(), scenario)
 
@@ -120,7 +120,7 @@ def test_a_page_ends_with_the_right_to_it(line: str) -> None:
             change(node, "ACL SETUSER bob >second")
             assert "nodes" in await hear(socket)
             change(node, line)
-            assert await ending(socket) == (1008, pages.RIGHTS_CHANGED)
+            assert await ending(socket) == (1008, pages.PERMISSIONS_CHANGED)
         assert (await port.see_status("bob", "pw"))[:3] in ("401", "403")
 
     run(node, scenario)
@@ -141,7 +141,7 @@ def test_a_page_that_needed_no_login_ends_with_the_first_password() -> None:
         async with port.connect("/api/live") as socket:
             assert (await hear(socket))["node"] == "n1"
             change(node, "ACL SETUSER default >pw")
-            assert await ending(socket) == (1008, pages.RIGHTS_CHANGED)
+            assert await ending(socket) == (1008, pages.PERMISSIONS_CHANGED)
 
     run(node, scenario)
 
@@ -150,16 +150,16 @@ def test_a_page_may_try_a_few_times_and_has_to_say_who_it_is() -> None:
     async def scenario(port: AdminPort) -> None:
         async with port.connect("/api/live") as socket:
             assert await hear(socket) == {"login": "needed"}
-            for _ in range(visitors.ATTEMPTS_MAX):
+            for _ in range(authenticator.ATTEMPTS_MAX):
                 await socket.send_json({"user": "bob", "password": "wrong"})
                 told = {"login": "refused", "reason": "Wrong user or password."}
                 assert await hear(socket) == told
-            assert await ending(socket) == (1008, visitors.TOO_OFTEN)
+            assert await ending(socket) == (1008, authenticator.TOO_OFTEN)
         for said in ("hello", "{}", '{"user": "bob"}', '{"user": 1, "password": "pw"}'):
             async with port.connect("/api/live") as socket:
                 assert await hear(socket) == {"login": "needed"}
                 await socket.send_str(said)
-                assert await ending(socket) == (1008, visitors.NOT_UNDERSTOOD)
+                assert await ending(socket) == (1008, authenticator.NOT_UNDERSTOOD)
 
     run(closed_node(), scenario)
 
@@ -190,5 +190,9 @@ def test_a_node_without_a_leader_says_so_and_keeps_those_it_knows() -> None:
 
 
 def test_reasons_fit_into_the_last_frame() -> None:
-    for reason in (visitors.TOO_OFTEN, visitors.NOT_UNDERSTOOD, pages.RIGHTS_CHANGED):
+    for reason in (
+        authenticator.TOO_OFTEN,
+        authenticator.NOT_UNDERSTOOD,
+        pages.PERMISSIONS_CHANGED,
+    ):
         assert len(reason.encode()) <= 123

@@ -55,7 +55,7 @@ def test_a_store_is_kept_until_nothing_of_it_is_read() -> None:
     store = KvStore()
     fields = [arg for number in range(5000) for arg in (b"%d" % number, b"v")]
     store.apply(1, encode_batch(1, 1, 1, [(int(Opcode.HSET), b"h", 0, *fields)]))
-    state_snapshot = store.start_image()
+    state_snapshot = store.start_snapshot()
     slices.retire(store)
     for _ in range(20):
         slices.run_one()

@@ -23,7 +23,7 @@ from raftkv.resp.encoder import (
     encode_results,
     encode_slices,
 )
-from raftkv.types import Couples, Members, NoList, Pairs
+from raftkv.types import Members, NullArray, PairList, Pairs
 
 CASES = [
     (None, b"$-1\r\n", b"_\r\n"),
@@ -51,9 +51,9 @@ CASES = [
     ({b"a": 1}, b"*2\r\n$1\r\na\r\n:1\r\n", b"%1\r\n$1\r\na\r\n:1\r\n"),
     (frozenset((b"a",)), b"*1\r\n$1\r\na\r\n", b"~1\r\n$1\r\na\r\n"),
     (Pairs([b"a", 1]), b"*2\r\n$1\r\na\r\n:1\r\n", b"%1\r\n$1\r\na\r\n:1\r\n"),
-    (Couples([b"a", 1]), b"*2\r\n$1\r\na\r\n:1\r\n", b"*1\r\n*2\r\n$1\r\na\r\n:1\r\n"),
+    (PairList([b"a", 1]), b"*2\r\n$1\r\na\r\n:1\r\n", b"*1\r\n*2\r\n$1\r\na\r\n:1\r\n"),
     (Members([b"a"]), b"*1\r\n$1\r\na\r\n", b"~1\r\n$1\r\na\r\n"),
-    (NoList(), b"*-1\r\n", b"_\r\n"),
+    (NullArray(), b"*-1\r\n", b"_\r\n"),
     (Push([b"a"]), b"*1\r\n$1\r\na\r\n", b">1\r\n$1\r\na\r\n"),
     (Verbatim(b"hi"), b"$2\r\nhi\r\n", b"=6\r\ntxt:hi\r\n"),
     (ErrorReply("ERR no"), b"-ERR no\r\n", b"-ERR no\r\n"),

@@ -216,7 +216,7 @@ def test_resolve_raises_only_command_errors() -> None:
 
 def test_two_tables_do_not_share_counters() -> None:
     first, second = standard_commands(), standard_commands()
-    first.by_word[b"get"].calls += 1
-    assert second.by_word[b"get"].calls == 0
+    first.by_command[b"get"].calls += 1
+    assert second.by_command[b"get"].calls == 0
     first.reset_counters()
-    assert first.by_word[b"get"].calls == 0
+    assert first.by_command[b"get"].calls == 0

@@ -40,7 +40,7 @@ HELLO = LocalHello(
     cluster_id=CLUSTER, disk_id="d" * 32, term=7, last_index=1 << 40, founding=False, admitted=True
 )
 HELLO_2 = dataclasses.replace(HELLO, refusal_ms=300)
-HELLO_3 = dataclasses.replace(HELLO_2, level=3, version="0.2.0")
+HELLO_3 = dataclasses.replace(HELLO_2, cluster_version=3, version="0.2.0")
 DIALER_NONCE = b"\x01" * 32
 ACCEPTOR_NONCE = b"\x02" * 32
 
@@ -128,7 +128,7 @@ def test_two_members_establish_a_link() -> None:
         assert peer.hello._asdict() == {
             name: value
             for name, value in dataclasses.asdict(HELLO).items()
-            if name not in ("cluster_id", "level_required", "client_tls", "is_tls_only")
+            if name not in ("cluster_id", "required_cluster_version", "client_tls", "is_tls_only")
         }
     assert dialing.peer.incarnation == identity("n1").incarnation
 
@@ -520,7 +520,7 @@ def said_in_version(version: int) -> list[list[str]]:
     if version >= 2:
         hello, other = (dataclasses.replace(one, refusal_ms=300) for one in (hello, other))
     if version >= 3:
-        said = {"level": 3, "version": "0.2.0"}
+        said = {"cluster_version": 3, "version": "0.2.0"}
         hello, other = (dataclasses.replace(one, **said) for one in (hello, other))
     if version >= 4:
         ports = {"client_tls": "a.example:7301", "is_tls_only": True}
@@ -580,7 +580,7 @@ def test_what_a_node_knows_is_said_from_version_3_on() -> None:
         accepting = acceptor(identity("n1", hello=HELLO_3))
         Conversation(dialer(identity("n2", hello=HELLO_3), version=version), accepting)
         assert accepting.peer is not None
-        assert (accepting.peer.hello.level, accepting.peer.hello.version) == known
+        assert (accepting.peer.hello.cluster_version, accepting.peer.hello.version) == known
 
 
 def test_where_clients_connect_with_tls_is_said_from_version_4_on() -> None:
@@ -596,7 +596,7 @@ def test_where_clients_connect_with_tls_is_said_from_version_4_on() -> None:
 @pytest.mark.parametrize("version", [1, 2])
 def test_a_node_that_cannot_say_what_it_knows_is_told_the_versions(side, version) -> None:
     """An earlier program takes no other refusal for what it is, and might end."""
-    switched = identity("n1", hello=dataclasses.replace(HELLO_3, level_required=3))
+    switched = identity("n1", hello=dataclasses.replace(HELLO_3, required_cluster_version=3))
     old, new = identity("n2"), switched
     if side is Side.ACCEPTOR:
         dialing, accepting = dialer(old, version=version), acceptor(new)
@@ -612,7 +612,7 @@ def test_a_node_that_cannot_say_what_it_knows_is_told_the_versions(side, version
 
 
 def test_a_node_that_knows_too_little_must_be_upgraded() -> None:
-    newer = dataclasses.replace(HELLO_3, level=4, level_required=4)
+    newer = dataclasses.replace(HELLO_3, cluster_version=4, required_cluster_version=4)
     dialing, accepting = (
         dialer(identity("n2", hello=HELLO_3)),
         acceptor(identity("n1", hello=newer)),

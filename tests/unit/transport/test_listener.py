@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.deploy.ca import write_certificates
-from raftkv.transport.listener import HANDSHAKES_MAX, Listener
+from raftkv.transport.listener import HANDSHAKES_MAX, SocketListener
 from tests.support.free_ports import free_port
 from tests.support.transport.wiring import RawPeer, RecordingObserver, run, until
 
@@ -28,7 +28,7 @@ class Greeter(asyncio.Protocol):
         transport.close()
 
 
-def make_listener(address: str) -> tuple[Listener, list[Greeter], RecordingObserver]:
+def make_listener(address: str) -> tuple[SocketListener, list[Greeter], RecordingObserver]:
     greeters: list[Greeter] = []
 
     def make() -> Greeter:
@@ -36,7 +36,7 @@ def make_listener(address: str) -> tuple[Listener, list[Greeter], RecordingObser
         return greeters[-1]
 
     observer = RecordingObserver()
-    return Listener(address, make, observer, failure_event="x_failed"), greeters, observer
+    return SocketListener(address, make, observer, failure_event="x_failed"), greeters, observer
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0"])
@@ -132,11 +132,11 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @contextlib.asynccontextmanager
 async def encrypted(
     certificates: Path, *, allows_plain: bool = False
-) -> AsyncIterator[tuple[Listener, int, RecordingObserver]]:
+) -> AsyncIterator[tuple[SocketListener, int, RecordingObserver]]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificates / "node1.pem", certificates / "node1-key.pem")
     port, observer = free_port(), RecordingObserver()
-    listener = Listener(
+    listener = SocketListener(
         f"127.0.0.1:{port}", Greeter, observer, failure_event="x_failed",
         tls=lambda: context, allows_plain=allows_plain,
     )  # fmt: skip

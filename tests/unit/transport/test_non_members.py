@@ -59,7 +59,7 @@ def test_a_stranger_that_knows_more_is_let_in_from_either_side() -> None:
     async def scenario() -> None:
         first, second = make_nodes(2, timing=KNOCKING)
         for node in (first, second):
-            node.mesh._local = node.mesh._local._replace(is_news=knows_more)
+            node.mesh._local = node.mesh._local._replace(may_be_new_member=knows_more)
         for stranger, host in ((second, first), (first, second)):
             cluster = Cluster(first, second)
             await first.mesh.start()
@@ -76,7 +76,9 @@ def test_a_stranger_that_knows_more_is_let_in_from_either_side() -> None:
 def test_a_stranger_that_knows_no_more_is_refused() -> None:
     async def scenario() -> None:
         first, second = make_nodes(2)
-        first.mesh._local = first.mesh._local._replace(is_news=lambda hello: hello.last_index > 9)
+        first.mesh._local = first.mesh._local._replace(
+            may_be_new_member=lambda hello: hello.last_index > 9
+        )
         cluster = Cluster(first, second)
         async with cluster:
             first.mesh.set_members(without(cluster, second))

@@ -46,7 +46,7 @@ class Histories:
             return f"holds {extent} behind index {store.applied_index}, another {known}"
         first = 0 if whole else self._compared.get(name, 0)
         self._compared[name] = history.revision
-        changes = history.stretch(max(first, history.compacted), EVERYTHING)
+        changes = history.changes_after(max(first, history.compacted), EVERYTHING)
         for revision, of_one in groupby(changes, revision_of):
             checksum = zlib.crc32(repr(list(map(_shown, of_one))).encode())
             if self._revisions.setdefault(revision, checksum) != checksum:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from raftkv.kv.commands.generic import type_name
-from raftkv.kv.commands.hash_expire_value import MortalHash
+from raftkv.kv.commands.hash_expire_value import ExpiringHash
 from raftkv.kv.commands.stream_value import Stream
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.store import KvStore
@@ -65,7 +65,7 @@ class PastRecord:
                 # After a flush, no node can serve earlier revisions.
                 after = history.compacted
                 self._begin_anew(store)
-            for change in history.stretch(after, history.change_count + 1):
+            for change in history.changes_after(after, history.change_count + 1):
                 self._add(change[0], change[2], change[4])
             self._changes_to = history.revision
         self._indexes.append(store.applied_index)
@@ -77,7 +77,9 @@ class PastRecord:
         held: dict[bytes, Entry | None] = dict.fromkeys(self._keys)
         for bucket in store._keyspace.buckets:
             held.update(bucket)
-        for change in reversed(store.history.stretch(revision, store.history.change_count + 1)):
+        for change in reversed(
+            store.history.changes_after(revision, store.history.change_count + 1)
+        ):
             held[change[2]] = change[3]
         for key, entry in held.items():
             self._add(revision, key, entry)
@@ -130,7 +132,7 @@ def _kept(entry: Entry) -> Kept:
         content = value
     else:
         content = [one for all_ in value.elements() for one in all_]
-        if type(value) is MortalHash:
+        if type(value) is ExpiringHash:
             # Clients do not see field deadlines.
             del content[2::3]
     name = type_name(value).encode()

@@ -1,6 +1,6 @@
 """A user who keeps writing while their permissions are granted and revoked.
 
-Each node runs the production ACL check: `Situation`, which says when a new leader is up to date,
+Each node runs the production ACL check: `LeaderTracker`, which says when a new leader is up to date,
 and `Accounts`. From the acknowledgement of a revocation until the next grant, no write of the user
 may take effect through any node. The user also writes in the first turn in which a new leader
 accepts writes, when held requests are executed.
@@ -19,9 +19,9 @@ from raftkv.config.schema import Config
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import Failure
 from raftkv.server.auth.accounts import Accounts
-from raftkv.server.auth.initial_password import FirstPassword
-from raftkv.server.clients.session import Session
-from raftkv.server.cluster.leader_tracker import Situation
+from raftkv.server.auth.initial_password import InitialPassword
+from raftkv.server.clients.session import ClientSession
+from raftkv.server.cluster.leader_tracker import LeaderTracker
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
 
 USER = b"ann"
@@ -42,20 +42,20 @@ class _FrontEnd:
         self._node = node
         replica: Any = node.replica
         timeout_ms = config.timing.election_timeout_ms[1]
-        self.situation = Situation(replica, replica._clock, timeout_ms)
-        self._accounts = Accounts(replica, FirstPassword("", replica, replica._observer))
-        self._session = Session(config)
+        self.leader_tracker = LeaderTracker(replica, replica._clock, timeout_ms)
+        self._accounts = Accounts(replica, InitialPassword("", replica, replica._observer))
+        self._session = ClientSession(config)
         self._rests_until_ms = 0.0
 
     def leader_changed(self) -> None:
-        self.situation.leader_changed()
+        self.leader_tracker.leader_changed()
 
     def turn_ended(self) -> None:
         self._accounts.follow()
-        if self.situation.is_catching_up:
-            self.situation.catch_up()
+        if self.leader_tracker.is_catching_up:
+            self.leader_tracker.catch_up()
         now_ms = self._node.world.now_ms
-        if self.situation.leads and now_ms >= self._rests_until_ms:
+        if self.leader_tracker.leads and now_ms >= self._rests_until_ms:
             self._rests_until_ms = now_ms + PAUSE_MS
             if self._may_write():
                 self._rights.write(self._node)
@@ -65,13 +65,13 @@ class _FrontEnd:
         if user is None:
             return False
         self._accounts.log_in(self._session, USER, user.number)
-        judge = self._session.judge
-        return judge is None or judge.refusal(REQUEST) is None
+        acl_checker = self._session.acl_checker
+        return acl_checker is None or acl_checker.refusal(REQUEST) is None
 
     def accepting_changed(self) -> None:
         """Ignored: the user sends too little for backpressure to matter."""
 
-    def carried_out(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
+    def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
         """Ignored: nothing is forwarded."""
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:

@@ -288,6 +288,6 @@ class Watchers:
         history = store.history
         if self._newest < history.revision:
             position = max(self._newest, history.compacted)
-            for change in history.stretch(position, history.change_count + 1):
+            for change in history.changes_after(position, history.change_count + 1):
                 self._events.setdefault(change[0], []).append(_event_of(change))
             self._newest = history.revision

@@ -42,7 +42,7 @@ class Versions:
 
     def level_of(self, name: str) -> int:
         """Return what a node knows."""
-        return cluster_version.WITH_HISTORY if name in self._older else cluster_version.NEWEST
+        return cluster_version.VERSION_2 if name in self._older else cluster_version.NEWEST
 
     def starting(self, name: str) -> None:
         """Choose the version in which a node is started."""
@@ -86,7 +86,7 @@ class Versions:
 
     def seen(self, node: SimNode, store: KvStore) -> None:
         """An entry was applied, or an image loaded."""
-        if node.name in self._older and store.level > cluster_version.WITH_HISTORY:
+        if node.name in self._older and store.cluster_version > cluster_version.VERSION_2:
             raise Violation(
                 f"{node.name} was given what its version does not know",
                 invariant="older_members_read_everything",
@@ -95,8 +95,8 @@ class Versions:
 
 def can_link(one: SimNode, other: SimNode) -> bool:
     """Whether each knows what the other's log needs."""
-    levels_known = one.replica.hello().level, other.replica.hello().level
+    levels_known = one.replica.hello().cluster_version, other.replica.hello().cluster_version
     return (
-        levels_known[0] >= other.replica.level_required
-        and levels_known[1] >= one.replica.level_required
+        levels_known[0] >= other.replica.required_cluster_version
+        and levels_known[1] >= one.replica.required_cluster_version
     )

@@ -8,10 +8,10 @@ from typing import Any
 
 from raftkv.engine.core import RaftCore
 from raftkv.server.auth.accounts import Accounts
-from raftkv.server.cluster.leader_tracker import Situation
+from raftkv.server.cluster.leader_tracker import LeaderTracker
 
 
-def _catch_up_at_once(self: Situation) -> bool:
+def _catch_up_at_once(self: LeaderTracker) -> bool:
     self.is_catching_up = False
     return True
 
@@ -22,7 +22,7 @@ def _follow_late(self: Accounts) -> None:
     users = replica.store.users
     before = self.__dict__.setdefault("late", users)
     self.__dict__["late"] = users
-    if self._judges.follow(before):
+    if self._checkers.follow(before):
         self.on_change()
 
 
@@ -38,7 +38,7 @@ def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
 
     plant(
         "rights of before", "a new leader applies its log before any ACL check",
-        Situation, catch_up=_catch_up_at_once,
+        LeaderTracker, catch_up=_catch_up_at_once,
     )  # fmt: skip
     plant(
         "rights late", "an ACL change takes effect in the turn that applies it",

@@ -19,9 +19,9 @@ from raftkv.engine import core as core_module
 from raftkv.engine.core import RaftCore, join_log
 from raftkv.engine.log import RaftLog
 from raftkv.engine.messages import Append, AppendReply, Heartbeat, VoteReply, WireEntry
-from raftkv.engine.ready import Outcome, OutgoingMessage, Ready, RecoveredLog
+from raftkv.engine.ready import OutgoingMessage, ProposalOutcome, Ready, RecoveredLog
 from raftkv.engine.syncobj_library import CANDIDATE
-from raftkv.engine.syncobj_snapshot import SnapshotMends
+from raftkv.engine.syncobj_snapshot import SnapshotOverrides
 from raftkv.engine.syncobj_state import EngineState, PeerState
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import ErrorReply
@@ -87,14 +87,14 @@ def _mutant(name: str, rule: str) -> Callable[[Plant], Plant]:
     return add
 
 
-def _core_of(engine: type[SnapshotMends]) -> type[RaftCore]:
+def _core_of(engine: type[SnapshotOverrides]) -> type[RaftCore]:
     return type("MutantCore", (RaftCore,), {"engine_class": engine})
 
 
-def _engine(name: str, rule: str) -> Callable[[type[SnapshotMends]], type[SnapshotMends]]:
+def _engine(name: str, rule: str) -> Callable[[type[SnapshotOverrides]], type[SnapshotOverrides]]:
     """Plant another engine."""
 
-    def add(engine: type[SnapshotMends]) -> type[SnapshotMends]:
+    def add(engine: type[SnapshotOverrides]) -> type[SnapshotOverrides]:
         _mutant(name, rule)(lambda: contextlib.nullcontext(_core_of(engine)))
         return engine
 
@@ -128,16 +128,16 @@ def patched(owner: Any, **replacements: Any) -> Iterator[type[RaftCore]]:
 
 
 @_engine("A", "replies from another term are ignored")
-class _RepliesWithoutTerm(SnapshotMends):
+class _RepliesWithoutTerm(SnapshotOverrides):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
         index = min(message.index, self.log.last_index) if message.success else message.index
         round_ = min(message.round, self.round)
         reply = AppendReply(self.term, round_, message.success, index, message.full)
-        SnapshotMends.on_append_reply(self, node_id, reply)
+        SnapshotOverrides.on_append_reply(self, node_id, reply)
 
 
 @_engine("B", "a follower truncates only from the first real conflict")
-class _TruncatesAlways(SnapshotMends):
+class _TruncatesAlways(SnapshotOverrides):
     """Everything behind the previous index goes; the commit index with it, as the library's."""
 
     def _skip_held(self, entries: list[WireEntry], previous: int) -> tuple[list[WireEntry], int]:
@@ -148,7 +148,7 @@ class _TruncatesAlways(SnapshotMends):
     def _add(self, node_id: NodeId, entries: list[WireEntry], previous: int) -> None:
         commit = self.commit_index
         self._SyncObj__raftCommitIndex = Index(0)
-        SnapshotMends._add(self, node_id, entries, previous)
+        SnapshotOverrides._add(self, node_id, entries, previous)
         self._SyncObj__raftCommitIndex = min(commit, self.log.last_index)
 
 
@@ -157,17 +157,17 @@ _COMMIT_SHIFT = 40
 
 
 @_engine("N1", "a message that did not verify the log commits nothing")
-class _CommitsUnverified(SnapshotMends):
+class _CommitsUnverified(SnapshotOverrides):
     """While a snapshot streams in, heartbeats carry the commit index, and it is believed."""
 
     def send(self, node_id: NodeId, message: Any, depends: WriteSequence | None = None) -> None:
         if type(message) is Heartbeat and self.is_leader:
             message = Heartbeat(message.term, message.round | self.commit_index << _COMMIT_SHIFT)
-        SnapshotMends.send(self, node_id, message, depends)
+        SnapshotOverrides.send(self, node_id, message, depends)
 
     def on_heartbeat(self, node_id: NodeId, message: Heartbeat) -> None:
         commit, round_ = divmod(message.round, 1 << _COMMIT_SHIFT)
-        SnapshotMends.on_heartbeat(self, node_id, Heartbeat(message.term, round_))
+        SnapshotOverrides.on_heartbeat(self, node_id, Heartbeat(message.term, round_))
         commit = min(commit, self.log.last_index)
         if message.term == self.term and commit > self.commit_index:
             self.set_commit(Index(commit))
@@ -178,7 +178,7 @@ _BURST = 50
 
 
 @_engine("N4", "a burst of rejections rewinds the next index only once")
-class _RewindsAgain(SnapshotMends):
+class _RewindsAgain(SnapshotOverrides):
     """The library's rejections, answers to them, and bursts that no answer interrupts."""
 
     def _next_hint(self, previous: int, held_term: int | None) -> int:
@@ -187,12 +187,12 @@ class _RewindsAgain(SnapshotMends):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
         if self.is_leader and message.term == self.term and not message.success:
             self.peers[node_id].rewind_round = -1
-        SnapshotMends.on_append_reply(self, node_id, message)
+        SnapshotOverrides.on_append_reply(self, node_id, message)
 
     def broadcast(self) -> None:
         if self.now_ms < self.heartbeat_due_ms and not self.round_requested:
             return
-        SnapshotMends.broadcast(self)
+        SnapshotOverrides.broadcast(self)
         for node_id, state in self.peers.items():
             for _ in range(_BURST):
                 if state.connected and state.reached and not state.wants_snapshot:
@@ -203,7 +203,7 @@ class _RewindsAgain(SnapshotMends):
 
 
 @_engine("old terms", "entries of earlier terms are not committed by counting copies")
-class _OldTermCommits(SnapshotMends):
+class _OldTermCommits(SnapshotOverrides):
     def advance_commit(self) -> None:
         matches = [self.match_indexes[state.node] for state in self.counted_peers()]
         candidate = self.quorum_value(matches, self.log.durable_index())
@@ -214,12 +214,13 @@ class _OldTermCommits(SnapshotMends):
 
 
 @_engine("early discard", "a write fails definitely only if no later leader can commit it")
-class _DiscardsEarly(SnapshotMends):
+class _DiscardsEarly(SnapshotOverrides):
     def answer_lost_proposals(self) -> None:
         known = len(self.ready.outcomes)
-        SnapshotMends.answer_lost_proposals(self)
+        SnapshotOverrides.answer_lost_proposals(self)
         self.ready.outcomes[known:] = [
-            Outcome(one.token, True, "entry discarded") for one in self.ready.outcomes[known:]
+            ProposalOutcome(one.token, True, "entry discarded")
+            for one in self.ready.outcomes[known:]
         ]
 
 
@@ -238,7 +239,7 @@ _mutant("sent early", "a message is sent only after the state it depends on is s
 
 
 @_engine("sync in flight", "an entry resent while its sync is in flight is not acknowledged")
-class _AcknowledgesWhatIsInFlight(SnapshotMends):
+class _AcknowledgesWhatIsInFlight(SnapshotOverrides):
     """Only what this very step writes is waited for."""
 
     def _acknowledge(self, node_id: NodeId, message: Append, index: Index) -> None:
@@ -278,30 +279,30 @@ _mutant("durable by index", "durability is tracked by write sequence, never by i
 
 
 @_engine("own copy", "a leader counts itself only up to its durable index")
-class _CountsUnsynced(SnapshotMends):
+class _CountsUnsynced(SnapshotOverrides):
     def advance_commit(self) -> None:
         self.log.durable_index = lambda: self.log.last_index  # type: ignore[method-assign]
-        SnapshotMends.advance_commit(self)
+        SnapshotOverrides.advance_commit(self)
 
 
 # Commit indexes beside the logs, by the ids of their disks.
 HINTS: dict[str, int] = {}
 
 
-class _BelievesTheHint(SnapshotMends):
+class _BelievesTheHint(SnapshotOverrides):
     """What stands at or below the hint is committed, whatever it is (the library's loop)."""
 
     hint = 0
 
     def set_commit(self, index: Index) -> None:
-        SnapshotMends.set_commit(self, index)
+        SnapshotOverrides.set_commit(self, index)
         HINTS[self.disk_id] = max(index, HINTS.get(self.disk_id, 0))
 
     def _SyncObj__applyLogEntries(self) -> bool:
         index = min(self.hint, self.log.last_index)
         if index > self.commit_index:
             self.set_commit(Index(index))
-        return SnapshotMends._SyncObj__applyLogEntries(self)
+        return SnapshotOverrides._SyncObj__applyLogEntries(self)
 
 
 @_core("hint", "the commit hint is stored in the log's frames and clamped to its end")
@@ -340,44 +341,44 @@ _mutant("N2", "a log that covers the snapshot keeps its tail at restart")(
 
 
 @_engine("SN back", "a snapshot older than the current state is never installed")
-class _InstallsBackwards(SnapshotMends):
+class _InstallsBackwards(SnapshotOverrides):
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
         if meta.index < self.commit_index:
             self._SyncObj__raftCommitIndex = Index(0)
             self.log.restart(meta.index, meta.term)
-        SnapshotMends.on_snapshot_received(self, node_id, meta)
+        SnapshotOverrides.on_snapshot_received(self, node_id, meta)
 
 
 @_engine("SN tail", "a snapshot is acknowledged with its own index, whatever tail is kept")
-class _AcknowledgesTheTail(SnapshotMends):
+class _AcknowledgesTheTail(SnapshotOverrides):
     _whole_tail = False
 
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
         self._whole_tail = True
-        SnapshotMends.on_snapshot_received(self, node_id, meta)
+        SnapshotOverrides.on_snapshot_received(self, node_id, meta)
         self._whole_tail = False
 
     def send(self, node_id: NodeId, message: Any, depends: WriteSequence | None = None) -> None:
         if self._whole_tail:
             message = AppendReply(self.term, 0, True, self.log.last_index, self.disk_full)
             depends = self.log.acknowledgement_depends(self.log.last_index)
-        SnapshotMends.send(self, node_id, message, depends)
+        SnapshotOverrides.send(self, node_id, message, depends)
 
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
         if message.success and message.index > self.log.last_index:
             message = AppendReply(
                 message.term, message.round, True, self.log.last_index, message.full
             )
-        SnapshotMends.on_append_reply(self, node_id, message)
+        SnapshotOverrides.on_append_reply(self, node_id, message)
 
 
 # ------------------------------------------------------------------- membership
 
 
 @_engine("N3", "one membership change at a time")
-class _ManyChanges(SnapshotMends):
-    def passing_refusal(self, change: MembershipChange) -> str:
-        refusal = SnapshotMends.passing_refusal(self, change)
+class _ManyChanges(SnapshotOverrides):
+    def temporary_refusal(self, change: MembershipChange) -> str:
+        refusal = SnapshotOverrides.temporary_refusal(self, change)
         if refusal != "another membership change is not committed yet":
             return refusal
         if change.kind is ChangeKind.PROMOTE:
@@ -393,11 +394,11 @@ class _ManyChanges(SnapshotMends):
         return True
 
 
-class _ConfigurationsOnceApplied(SnapshotMends):
+class _ConfigurationsOnceApplied(SnapshotOverrides):
     unapplied: tuple[tuple[Index, Configuration], ...] = ()
 
     def _SyncObj__applyLogEntries(self) -> bool:
-        backlog = SnapshotMends._SyncObj__applyLogEntries(self)
+        backlog = SnapshotOverrides._SyncObj__applyLogEntries(self)
         while self.unapplied and self.unapplied[0][0] <= self.applied_index:
             index, configuration = self.unapplied[0]
             self.unapplied = self.unapplied[1:]
@@ -407,7 +408,7 @@ class _ConfigurationsOnceApplied(SnapshotMends):
         return backlog
 
     def _SyncObj__deleteEntriesFrom(self, fromIDx: int) -> None:
-        SnapshotMends._SyncObj__deleteEntriesFrom(self, fromIDx)
+        SnapshotOverrides._SyncObj__deleteEntriesFrom(self, fromIDx)
         self.unapplied = tuple(one for one in self.unapplied if one[0] < fromIDx)
 
 
@@ -426,13 +427,13 @@ class _ConfigurationOnceAppliedCore(RaftCore):
 
 
 @_engine("no rollback", "a truncation rolls back the active configuration")
-class _KeepsTruncatedConfigurations(SnapshotMends):
+class _KeepsTruncatedConfigurations(SnapshotOverrides):
     def _SyncObj__deleteEntriesFrom(self, fromIDx: int) -> None:
         EngineState._SyncObj__deleteEntriesFrom(self, fromIDx)
 
 
 @_engine("wiped votes", "a node whose disk was wiped neither votes nor counts toward a quorum")
-class _AnyDisk(SnapshotMends):
+class _AnyDisk(SnapshotOverrides):
     @property
     def may_vote(self) -> bool:
         return self.member is not None and self.member.voter
@@ -452,24 +453,24 @@ class _AnyDisk(SnapshotMends):
 
 
 @_engine("V", "each voting member is counted once, and no other node")
-class _CountsVotes(SnapshotMends):
+class _CountsVotes(SnapshotOverrides):
     """The library's handler: everybody is asked, every answer counts."""
 
     def is_named(self, node_id: NodeId, state: PeerState) -> bool:
         if self.role == CANDIDATE or self.prevotes is not None:
             return True
-        return SnapshotMends.is_named(self, node_id, state)
+        return SnapshotOverrides.is_named(self, node_id, state)
 
     def _may_answer(self, message: Any) -> bool:
         return True
 
     def on_vote_reply(self, node_id: NodeId, message: VoteReply) -> None:
-        self.voters_heard.discard(node_id)
-        SnapshotMends.on_vote_reply(self, node_id, message)
+        self.votes_received.discard(node_id)
+        SnapshotOverrides.on_vote_reply(self, node_id, message)
 
 
 @_engine("any log", "a vote is granted only to a candidate whose log is up to date")
-class _AnyLogWins(SnapshotMends):
+class _AnyLogWins(SnapshotOverrides):
     def on_vote_request(self, node_id: NodeId, message: Any) -> None:
         longest = type(message)(
             term=message.term,
@@ -478,20 +479,20 @@ class _AnyLogWins(SnapshotMends):
             pre=message.pre,
             transfer=message.transfer,
         )
-        SnapshotMends.on_vote_request(self, node_id, longest)
+        SnapshotOverrides.on_vote_request(self, node_id, longest)
 
 
-class _NoPreVote(SnapshotMends):
+class _NoPreVote(SnapshotOverrides):
     def _ask_for_prevotes(self) -> None:
         self.campaign()
 
 
-class _NoStickiness(SnapshotMends):
+class _NoStickiness(SnapshotOverrides):
     def is_sticky(self) -> bool:
         return False
 
 
-class _NoCheckQuorum(SnapshotMends):
+class _NoCheckQuorum(SnapshotOverrides):
     def _hears_quorum(self) -> bool:
         return True
 
@@ -520,15 +521,15 @@ class _ReadsBeforeNoop(RaftCore):
 
 
 @_engine("read rounds", "a read needs replies to a round begun after it arrived")
-class _AnyRoundConfirms(SnapshotMends):
+class _AnyRoundConfirms(SnapshotOverrides):
     """An answer that arrives after the read confirms it, whenever its round began."""
 
     def _note_round(self, state: PeerState, round_: int) -> None:
-        SnapshotMends._note_round(self, state, self.round)
+        SnapshotOverrides._note_round(self, state, self.round)
 
 
 @_engine("read without round", "a leader confirms its leadership with a quorum before a read")
-class _ReadsWithoutRound(SnapshotMends):
+class _ReadsWithoutRound(SnapshotOverrides):
     def confirmed_round(self) -> int:
         return self.round
 

@@ -9,7 +9,7 @@ from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.snapshot_history import HistoryLoader
 from raftkv.kv.snapshot_writer import HistoryMeta
 from raftkv.kv.state.history import EXPIRE, History
-from raftkv.replica.writes.history_compaction import HistoryBounds
+from raftkv.replica.writes.history_compaction import HistoryCompaction
 
 
 def _begin_anew(_loader: Any, _meta: HistoryMeta, revision: int) -> History:
@@ -43,7 +43,7 @@ def plant_all(
         lambda: patched(HistoryLoader, finish=_begin_anew)
     )
     mutant("history alone", "only log entries compact the history")(
-        lambda: patched(HistoryBounds, _wanted=_compact_alone)
+        lambda: patched(HistoryCompaction, _wanted=_compact_alone)
     )
     mutant("history blurred", "a snapshot records the kind of each change")(
         lambda: patched(HistoryLoader, _add=_deaths_as_removals)

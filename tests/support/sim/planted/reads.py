@@ -7,15 +7,15 @@ from typing import Any
 
 from raftkv.engine.core import RaftCore
 from raftkv.engine.messages import Freshness
-from raftkv.engine.syncobj_snapshot import SnapshotMends
+from raftkv.engine.syncobj_snapshot import SnapshotOverrides
 from raftkv.engine.syncobj_state import PeerState
-from raftkv.replica.read_levels import ReadLevels, _TokenSlot
+from raftkv.replica.read_levels import ReadLevels, _TokenCompletion
 from raftkv.types import Index, NodeId
 
-Engine = type[SnapshotMends]
+Engine = type[SnapshotOverrides]
 
 
-class _LeaseOutlivesTransfer(SnapshotMends):
+class _LeaseOutlivesTransfer(SnapshotOverrides):
     def lease_end_ms(self) -> int:
         if not self.is_leader:
             return 0
@@ -23,21 +23,21 @@ class _LeaseOutlivesTransfer(SnapshotMends):
         return self.quorum_value(ends, 1 << 62)
 
 
-class _VotesAfterStart(SnapshotMends):
+class _VotesAfterStart(SnapshotOverrides):
     @property
     def start_refusal_ms(self) -> int:
         return 0
 
 
-class _LeaseFromArrival(SnapshotMends):
+class _LeaseFromArrival(SnapshotOverrides):
     """The lease counts from when the answer came, not from when its round began."""
 
     def _note_round(self, state: PeerState, round_: int) -> None:
-        SnapshotMends._note_round(self, state, round_)
+        SnapshotOverrides._note_round(self, state, round_)
         self.round_begun_ms[round_ % len(self.round_begun_ms)] = self.now_ms
 
 
-class _LeaseWithoutVotes(SnapshotMends):
+class _LeaseWithoutVotes(SnapshotOverrides):
     """A leader trusts its lease as long as it leads."""
 
     def lease_end_ms(self) -> int:
@@ -50,29 +50,29 @@ class _LeaseBeforeNoop(RaftCore):
         return self.is_leader
 
 
-class _IndexWithoutRound(SnapshotMends):
+class _IndexWithoutRound(SnapshotOverrides):
     """A leader answers a follower at once, without asking anybody."""
 
     def begin_index_round(self, round_: int, index: Index) -> None:
-        SnapshotMends.begin_index_round(self, round_, index)
+        SnapshotOverrides.begin_index_round(self, round_, index)
         self.answer_index_requests(round_)
 
 
-class _FreshSinceHeard(SnapshotMends):
+class _FreshSinceHeard(SnapshotOverrides):
     """A store counts as new as of when the proof arrived."""
 
     def on_freshness(self, node_id: NodeId, message: Freshness) -> None:
         self._heard.append(self._heard[-1]._replace(round=0, at_ms=self.now_ms))
-        SnapshotMends.on_freshness(self, node_id, message)
+        SnapshotOverrides.on_freshness(self, node_id, message)
 
 
-class _FreshUnconfirmed(SnapshotMends):
+class _FreshUnconfirmed(SnapshotOverrides):
     """What a leader knows to be committed is told without a round that confirms it."""
 
     def prove_freshness(self) -> None:
         kept = self.confirmed_round
         self.confirmed_round = lambda: self.round  # type: ignore[method-assign]
-        SnapshotMends.prove_freshness(self)
+        SnapshotOverrides.prove_freshness(self)
         self.confirmed_round = kept  # type: ignore[method-assign]
 
 
@@ -86,7 +86,7 @@ def _resolve_at_once(_levels: Any, _term: Any, _index: Any, slot: Any) -> None:
 
 def _take_own_token(levels: Any, slot: Any, *, ask: bool) -> None:
     if ask and not levels.is_leader:
-        levels.read_by_index([], _TokenSlot(levels, slot))
+        levels.read_by_index([], _TokenCompletion(levels, slot))
     else:
         slot.resolve([levels.token()])
 

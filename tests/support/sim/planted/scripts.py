@@ -8,10 +8,10 @@ from typing import Any
 
 from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
-from raftkv.replica.writes.script_barrier import ScriptStops
+from raftkv.replica.writes.script_barrier import ScriptBarrier
 
 
-def _whenever_it_leads(self: ScriptStops, _store: KvStore) -> bool:
+def _whenever_it_leads(self: ScriptBarrier, _store: KvStore) -> bool:
     return self._core.has_own_noop
 
 
@@ -27,5 +27,5 @@ def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
 
     plant(
         "script early", "a script waits until the whole log is applied",
-        ScriptStops, may_run=_whenever_it_leads,
+        ScriptBarrier, may_run=_whenever_it_leads,
     )  # fmt: skip

@@ -9,7 +9,7 @@ from typing import Any
 from raftkv.engine.core import RaftCore
 from raftkv.kv import snapshot_writer
 from raftkv.kv.apply import exactly_once
-from raftkv.kv.state.sessions import FENCED, Session, Sessions
+from raftkv.kv.state.sessions import FENCED, OnceSession, Sessions
 
 _FREE_BELOW = Sessions.free_below
 _KEEP = Sessions.keep
@@ -19,37 +19,41 @@ _PARTS = snapshot_writer._session_parts
 _KEPT = 1
 
 
-def _parts_without_answers(session: Session, version: int) -> Any:
-    empty = Session(session.id, session.ttl_ms, session.deadline_ms, session.lowest, session.owner)
+def _parts_without_answers(session: OnceSession, version: int) -> Any:
+    empty = OnceSession(
+        session.id, session.ttl_ms, session.deadline_ms, session.lowest, session.owner
+    )
     return _PARTS(empty, version)
 
 
-def _always_new(session: Session, number: int) -> tuple[object, int] | None:
+def _always_new(session: OnceSession, number: int) -> tuple[object, int] | None:
     """Take every copy for the first one."""
     kept = session.answers.get(number)
     return kept if kept is not None and kept[0] is FENCED else None
 
 
-def _keep_few(self: Sessions, session: Session, number: int, result: object, size: int = 0) -> None:
+def _keep_few(
+    self: Sessions, session: OnceSession, number: int, result: object, size: int = 0
+) -> None:
     """Forget the oldest results of a live session."""
     _KEEP(self, session, number, result, size)
     while len(session.answers) > _KEPT:
         session.answers.pop(next(iter(session.answers)))
 
 
-def _free_to_newest(self: Sessions, session: Session, lowest: int) -> None:
+def _free_to_newest(self: Sessions, session: OnceSession, lowest: int) -> None:
     """Whatever is below the number of the command counts as finished."""
     _FREE_BELOW(self, session, max(session.answers, default=lowest))
 
 
 def _keep_no_fence(
-    self: Sessions, session: Session, number: int, result: object, size: int = 0
+    self: Sessions, session: OnceSession, number: int, result: object, size: int = 0
 ) -> None:
     if result is not FENCED:
         _KEEP(self, session, number, result, size)
 
 
-def _renew_never(_self: Sessions, _session: Session, _lease_time_ms: int) -> None:
+def _renew_never(_self: Sessions, _session: OnceSession, _lease_time_ms: int) -> None:
     """A session lives for its time after it was opened."""
 
 

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 
 from raftkv.engine.messages import Append
 from raftkv.engine.ready import PeerBusy
-from raftkv.engine.syncobj_snapshot import SnapshotMends
+from raftkv.engine.syncobj_snapshot import SnapshotOverrides
 from raftkv.replica.runtime.stalls import Stalls
 from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import READ_TIMEOUT
 from raftkv.types import NodeId
 
-Engine = type[SnapshotMends]
+Engine = type[SnapshotOverrides]
 _TICK = Stalls.tick
 
 
@@ -25,7 +25,7 @@ def _tick_and_raise(stalls: Any) -> None:
         raise stalls._stall.failure
 
 
-class _NoticeBroadcasts(SnapshotMends):
+class _NoticeBroadcasts(SnapshotOverrides):
     """The followers are told the commit index as a step would tell them."""
 
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
@@ -34,44 +34,44 @@ class _NoticeBroadcasts(SnapshotMends):
         return []
 
 
-class _BusyInAnyTerm(SnapshotMends):
+class _BusyInAnyTerm(SnapshotOverrides):
     def on_busy(self, item: PeerBusy) -> None:
-        SnapshotMends.on_busy(self, item._replace(term=self.term))
+        SnapshotOverrides.on_busy(self, item._replace(term=self.term))
 
 
-class _BusyConfirms(SnapshotMends):
+class _BusyConfirms(SnapshotOverrides):
     """A busy follower counts as one that has answered."""
 
     def on_busy(self, item: PeerBusy) -> None:
-        SnapshotMends.on_busy(self, item)
+        SnapshotOverrides.on_busy(self, item)
         if self.is_leader and item.term == self.term and item.node in self.peers:
             self._note_round(self.peers[item.node], self.round)
 
 
-class _EndOfHoldFreesTheVote(SnapshotMends):
+class _EndOfHoldFreesTheVote(SnapshotOverrides):
     def hold(self, node_id: NodeId, hold_ms: int) -> None:
-        SnapshotMends.hold(self, node_id, hold_ms)
+        SnapshotOverrides.hold(self, node_id, hold_ms)
         if not hold_ms and node_id == self.leader_id:
             self.leader_contact_ms -= self.settings.election_timeout_min_ms
             self.peers[node_id].busy_until_ms = self.leader_contact_ms
 
 
-class _StallExtendsLease(SnapshotMends):
+class _StallExtendsLease(SnapshotOverrides):
     def excuse_stall(self, stalled_ms: int) -> None:
-        SnapshotMends.excuse_stall(self, stalled_ms)
+        SnapshotOverrides.excuse_stall(self, stalled_ms)
         self.round_begun_ms = [begun_ms + stalled_ms for begun_ms in self.round_begun_ms]
 
 
-class _StallKeepsFresh(SnapshotMends):
+class _StallKeepsFresh(SnapshotOverrides):
     def excuse_stall(self, stalled_ms: int) -> None:
-        SnapshotMends.excuse_stall(self, stalled_ms)
+        SnapshotOverrides.excuse_stall(self, stalled_ms)
         for place, proof in enumerate(list(self._proofs)):
             self._proofs[place] = proof._replace(since_ms=proof.since_ms + stalled_ms)
 
 
-class _NoticeOfNextRound(SnapshotMends):
+class _NoticeOfNextRound(SnapshotOverrides):
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
-        notices = SnapshotMends.commit_notices(self)
+        notices = SnapshotOverrides.commit_notices(self)
         return [(node, replace(append, round=self.round + 1)) for node, append in notices]
 
 

@@ -6,20 +6,20 @@ from collections.abc import Callable
 from typing import Any
 
 from raftkv.kv.catalog import cluster_version
-from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 
 
 def _all_that_answer(switch: Any, node: Any) -> int:
     """A member that is down is taken for one that has been upgraded."""
     hello = switch._linked.get(node)
-    return hello.level if hello is not None else cluster_version.NEWEST
+    return hello.cluster_version if hello is not None else cluster_version.NEWEST
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
     """Add the mutants of this module."""
     mutant("switch early", "the cluster version is not raised while a member is down")(
-        lambda: patched(LevelSwitch, _known_by=_all_that_answer)
+        lambda: patched(VersionUpgrade, _known_by=_all_that_answer)
     )
     mutant("old links", "a node of too old a version gets no link")(
-        lambda: patched(LevelSwitch, required=lambda _switch, _level: 0)
+        lambda: patched(VersionUpgrade, required=lambda _switch, _level: 0)
     )

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, is_write
-from raftkv.types import NoList
+from raftkv.types import NullArray
 from tests.support.linearizability.history import Value
 
 VALUE_BYTES_MAX = 512 << 20
@@ -142,7 +142,7 @@ def plain(reply: Any) -> Value:
         return reply.decode("latin-1")
     if isinstance(reply, ErrorReply):
         return reply.message
-    if isinstance(reply, NoList):
+    if isinstance(reply, NullArray):
         return None
     if isinstance(reply, list):
         return tuple(plain(one) for one in reply)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import Aggregate, Opcode, RangeFlag, RangeKind, ZaddFlag
-from raftkv.types import NoList
+from raftkv.types import NullArray
 from tests.support.linearizability.history import Value
 from tests.support.sim.steps.base import (
     Mix,
@@ -269,7 +269,7 @@ def _number(reply: Any) -> Value:
 def _is_told(reply: Any) -> Value:
     """Return whether there is anything behind a member."""
     one = reply[0] if isinstance(reply, list) else reply
-    return int(one is not None and not isinstance(one, NoList))
+    return int(one is not None and not isinstance(one, NullArray))
 
 
 def _with_one_member(reply: Any) -> Value:

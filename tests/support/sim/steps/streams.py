@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import ErrorReply, InfoKind, Opcode, TrimKind
-from raftkv.types import NoList
+from raftkv.types import NullArray
 from tests.support.linearizability.history import Value
 from tests.support.sim.steps.base import Mix, Step, Steps, encoded, on_key, plain
 
@@ -182,4 +182,4 @@ def _entries(reply: Any) -> Value:
 
 def _of_first_key(reply: Any) -> Value:
     """Return what was read of the only stream."""
-    return None if isinstance(reply, NoList) else _entries(reply[1])
+    return None if isinstance(reply, NullArray) else _entries(reply[1])

@@ -14,8 +14,8 @@ from raftkv.kv.apply.batch_codec import (
     MALFORMED,
     Batch,
     decode_batch,
-    decodes_alike,
     encode_batch,
+    round_trips,
 )
 from raftkv.kv.catalog.opcodes import Opcode, SetFlag
 from tests.support.repo import GOLDEN_KV
@@ -107,7 +107,7 @@ any_commands = st.lists(st.lists(any_argument, min_size=1, max_size=4).map(tuple
 
 @given(any_commands)
 def test_what_is_said_to_decode_alike_does(batch: list[tuple[Any, ...]]) -> None:
-    if not decodes_alike(batch):
+    if not round_trips(batch):
         return
     decoded = decode_batch(encode_batch(1, 2, 3, batch)).commands
     assert decoded == batch
@@ -117,6 +117,6 @@ def test_what_is_said_to_decode_alike_does(batch: list[tuple[Any, ...]]) -> None
 
 
 def test_only_plain_arguments_decode_alike() -> None:
-    assert decodes_alike([(1, b"key", b"value"), (2, None, -(2**63)), (104,)])
+    assert round_trips([(1, b"key", b"value"), (2, None, -(2**63)), (104,)])
     for wrong in (True, 1.5, "text", bytearray(b"a"), [b"a"], Opcode.SET, SetFlag.NX):
-        assert not decodes_alike([(1, b"key", b"value"), (50, b"a", wrong)])
+        assert not round_trips([(1, b"key", b"value"), (50, b"a", wrong)])

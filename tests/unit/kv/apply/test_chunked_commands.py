@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.apply.chunked_commands import KEPT_MAX, KEPT_MS, TOO_LATE, cut, whole_with
+from raftkv.kv.apply.chunked_commands import KEPT_MAX, KEPT_MS, TOO_LATE, cut, whole_handler
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import reload
@@ -47,7 +47,7 @@ def test_what_was_cut_is_carried_out_as_it_was(words: list[Any], bytes_max: int)
         given = [word for word in part[3:] if type(word) is bytes]
         assert sum(map(len, given)) <= bytes_max
         node.take(part)
-    carry_out = whole_with({int(Opcode.SET): lambda _, given: seen.append(given)})
+    carry_out = whole_handler({int(Opcode.SET): lambda _, given: seen.append(given)})
     carry_out(node.store._keyspace, whole(7))
     assert seen == [command]
     assert not node.store._keyspace.system.chunks
@@ -90,7 +90,7 @@ def test_a_node_that_gets_a_snapshot_between_them_goes_on() -> None:
 
 
 def images(store: KvStore) -> bytes:
-    return b"".join(store.start_image().slices())
+    return b"".join(store.start_snapshot().slices())
 
 
 def test_what_nobody_finishes_is_forgotten() -> None:

@@ -21,7 +21,7 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.snapshot_writer import (
     FORMAT_WITHOUT_HISTORY,
     PIECE_BYTES_MAX,
@@ -32,7 +32,7 @@ from raftkv.kv.snapshot_writer import (
 from raftkv.kv.state import sessions
 from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, WINDOW_NUMBERS_MAX
 from raftkv.kv.store import KvStore
-from raftkv.types import NoList, Pairs
+from raftkv.types import NullArray, Pairs
 from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
 from tests.support.repo import GOLDEN_KV
 
@@ -120,10 +120,10 @@ class TestOnce:
     def test_an_exec_that_was_not_done_is_not_done_later_either(self) -> None:
         store, session = opened()
         watched = (Opcode.EXEC, 1, b"w", 5, 1, 3, *INCR)
-        assert isinstance(one(store, once_of(session, 1, watched)), NoList)
+        assert isinstance(one(store, once_of(session, 1, watched)), NullArray)
         for _ in range(5):
             one(store, (Opcode.SET, b"w", b"x"))
-        assert isinstance(one(store, once_of(session, 1, watched)), NoList)
+        assert isinstance(one(store, once_of(session, 1, watched)), NullArray)
         assert value_of(store) is None
 
     def test_choices_are_made_once(self) -> None:
@@ -366,7 +366,7 @@ class TestLife:
             *(b"results", 1, b"fenced", 1, b"bytes", 128),
         ]
         assert one(store, (Opcode.SESSION_LIST,), at_ms=600) == [1]
-        assert isinstance(one(store, (Opcode.SESSION_INFO, 2), at_ms=600), NoList)
+        assert isinstance(one(store, (Opcode.SESSION_INFO, 2), at_ms=600), NullArray)
 
 
 class TestImage:
@@ -428,7 +428,7 @@ class TestImage:
     def test_an_image_shows_its_moment_while_writes_go_on(self, seed: int) -> None:
         store = self.many(seed)
         moment = snapshot_bytes(store)
-        slices = store.start_image().slices()
+        slices = store.start_snapshot().slices()
         pieces = [next(slices)]
         chooser = random.Random(seed)
         for step in range(100):
@@ -449,7 +449,7 @@ class TestImage:
             apply(store, [once_of(session, number, INCR)])
         pieces = [
             piece
-            for piece in store.start_image().slices()
+            for piece in store.start_snapshot().slices()
             if PIECE_HEADER.unpack_from(piece)[1] == PIECE_SESSIONS
         ]
         assert len(pieces) > 7
@@ -460,7 +460,7 @@ class TestImage:
 
     def test_a_retired_store_is_freed_in_slices(self) -> None:
         store = self.many()
-        image = store.start_image()
+        image = store.start_snapshot()
         moment = snapshot_bytes(store)
         store.retire()
         while store.free_slice():
@@ -484,19 +484,19 @@ class TestImage:
     )
     def test_a_changed_image_is_refused(self, body: Any) -> None:
         store, _ = opened()
-        image = store.start_image()
+        image = store.start_snapshot()
         meta, _, end = image.slices()
-        loader = ImageLoader()
+        loader = SnapshotLoader()
         loader.feed(meta)
         with pytest.raises(ProtocolError):
             loader.feed(b"".join(image._piece(PIECE_SESSIONS, body)) + end)
 
     def test_sessions_are_not_in_an_image_of_the_version_before(self) -> None:
         store, _ = opened()
-        image = store.start_image()
+        image = store.start_snapshot()
         _, piece, _ = image.slices()
         old = replace(image.meta, format=FORMAT_WITHOUT_HISTORY, history=None, dataset_bytes=None)
-        loader = ImageLoader()
+        loader = SnapshotLoader()
         loader.feed(b"".join(image._piece(PIECE_META, old.body())))
         with pytest.raises(ProtocolError, match="kind 6"):
             loader.feed(piece)
@@ -624,7 +624,7 @@ def golden_batches() -> list[list[Command]]:
 def test_the_bytes_are_those_of_the_golden_files() -> None:
     content = (GOLDEN_KV / "image-2-sessions.bin").read_bytes()
     assert snapshot_bytes(golden_store()) == content
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     loader.feed(content)
     store = loader.finish()
     assert store.state_hash == golden_store().state_hash

@@ -8,7 +8,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import MAY_NOT_REVOKE
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply, reload, snapshot_bytes
 from tests.support.repo import GOLDEN_KV
@@ -17,7 +17,7 @@ INCR = (Opcode.INCRBY, b"n", 1)
 REFUSED = ErrorReply(NOT_THE_OWNER)
 # Session 1 has no owner, 2 belongs to user 1, and 3 to user 0. These must not change.
 BEFORE = [
-    (Opcode.SET_LEVEL, cluster_version.SAID),
+    (Opcode.SET_LEVEL, cluster_version.VERSION_3),
     (Opcode.ACL_SETUSER, b"pay", b"~pay:*"),
     (Opcode.SESSION_OPEN, 60_000),
     (Opcode.ONCE, 1, 1, 1, *INCR),
@@ -37,7 +37,7 @@ AFTER = [
 
 
 def loaded(name):
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     loader.feed((GOLDEN_KV / name).read_bytes())
     return loader.finish()
 
@@ -73,5 +73,5 @@ def test_a_snapshot_of_release_0_2_0_migrates_at_the_switch():
     store = loaded("image-3-sessions.bin")
     assert snapshot_bytes(store) == (GOLDEN_KV / "image-3-sessions.bin").read_bytes()
     apply(store, AFTER)
-    assert store.start_image().meta.format == 4
+    assert store.start_snapshot().meta.format == 4
     assert snapshot_bytes(reload(store)) == snapshot_bytes(golden_store())

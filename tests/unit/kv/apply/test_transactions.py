@@ -21,7 +21,7 @@ from raftkv.kv.catalog.opcodes import (
     ValueCondition,
 )
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
-from raftkv.types import NoList, Pairs
+from raftkv.types import NullArray, Pairs
 from tests.support.kv.driver import apply, check_invariants, reload
 from tests.support.repo import GOLDEN_KV
 
@@ -77,7 +77,7 @@ class TestExec:
             *(b"type", b"string"),
         ]
         assert isinstance(store.execute((Opcode.KV_GET, b"a")), Pairs)
-        assert isinstance(store.execute((Opcode.KV_GET, b"x")), NoList)
+        assert isinstance(store.execute((Opcode.KV_GET, b"x")), NullArray)
 
     @pytest.mark.parametrize(
         "commands", [[], [(GET, b"a")], [(DEL, b"none")], [(INCRBY, b"a", 1)]], ids=repr
@@ -97,7 +97,7 @@ class TestExec:
     def test_an_unexpected_failure_undoes_all_of_it(self) -> None:
         store = KvStore()
         apply(store, [(SET, b"a", b"old"), set_with_deadline(b"d", 50), (SET, b"z", b"1")])
-        image = list(store.start_image().slices())[1:]
+        image = list(store.start_snapshot().slices())[1:]
         broken = (SET, b"a", 7)
         for commands in (
             [(SET, b"a", b"new"), (SET, b"n", b"1"), (DEL, b"z"), broken],
@@ -112,7 +112,7 @@ class TestExec:
             revision = store.revision
             assert one(store, multi(*commands)) == INTERNAL_ERROR
             assert store.revision == revision
-            assert list(store.start_image().slices())[1:] == image
+            assert list(store.start_snapshot().slices())[1:] == image
         assert len(store.alarms) == 4
 
     def test_a_failure_takes_back_the_removal_of_dead_keys_too(self) -> None:
@@ -176,7 +176,7 @@ class TestWatch:
         watched = {b"k": revision_of(store, b"k"), b"none": 0}
         assert one(store, multi((SET, b"k", b"2"), watched=watched)) == ["OK"]
         refused = one(store, multi((SET, b"k", b"3"), watched=watched))
-        assert isinstance(refused, NoList)
+        assert isinstance(refused, NullArray)
         assert store.execute((GET, b"k")) == b"2"
         assert store.revision == 2
 
@@ -198,21 +198,21 @@ class TestWatch:
         apply(store, [(SET, b"k", b"1"), (SET, b"other", b"1")])
         watched = {b"k": revision_of(store, b"k")}
         one(store, change)
-        assert isinstance(one(store, multi((SET, b"x", b"1"), watched=watched)), NoList)
+        assert isinstance(one(store, multi((SET, b"x", b"1"), watched=watched)), NullArray)
 
     def test_a_key_that_was_made_again_is_another_one(self) -> None:
         store = KvStore()
         one(store, (SET, b"k", b"1"))
         watched = {b"k": revision_of(store, b"k")}
         apply(store, [(DEL, b"k"), (SET, b"k", b"1")])
-        assert isinstance(one(store, multi(watched=watched)), NoList)
+        assert isinstance(one(store, multi(watched=watched)), NullArray)
 
     def test_a_key_that_died_counts_as_changed_although_it_is_still_held(self) -> None:
         store = KvStore()
         one(store, set_with_deadline(b"k", 100))
         watched = {b"k": revision_of(store, b"k")}
         assert one(store, multi(watched=watched), at_ms=99) == []
-        assert isinstance(one(store, multi(watched=watched), at_ms=100), NoList)
+        assert isinstance(one(store, multi(watched=watched), at_ms=100), NullArray)
         assert one(store, multi(watched={b"k": 0}), at_ms=100) == []
 
     def test_revisions_survive_an_image(self) -> None:

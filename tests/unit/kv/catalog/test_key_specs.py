@@ -104,7 +104,10 @@ def test_an_impossible_wrapper_gets_an_error(line):
 def test_a_dryrun_in_the_log_changes_its_answer_only_with_version_4(line, before, after):
     request = [word.replace(b"PREFIX1", prefix_of(1)) for word in words(line)]
     store = KvStore()
-    for level, expected in ((cluster_version.SAID, before), (cluster_version.VERSION_4, after)):
+    for level, expected in (
+        (cluster_version.VERSION_3, before),
+        (cluster_version.VERSION_4, after),
+    ):
         *_, result = apply(store, [
             (int(Opcode.SET_LEVEL), level),
             (int(Opcode.ACL_SETUSER), b"app", b"+@all", b"~a*", b"~store"),

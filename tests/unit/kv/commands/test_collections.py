@@ -12,7 +12,7 @@ import pytest
 from raftkv.errors import ProtocolError
 from raftkv.kv.apply import registry
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.snapshot_writer import CONTINUED, TYPE_STRING
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, WRONG_TYPE, parts_of
 from raftkv.kv.store import KvStore
@@ -110,7 +110,7 @@ def test_an_open_image_shows_its_moment(kind: str) -> None:
     chooser = random.Random(1)
     store = filled(kind, 5000)
     moment = snapshot_slices(store)
-    slices = store.start_image().slices()
+    slices = store.start_snapshot().slices()
     pieces = [next(slices)]
     for step in range(60):
         apply(store, [ADD[kind](b"k", names(3, 10_000 + 3 * step))])
@@ -201,7 +201,7 @@ def test_a_damaged_collection_is_refused(kind: str, damage: str) -> None:
         pieces.insert(2, pieces[2])
     else:
         pieces[1], pieces[2] = pieces[2], pieces[1]
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     with pytest.raises(ProtocolError):
         loader.feed(b"".join(pieces))
 
@@ -240,7 +240,7 @@ def with_history(store: KvStore) -> KvStore:
 def test_the_bytes_are_those_of_the_golden_file() -> None:
     golden = (GOLDEN / "image-2-collections.bin").read_bytes()
     assert b"".join(snapshot_slices(with_history(golden_store()))) == golden
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     loader.feed(golden)
     store = loader.finish()
     check_invariants(store)
@@ -251,7 +251,7 @@ def test_the_bytes_are_those_of_the_golden_file() -> None:
 
 
 def test_collections_in_an_image_without_history_are_read() -> None:
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     loader.feed((GOLDEN / "image-1-collections.bin").read_bytes())
     store = loader.finish()
     assert store.state_hash.hex() == "5269278db0896dcf9bb38d2eaed7b670"

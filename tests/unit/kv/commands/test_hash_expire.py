@@ -10,8 +10,8 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
-from raftkv.kv.commands.hash_expire_value import MortalHash
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.commands.hash_expire_value import ExpiringHash
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.history import EXPIRE, PUT
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from tests.support.cases import first_short
@@ -314,7 +314,7 @@ def golden_store() -> KvStore:
 def test_the_bytes_are_those_of_the_golden_file() -> None:
     golden = GOLDEN_FILE.read_bytes()
     assert b"".join(snapshot_slices(golden_store())) == golden
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     loader.feed(golden)
     store = loader.finish()
     check_invariants(store)
@@ -340,7 +340,7 @@ def test_the_bytes_are_those_of_the_golden_file() -> None:
 )
 def test_a_damaged_hash_is_refused(items: list[object]) -> None:
     with pytest.raises((ValueError, TypeError)):
-        MortalHash.empty().extended(items).with_deadline(0)
+        ExpiringHash.empty().extended(items).with_deadline(0)
 
 
 # ---------------------------------------------------------------- against a model

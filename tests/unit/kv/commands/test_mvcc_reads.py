@@ -7,7 +7,7 @@ import pytest
 from raftkv.kv.catalog.opcodes import OK, Command, ErrorReply, Opcode
 from raftkv.kv.commands.mvcc_reads import SLICE_CHANGES
 from raftkv.kv.store import KvStore
-from raftkv.types import Couples, Members, NoList, Pairs
+from raftkv.types import Members, NullArray, PairList, Pairs
 from tests.support.kv.driver import apply, reload
 
 SET = int(Opcode.SET)
@@ -24,13 +24,13 @@ def test_a_key_is_what_it_was() -> None:
     apply(store, [(SET, b"a", b"1"), (SET, b"b", b"x"), (SET, b"a", b"2"), (DEL, b"a")])
     apply(store, [(SET, b"a", b"3")])
     for one in (store, reload(store)):
-        assert get_at(one, b"a", 0) == NoList()
+        assert get_at(one, b"a", 0) == NullArray()
         assert get_at(one, b"a", 1) == [b"1", 1, 1, 1, b"string"]
         assert get_at(one, b"a", 2) == [b"1", 1, 1, 1, b"string"]
         assert get_at(one, b"a", 3) == [b"2", 1, 3, 2, b"string"]
-        assert get_at(one, b"a", 4) == NoList()
+        assert get_at(one, b"a", 4) == NullArray()
         assert get_at(one, b"a", 5) == [b"3", 5, 5, 1, b"string"]
-        assert get_at(one, b"nothing", 5) == NoList()
+        assert get_at(one, b"nothing", 5) == NullArray()
 
 
 def test_revisions_that_are_not_there_are_named() -> None:
@@ -51,7 +51,7 @@ ADDED: list[tuple[Command, object]] = [
     ((int(Opcode.HSET), b"k", 0, b"f", b"v", b"g", b"w"), Pairs([b"f", b"v", b"g", b"w"])),
     ((int(Opcode.LIST_PUSH), b"k", 1, 0, b"x", b"y"), [b"x", b"y"]),
     ((int(Opcode.SADD), b"k", b"m"), Members([b"m"])),
-    ((int(Opcode.ZADD), b"k", 0, b"1.5", b"m"), Couples([b"m", 1.5])),
+    ((int(Opcode.ZADD), b"k", 0, b"1.5", b"m"), PairList([b"m", 1.5])),
 ]
 
 
@@ -72,9 +72,9 @@ def test_a_deadline_does_not_change_the_past() -> None:
     store = KvStore()
     apply(store, [(int(Opcode.SET_WITH), b"a", b"1", 0, 10, None, b"set")], at_ms=5)
     apply(store, [], at_ms=100)
-    assert store.execute((int(Opcode.KV_GET), b"a")) == NoList()
+    assert store.execute((int(Opcode.KV_GET), b"a")) == NullArray()
     assert get_at(store, b"a", 1) == [b"1", 1, 1, 1, b"string"]
-    assert get_at(store, b"a", 2) == NoList()
+    assert get_at(store, b"a", 2) == NullArray()
 
 
 def test_a_long_history_is_looked_through_in_slices() -> None:

@@ -93,7 +93,7 @@ def test_dead_keys_are_not_there_at_present() -> None:
     before = store.revision
     apply(store, [], at_ms=20)
     # They wait for their removal, under later revisions.
-    assert store._keyspace.entry_count() > ranges.DEAD_KEYS_MAX
+    assert store._keyspace.entry_count() > ranges.EXPIRED_KEYS_MAX
     assert read(store)[b"items"] == [b"00000a"]
     assert read(store, flags=COUNT) == 1
     assert read(store, revision=before, flags=COUNT) == 6001

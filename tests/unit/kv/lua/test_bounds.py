@@ -14,7 +14,7 @@ from lupa.lua51 import LuaError, LuaRuntime
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.kv.lua.effects import Clockwork, Scripting
+from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply_scripts, scripting
 
@@ -71,7 +71,7 @@ def unlimited():
 )
 def test_long_library_calls_end_with_the_time_limit(script):
     looks = count()
-    scripts = Scripting(Limits(), Clockwork(lambda: next(looks), LOOKS_MAX))
+    scripts = Scripting(Limits(), ScriptClock(lambda: next(looks), LOOKS_MAX))
     assert "script took longer" in str(run(script, scripts))
 
 

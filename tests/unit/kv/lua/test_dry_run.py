@@ -8,7 +8,7 @@ from raftkv.kv.apply import chunked_commands, exactly_once
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import LEASE_EXISTS
-from raftkv.kv.lua.effects import Clockwork, Scripting
+from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.state import keyspace, sessions
 from raftkv.kv.store import EXPIRE_SLICE_KEYS
 from tests.support.kv.commands import LIMITS, command, grant, leased_set, multi
@@ -71,7 +71,7 @@ def test_a_script_in_a_session_that_ends_far_too_late_answers_an_error():
         """The script's last command takes ten times its limit."""
         return 1000 if leader.store.key_count else 0
 
-    leader = Leader(Scripting(LIMITS, Clockwork(now_ms, 100)))
+    leader = Leader(Scripting(LIMITS, ScriptClock(now_ms, 100)))
     script = command("EVAL", "return redis.call('incr','k')", 0)
     error, seen = leader.take(in_session(open_session(leader), script), EXISTS)
     assert "took longer" in error.message
@@ -116,11 +116,11 @@ def test_a_script_in_a_transaction_writes_at_its_revision_while_many_keys_expire
 
 
 def test_before_level_4_such_a_script_keeps_the_revision_that_it_had():
-    leader = leader_at(cluster_version.SAID)
+    leader = leader_at(cluster_version.VERSION_3)
     let_expire(leader, EXPIRE_SLICE_KEYS + 20)
     asked = [multi(command("EVAL", "redis.call('set','k','old')", 0))]
     logged, _ = rehearsed(
-        leader.store, leader.scripts, (1100, 1100, 0), asked, cluster_version.SAID
+        leader.store, leader.scripts, (1100, 1100, 0), asked, cluster_version.VERSION_3
     )
     apply(leader.store, logged, at_ms=1100)
     assert leader.store.execute(REVISION) == [leader.store.revision + 1]

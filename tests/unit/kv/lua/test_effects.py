@@ -10,8 +10,8 @@ from raftkv.config.schema import Limits
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.kv.lua.effects import Clockwork, Scripting
-from raftkv.kv.state.script_cache import PASSING_MAX, digest_of
+from raftkv.kv.lua.effects import ScriptClock, Scripting
+from raftkv.kv.state.script_cache import EVAL_SCRIPTS_MAX, digest_of
 from raftkv.kv.store import KvStore
 from raftkv.types import Members, Pairs
 from tests.support.kv.commands import LIMITS, command
@@ -101,7 +101,7 @@ GREEDY = [
 
 @pytest.mark.parametrize("script", ENDLESS + GREEDY)
 def test_what_never_ends_or_eats_memory_is_undone_whole(script: str) -> None:
-    leader = Leader(Scripting(LIMITS, Clockwork(lambda: time.thread_time_ns() // 10**6, 50)))
+    leader = Leader(Scripting(LIMITS, ScriptClock(lambda: time.thread_time_ns() // 10**6, 50)))
     leader.take(command("SET", "k", "1"))
     begun = time.thread_time()
     error = leader.run(f"redis.call('SET','k','2') redis.call('PUBLISH','c','m') {script}")
@@ -158,7 +158,7 @@ def test_a_result_that_a_session_cannot_keep_undoes_its_script(leader: Leader) -
 def test_scripts_are_in_the_image_and_the_oldest_of_eval_go(leader: Leader) -> None:
     loaded = b"return 'loaded'"
     leader.take(command("SCRIPT", "LOAD", loaded))
-    for number in range(PASSING_MAX + 1):
+    for number in range(EVAL_SCRIPTS_MAX + 1):
         leader.take(command("EVAL", f"return {number}", 0))
     digests = [digest_of(one) for one in (loaded, b"return 0", b"return 1", b"return 500")]
     for store in (leader.store, leader.follower, reload(leader.store)):
@@ -170,7 +170,7 @@ def test_scripts_are_in_the_image_and_the_oldest_of_eval_go(leader: Leader) -> N
 
 
 def test_older_members_get_only_what_they_know(leader: Leader) -> None:
-    older = cluster_version.WITH_HISTORY
+    older = cluster_version.VERSION_2
     incr = b"return redis.call('INCR', KEYS[1])"
     assert leader.take(command("SCRIPT", "LOAD", incr), level=older) == [digest_of(incr)]
     assert leader.take(command("EVALSHA", digest_of(incr), 1, "k"), level=older) == [1]

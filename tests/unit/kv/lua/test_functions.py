@@ -9,7 +9,7 @@ import pytest
 from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.kv.lua.effects import Clockwork, Scripting
+from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.state import collection, script_cache
 from raftkv.kv.state.script_cache import digest_of
 from tests.support.kv.commands import LIMITS, command
@@ -84,7 +84,7 @@ def test_libraries_and_scripts_are_forgotten_apart(leader: Leader) -> None:
 
 def test_a_library_that_never_ends_is_not_there() -> None:
     now_ms = iter(range(10**9))
-    leader = Leader(Scripting(LIMITS, Clockwork(lambda: next(now_ms), 100)))
+    leader = Leader(Scripting(LIMITS, ScriptClock(lambda: next(now_ms), 100)))
     leader.take(command("FUNCTION", "LOAD", COUNTER))
     [error] = leader.take(command("FUNCTION", "LOAD", "#!lua name=a\nwhile true do end"))
     assert (
@@ -116,9 +116,7 @@ def test_copies_of_all_libraries_have_room_for_so_many_bytes_too(
 
 
 def test_members_that_do_not_know_libraries_never_get_one(leader: Leader) -> None:
-    [error] = leader.take(
-        command("FUNCTION", "LOAD", other("a")), level=cluster_version.WITH_HISTORY
-    )
+    [error] = leader.take(command("FUNCTION", "LOAD", other("a")), level=cluster_version.VERSION_2)
     assert error.message == "ERR not available before all members have been upgraded"
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.snapshot_writer import (
     PIECE_BYTES_MAX,
     PIECE_END,
@@ -154,7 +154,7 @@ def test_every_attribute_is_in_the_image_or_derived() -> None:
 
 def test_the_meta_tells_what_the_image_stands_for() -> None:
     store = golden_store()
-    meta = store.start_image().meta
+    meta = store.start_snapshot().meta
     assert (meta.format, meta.applied_index, meta.revision, meta.key_count) == (2, 3, 4, 3)
     assert (meta.log_time_ms, meta.lease_time_ms) == (store.log_time_ms, store.lease_time_ms)
     assert meta.state_hash == store.state_hash
@@ -162,7 +162,7 @@ def test_the_meta_tells_what_the_image_stands_for() -> None:
 
 def test_an_image_of_version_1_is_read_and_differs_in_its_number_only() -> None:
     golden = GOLDEN_FILE.read_bytes()
-    assert b"".join(golden_store().start_image().slices()) == golden
+    assert b"".join(golden_store().start_snapshot().slices()) == golden
     store = loaded(golden)
     assert store.state_hash == golden_store().state_hash
     assert store.history.events(0, 100) == golden_store().history.events(0, 100)
@@ -172,15 +172,15 @@ def test_an_image_of_version_3_says_the_level() -> None:
     store = golden_store()
     apply(store, [(int(Opcode.SET_LEVEL), 3)])
     golden = (GOLDEN_KV / "image-3.bin").read_bytes()
-    assert b"".join(store.start_image().slices()) == golden
-    assert loaded(golden).level == 3
+    assert b"".join(store.start_snapshot().slices()) == golden
+    assert loaded(golden).cluster_version == 3
     with pytest.raises(ProtocolError, match="unsupported cluster version 9"):
         loaded(replaced(golden, b"\xa5level\x03", b"\xa5level\x09"))
 
 
 def loaded(golden: bytes) -> KvStore:
     """Load a golden snapshot, check its keys, and return its header."""
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     loader.feed(golden)
     store = loader.finish()
     assert store._keyspace.find(b"key") == (b"value 2", 0, 1, 3, 2)
@@ -201,7 +201,7 @@ def test_an_image_of_the_version_without_history_is_read() -> None:
 
 
 def test_an_empty_store_has_an_image() -> None:
-    image = KvStore().start_image()
+    image = KvStore().start_snapshot()
     pieces = list(image.slices())
     assert kinds(pieces) == [PIECE_META, PIECE_END]
     assert reload(KvStore()).applied_index == 0
@@ -217,7 +217,7 @@ def test_the_same_store_has_the_same_image_however_it_came_about() -> None:
     for bucket in second._keyspace.buckets:
         for key in sorted(bucket, reverse=True):
             bucket[key] = bucket.pop(key)
-    images = [store.start_image() for store in (first, second, reload(first))]
+    images = [store.start_snapshot() for store in (first, second, reload(first))]
     pieces = [list(image.slices()) for image in images]
     assert pieces[0] == pieces[1] == pieces[2]
     assert images[0].image_hash == images[1].image_hash == images[2].image_hash
@@ -226,7 +226,7 @@ def test_the_same_store_has_the_same_image_however_it_came_about() -> None:
 def test_a_piece_is_bounded() -> None:
     store = big_store(20_000)
     apply(store, [(SET, b"big %d" % n, bytes(100_000)) for n in range(30)])
-    pieces = list(store.start_image().slices())
+    pieces = list(store.start_snapshot().slices())
     history = store.history
     assert history.change_count > 10_000
     parts = len(pieces) - 2
@@ -243,14 +243,14 @@ def test_a_bucket_larger_than_a_piece_is_cut() -> None:
     keys = [key for n in range(60_000) if bucket_of(key := b"%d" % n) == 5]
     apply(store, [(SET, key, bytes(20_000)) for key in keys])
     assert len(keys) * 20_000 > 2 * PIECE_BYTES_MAX
-    pieces = list(store.start_image().slices())
+    pieces = list(store.start_snapshot().slices())
     assert kinds(pieces).count(PIECE_KEYS) >= 3
     assert reload(store)._keyspace.buckets == store._keyspace.buckets
 
 
 def test_the_hash_is_known_after_the_last_piece_and_that_of_the_loader() -> None:
-    image = big_store().start_image()
-    loader = ImageLoader()
+    image = big_store().start_snapshot()
+    loader = SnapshotLoader()
     for piece in image.slices():
         loader.feed(piece)
     assert image.image_hash is not None
@@ -260,9 +260,9 @@ def test_the_hash_is_known_after_the_last_piece_and_that_of_the_loader() -> None
 @given(st.data())
 def test_the_bytes_may_come_in_any_cut(data: st.DataObject) -> None:
     store = golden_store()
-    content = b"".join(store.start_image().slices())
+    content = b"".join(store.start_snapshot().slices())
     cuts = data.draw(st.lists(st.integers(0, len(content)), max_size=6).map(sorted))
-    whole, loader = ImageLoader(), ImageLoader()
+    whole, loader = SnapshotLoader(), SnapshotLoader()
     whole.feed(content)
     for first, end in zip([0, *cuts], [*cuts, len(content)], strict=True):
         loader.feed(memoryview(content)[first:end])
@@ -298,15 +298,15 @@ def random_batch(chooser: random.Random) -> list[tuple[object, ...]]:
 def test_an_image_shows_its_moment_while_writes_go_on(seed: int) -> None:
     chooser = random.Random(seed)
     store = big_store()
-    expected = list(store.start_image().slices())
-    open_images = [(store.start_image().slices(), [], expected)]
+    expected = list(store.start_snapshot().slices())
+    open_images = [(store.start_snapshot().slices(), [], expected)]
     for step in range(400):
         apply(store, random_batch(chooser), at_ms=5000 + 10 * step)
         store.free_slice()
         if step % 130 == 50:
             # Several snapshots from different times are open at once.
-            moment = list(store.start_image().slices())
-            open_images.append((store.start_image().slices(), [], moment))
+            moment = list(store.start_snapshot().slices())
+            open_images.append((store.start_snapshot().slices(), [], moment))
         if chooser.random() < 0.3:
             slices, pieces, _ = chooser.choice(open_images)
             pieces.extend(piece for piece in [next(slices, None)] if piece is not None)
@@ -320,12 +320,12 @@ def test_an_image_shows_its_moment_while_writes_go_on(seed: int) -> None:
 def test_an_image_knows_how_much_it_holds_beside_the_store() -> None:
     store = KvStore()
     apply(store, [(SET, b"key%d" % n, b"old") for n in range(3000)])
-    image = store.start_image()
+    image = store.start_snapshot()
     for _ in range(2):
         apply(store, [(SET, b"key%d" % n, b"new") for n in range(2000)])
     apply(store, [(SET, b"another%d" % n, b"new") for n in range(5)])
     assert image._view.noted == 2005
-    assert not image.is_pressed
+    assert not image.retains_too_much
     slices = image.slices()
     next(slices)
     next(slices)
@@ -346,52 +346,52 @@ def test_an_image_is_pressed_by_entries_by_bytes_and_by_collections_until_its_en
     apply(store, [(SET, key, b"old") for key in keys] + [(HSET, b"hash", 0, b"f", b"v")])
     apply(store, [(SET, key, bytes(100_000)) for key in (b"large", b"as large")])
 
-    image = store.start_image()
+    image = store.start_snapshot()
     apply(store, [(SET, key, b"new") for key in keys[:19]])
-    assert not image.is_pressed
+    assert not image.retains_too_much
     apply(store, [(SET, key, b"new") for key in keys[19:]])
-    assert image.is_pressed
+    assert image.retains_too_much
     image.close()
-    assert not image.is_pressed
+    assert not image.retains_too_much
 
-    image = store.start_image()
+    image = store.start_snapshot()
     apply(store, [(SET, keys[0], b"newer")])
     large = [word for n in range(9000) for word in (b"field %d" % n, b"value")]
     apply(store, [(HSET, b"many", 0, *large), (HSET, b"many", 0, b"f", b"v")])
     # A collection shares its content with its next version.
-    assert not image.is_pressed
+    assert not image.retains_too_much
     apply(store, [(SET, b"large", b"small")])
-    assert not image.is_pressed, "one value alone"
+    assert not image.retains_too_much, "one value alone"
     apply(store, [(SET, b"as large", b"small")])
-    assert image.is_pressed
+    assert image.retains_too_much
     assert image._view.noted == 4
     image.close()
 
-    image = store.start_image()
+    image = store.start_snapshot()
     # Small collections would be freed immediately.
     fields = [word for n in range(100) for word in (b"f%d" % n, b"v")]
     for number in range(60):
         apply(store, [(HSET, b"hash", 0, *fields, b"f", b"v%d" % number)])
-    assert not image.is_pressed
+    assert not image.retains_too_much
     store.history.compact(store.revision - 5)
     while store.free_slice():
         pass
     assert image._view.noted == 1
-    assert image.is_pressed
+    assert image.retains_too_much
     image.close()
-    assert not image.is_pressed
+    assert not image.retains_too_much
 
 
 def test_a_closed_image_is_let_go() -> None:
     store = big_store()
-    image = store.start_image()
+    image = store.start_snapshot()
     slices = image.slices()
     next(slices)
     next(slices)
     image.close()
     image.close()
     assert store._keyspace.views == []
-    other = store.start_image().slices()
+    other = store.start_snapshot().slices()
     next(other)
     del other
     assert store._keyspace.views == []
@@ -401,11 +401,11 @@ def test_a_closed_image_is_let_go() -> None:
 
 
 def pieces_of_golden() -> list[bytes]:
-    return list(golden_store().start_image().slices())
+    return list(golden_store().start_snapshot().slices())
 
 
 def load(pieces: list[bytes]) -> KvStore:
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     for piece in pieces:
         loader.feed(piece)
     return loader.finish()
@@ -414,7 +414,7 @@ def load(pieces: list[bytes]) -> KvStore:
 def test_an_image_that_ends_early_is_refused() -> None:
     content = b"".join(pieces_of_golden())
     for size in range(len(content)):
-        loader = ImageLoader()
+        loader = SnapshotLoader()
         loader.feed(content[:size])
         with pytest.raises(ProtocolError, match="truncated"):
             loader.finish()
@@ -465,12 +465,12 @@ def test_a_changed_image_is_refused(number: int, old: bytes, new: bytes, reason:
 
 def test_random_damage_is_refused_or_changes_the_hash() -> None:
     content = b"".join(pieces_of_golden())
-    intact = ImageLoader()
+    intact = SnapshotLoader()
     intact.feed(content)
     for position in range(len(content)):
         damaged = bytearray(content)
         damaged[position] ^= 1 << position % 8
-        loader = ImageLoader()
+        loader = SnapshotLoader()
         try:
             loader.feed(bytes(damaged))
             loader.finish()

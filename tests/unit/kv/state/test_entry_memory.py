@@ -11,7 +11,7 @@ from raftkv.kv.apply import transactions
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
-from raftkv.kv.lua.dry_run import Rehearsal
+from raftkv.kv.lua.dry_run import DryRun
 from raftkv.kv.state import history
 from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED
 from raftkv.kv.state.keyspace import Keyspace
@@ -70,9 +70,9 @@ COPIES = {
     [
         pytest.param(name, level, marks=() if (name, level) == ("SETBIT", 4) else pytest.mark.long)
         for name in COPIES
-        for level in (cluster_version.SAID, cluster_version.NEWEST)
+        for level in (cluster_version.VERSION_3, cluster_version.NEWEST)
         # Before cluster version 4, they are in the state hash.
-        if (name, level) != ("results of a script's writes", cluster_version.SAID)
+        if (name, level) != ("results of a script's writes", cluster_version.VERSION_3)
     ],
 )
 def test_copies_of_a_long_string_do_not_pile_up(name, level):
@@ -106,7 +106,7 @@ def test_a_transaction_keeps_only_two_versions_of_a_collection():
 @pytest.mark.parametrize("tail", [[], [(int(Opcode.HISTORY),)], [command("FLUSHALL"), BITMAP]])
 def test_an_old_entry_ends_as_if_nothing_had_been_trimmed_early(tail, monkeypatch):
     def outcome():
-        store = leader_at(cluster_version.SAID).store
+        store = leader_at(cluster_version.VERSION_3).store
         results = apply(store, [BITMAP, *setbits(27), *tail], at_ms=1000)
         return results, store.state_hash, snapshot_bytes(store)
 
@@ -151,7 +151,7 @@ def test_a_transaction_with_too_many_long_results_is_undone():
 
 @pytest.mark.long
 def test_before_level_4_long_results_are_returned():
-    store = leader_at(cluster_version.SAID).store
+    store = leader_at(cluster_version.VERSION_3).store
     results = apply(store, [BITMAP, command("GETDEL", "b")] * 140, at_ms=1000)
     assert type(results[-1]) is bytes
 
@@ -309,7 +309,7 @@ def test_a_function_needs_allow_oom():
 
 @pytest.mark.parametrize("script", [MOVE, f"pcall(function() {MOVE} end)"])
 def test_before_level_4_the_whole_script_is_undone(script):
-    leader = full(cluster_version.SAID)
+    leader = full(cluster_version.VERSION_3)
     assert leader.run(script) == ErrorReply(OUT_OF_MEMORY)
     assert lists(leader) == [2, 0]
 
@@ -343,7 +343,7 @@ def _record_every_key(self, record=Keyspace.record):
 
 def _refusable(keyspace, words):
     transactions._check_room(keyspace, transactions.commands_inside(words))
-    return transactions.repeat_script(keyspace, words)
+    return transactions.apply_script_effects(keyspace, words)
 
 
 def _old_entry():
@@ -363,7 +363,7 @@ PLANTED = {
         test_before_level_4_long_results_are_returned,
         cluster_version,
         "VERSION_4",
-        cluster_version.SAID,
+        cluster_version.VERSION_3,
     ),
     "effects refused": (
         test_the_single_effect_of_a_script_is_not_refused_when_it_is_applied,
@@ -373,7 +373,7 @@ PLANTED = {
     ),
     "refusal forgotten": (
         test_what_a_rehearsal_refused_stays_refused_although_the_entry_expires_more,
-        Rehearsal,
+        DryRun,
         "_must_pin",
         lambda *_: False,
     ),

@@ -18,8 +18,8 @@ from raftkv.kv.state.history import (
     REVISIONS_KEPT,
     ChangeKind,
     CompactedError,
-    Event,
     History,
+    KeyEvent,
 )
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from tests.support.kv.driver import apply, check_invariants
@@ -43,7 +43,7 @@ def seen(store: KvStore, after: int = 0) -> list[tuple[int, int, int, int, bytes
     return [event[:5] for event in store.history.events(after, 10**6)]
 
 
-def values(events: list[Event]) -> list[tuple[object, object]]:
+def values(events: list[KeyEvent]) -> list[tuple[object, object]]:
     """Return the values after and before each event."""
     return [
         (event.entry and event.entry[0], event.previous and event.previous[0]) for event in events
@@ -290,6 +290,6 @@ def test_batches_from_before_there_was_a_history_leave_none() -> None:
     for payload in (old[1], encode_batch(1, 1, 1, [(SET, b"a", b"1"), exec_of((SET, b"b", b"2"))])):
         for store in (applied, restored):
             store.apply(store.applied_index + 1, payload)
-    images = [list(store.start_image().slices()) for store in (applied, restored)]
+    images = [list(store.start_snapshot().slices()) for store in (applied, restored)]
     assert images[0] == images[1]
     assert [event[4] for event in seen(applied, applied.revision - 2)] == [b"a", b"b"]

@@ -47,7 +47,7 @@ def test_old_values_are_freed_while_an_image_is_open_but_large_collections() -> 
     """A snapshot of a million keys takes seconds, during which a busy store drops much history."""
     store = KvStore()
     apply(store, [(HSET, b"large", 0, *fields(200)), (HSET, b"small", 0, *fields(20))])
-    image = store.start_image()
+    image = store.start_snapshot()
     for _ in range(4):
         apply(store, [(SET, b"key", b"value")] * CHUNK_CHANGES)
     apply(store, [(DEL, b"large"), (DEL, b"small")])
@@ -85,7 +85,7 @@ def test_an_image_that_is_given_up_leaves_its_history_in_slices() -> None:
     writes = [(SET, b"key%d" % (n % 100), b"v") for n in range(CHUNK_CHANGES)]
     for _ in range(20):
         apply(store, writes)
-    image = store.start_image()
+    image = store.start_snapshot()
     slices = image.slices()
     next(slices)
     forget_history(store)
@@ -129,7 +129,7 @@ def test_versions_of_a_large_collection_are_freed_in_slices(
     monkeypatch.setattr(history, "CHUNK_CHANGES", 4)
     store = KvStore()
     apply(store, [(HSET, b"h", 0, *fields(ELEMENTS))])
-    image = store.start_image()
+    image = store.start_snapshot()
     for number in range(12):
         apply(store, [(HSET, b"h", 0, b"field%d" % number, b"w%d" % number)])
     apply(store, [(DEL, b"h")])
@@ -238,7 +238,7 @@ def test_flushes_of_a_nearly_empty_store_leave_nearly_nothing() -> None:
     store = KvStore()
     apply(store, [(SET, b"key", b"v"), (int(Opcode.FLUSH),)] * 100)
     assert sum(len(buckets) for buckets, *_ in store._keyspace.lazy_free.flushed) == 100
-    image = store.start_image()
+    image = store.start_snapshot()
     apply(store, [(SET, b"key", b"v"), (int(Opcode.FLUSH),)])
     image.close()
     assert sum(len(buckets) for buckets, *_ in store._keyspace.lazy_free.flushed) <= 102
@@ -253,7 +253,7 @@ def test_the_last_bucket_of_a_flush_is_freed_entry_by_entry(*, is_viewed: bool) 
     apply(store, [(SET, key, b"v") for key in names])
     forget_history(store)
     free_all(store)
-    image = store.start_image() if is_viewed else None
+    image = store.start_snapshot() if is_viewed else None
     apply(store, [(int(Opcode.FLUSH),)])
     slices = free_all(store)
     if image is None:
@@ -269,7 +269,7 @@ def test_what_a_view_held_of_a_flushed_store_is_freed_in_slices() -> None:
         apply(store, [(SET, b"key%d" % n, b"v") for n in range(first, first + 1000)])
     forget_history(store)
     free_all(store)
-    image = store.start_image()
+    image = store.start_snapshot()
     apply(store, [(int(Opcode.FLUSH),)])
     free_all(store)
     image.close()

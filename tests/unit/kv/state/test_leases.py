@@ -24,14 +24,14 @@ from raftkv.kv.catalog.opcodes import (
     SetFlag,
 )
 from raftkv.kv.commands.leases import LEASE_EXISTS, NO_LEASE, TOO_MANY_KEYS, TOO_MANY_LEASES
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.snapshot_writer import PIECE_HEADER, PIECE_KEYS_MAX, PIECE_LEASES
 from raftkv.kv.state import lazyfree
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.history import DELETE, EXPIRE, PUT
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
-from raftkv.types import NoList
+from raftkv.types import NullArray
 from tests.support import costs
 from tests.support.cases import first_short
 from tests.support.kv.commands import KEYS_MAX, LEASES_MAX, TTL_MS, grant, leased_set
@@ -141,7 +141,7 @@ def test_what_is_refused_and_changes_nothing() -> None:
     assert run(store, attach(7, b"l", keys_max=1)) == error(TOO_MANY_KEYS)
     full = (Opcode.LEASE_SET, 7, 1, 0, None, b"m", b"v", 0, None, None, b"set")
     assert run(store, full) == error(TOO_MANY_KEYS)
-    assert isinstance(run(store, (Opcode.LEASE_TTL, 8, 1)), NoList)
+    assert isinstance(run(store, (Opcode.LEASE_TTL, 8, 1)), NullArray)
     assert facts(store)[b"keys"] == [b"k"]
     assert store.revision == revision + 1
 
@@ -387,10 +387,12 @@ def test_all_that_a_transaction_revokes_goes_under_its_revision() -> None:
     before = store.revision
     named = transaction((Opcode.LEASE_REVOKE, 7), (Opcode.EXISTS, b"l", b"k"), set_(b"k"))
     assert run(store, named) == [3, 0, OK]
-    changes = [change[:3] for change in store.history.stretch(before, 100)]
+    changes = [change[:3] for change in store.history.changes_after(before, 100)]
     assert changes == [(before + 1, PUT, b"k"), (before + 1, DELETE, b"l")]
     run(store)
-    assert [change[1:3] for change in store.history.stretch(before + 1, 100)] == [(EXPIRE, b"m")]
+    assert [change[1:3] for change in store.history.changes_after(before + 1, 100)] == [
+        (EXPIRE, b"m")
+    ]
 
 
 def test_many_revocations_in_a_transaction_cost_no_more_each_than_alone() -> None:
@@ -496,7 +498,7 @@ def golden_store() -> KvStore:
 def test_the_bytes_are_those_of_the_golden_file() -> None:
     golden = GOLDEN_FILE.read_bytes()
     assert snapshot_bytes(golden_store()) == golden
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     loader.feed(golden)
     store = loader.finish()
     check_invariants(store)
@@ -514,7 +516,7 @@ def test_a_lease_larger_than_a_piece_is_cut() -> None:
     store = KvStore()
     run(store, *map(set_, names))
     run(store, *(grant(one) for one in range(1, 900)), attach(7, *names, keys_max=10**6))
-    pieces = list(store.start_image().slices())
+    pieces = list(store.start_snapshot().slices())
     kinds = [PIECE_HEADER.unpack_from(piece)[1] for piece in pieces]
     assert kinds.count(PIECE_LEASES) == 3
     again = reload(store)
@@ -538,9 +540,9 @@ def test_a_lease_larger_than_a_piece_is_cut() -> None:
 def test_a_wrong_piece_of_leases_is_refused(rows: Any, reason: str) -> None:
     store = KvStore()
     run(store, grant(7, 60_000), leased_set(7, b"a", b"1"))
-    *pieces, last = store.start_image().slices()
+    *pieces, last = store.start_snapshot().slices()
     body = msgspec.msgpack.encode(rows)
-    loader = ImageLoader()
+    loader = SnapshotLoader()
     for piece in pieces:
         loader.feed(piece)
     with pytest.raises(ProtocolError, match=reason):
@@ -593,7 +595,7 @@ def test_an_image_shows_its_moment_while_leases_change(
         if chooser.random() < 0.1:
             twin = reload(twin)
         if step % 40 == 20:
-            open_images.append((store.start_image().slices(), [], snapshot_bytes(store)))
+            open_images.append((store.start_snapshot().slices(), [], snapshot_bytes(store)))
         if open_images and chooser.random() < 0.3:
             slices, pieces, _ = chooser.choice(open_images)
             pieces.extend(piece for piece in [next(slices, None)] if piece is not None)

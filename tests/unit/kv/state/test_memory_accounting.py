@@ -16,7 +16,7 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.snapshot_loader import ImageLoader
+from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.store import KvStore
 from raftkv.server.command_table import CommandSpec
@@ -186,10 +186,10 @@ def test_no_limit_is_inside_a_transaction() -> None:
 
 def test_an_image_that_counts_otherwise_is_refused() -> None:
     store = full_store()
-    pieces = list(store.start_image().slices())
+    pieces = list(store.start_snapshot().slices())
     store._keyspace.dataset_bytes += 1
-    loader = ImageLoader()
-    for piece in [next(store.start_image().slices()), *pieces[1:]]:
+    loader = SnapshotLoader()
+    for piece in [next(store.start_snapshot().slices()), *pieces[1:]]:
         loader.feed(piece)
     with pytest.raises(Exception, match="dataset bytes, expected"):
         loader.finish()

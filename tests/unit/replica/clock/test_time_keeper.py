@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.replica.clock.time_keeper import DECAY, WATCH_INTERVAL_MS, TimeKeeper
-from raftkv.storage.clock_anchor import ANCHOR_NAME, Anchor, load_anchor, save_anchor
+from raftkv.storage.clock_anchor import ANCHOR_NAME, ClockAnchor, load_anchor, save_anchor
 from raftkv.storage.disk import RealDisk
 from raftkv.types import CLOCK_ERROR_MS_MAX
 from tests.support.replica.fakes import FakeClock, FakeObserver
@@ -118,8 +118,8 @@ def test_a_leader_knows_better_than_a_wall_clock(disk):
     "change", [lambda data: data[:-1], lambda data: b"", lambda data: data[1:]]
 )
 def test_a_damaged_anchor_counts_as_none(disk, change, tmp_path):
-    save_anchor(disk, Anchor(1, 2, 3, "boot"))
-    assert load_anchor(disk) == Anchor(1, 2, 3, "boot")
+    save_anchor(disk, ClockAnchor(1, 2, 3, "boot"))
+    assert load_anchor(disk) == ClockAnchor(1, 2, 3, "boot")
     file = tmp_path / ANCHOR_NAME
     file.write_bytes(change(file.read_bytes()))
     assert load_anchor(disk) is None

@@ -8,18 +8,18 @@ from raftkv.config.schema import MIB, Limits
 from raftkv.engine.ready import PeerHello
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.cluster.version_upgrade import LevelSwitch
+from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.seams import NOT_LEADER
 from raftkv.types import Configuration, Member, NodeId
 from tests.support.replica.fakes import FakeObserver
 
 A, B, C = map(NodeId, "abc")
-OLD, NEW = cluster_version.WITH_HISTORY, cluster_version.NEWEST
+OLD, NEW = cluster_version.VERSION_2, cluster_version.NEWEST
 RAISE = (int(Opcode.SET_LEVEL), NEW)
 
 
 def hello(level=NEW):
-    return PeerHello("d", 1, 1, founding=False, admitted=True, level=level)
+    return PeerHello("d", 1, 1, founding=False, admitted=True, cluster_version=level)
 
 
 def members(*ids, learners=()):
@@ -30,12 +30,12 @@ def members(*ids, learners=()):
 
 
 def proposed(upgrade, level, configuration, now_ms=0):
-    return upgrade.take(SimpleNamespace(level=level), configuration, now_ms)
+    return upgrade.take(SimpleNamespace(cluster_version=level), configuration, now_ms)
 
 
 @pytest.fixture
 def upgrade():
-    return LevelSwitch(A, FakeObserver())
+    return VersionUpgrade(A, FakeObserver())
 
 
 def test_it_waits_for_every_member_learners_included(upgrade):
@@ -73,11 +73,11 @@ def test_older_peers_are_refused_as_soon_as_the_switch_is_proposed(upgrade):
 
 
 def test_an_empty_log_is_begun_as_the_members_can_read_it(upgrade):
-    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.WITH_HISTORY
+    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.VERSION_2
     upgrade.linked(B, hello())
-    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.WITH_HISTORY
+    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.VERSION_2
     upgrade.linked(C, hello(level=0))
-    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.WITHOUT_HISTORY
+    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.VERSION_1
     assert upgrade.written(OLD) == OLD
 
 
@@ -95,7 +95,7 @@ INCR = (int(Opcode.INCRBY), b"k", int(Opcode.LEASE_GRANT))
 
 
 def test_a_command_that_not_all_members_know_is_refused_with_what_was_sent_with_it(upgrade):
-    level = cluster_version.WITHOUT_HISTORY
+    level = cluster_version.VERSION_1
     assert upgrade.refusals([SET, INCR], level) is None
     first, second = upgrade.refusals([SET, LEASE], level)
     assert "not executed" in first.message
@@ -107,7 +107,7 @@ def test_commands_inside_a_transaction_are_looked_at_too(upgrade):
     def inside(*commands):
         return [arg for one in commands for arg in (len(one), *one)]
 
-    level = cluster_version.WITHOUT_HISTORY
+    level = cluster_version.VERSION_1
     harmless = (int(Opcode.EXEC), 1, b"w", 0, 2, *inside(SET, INCR))
     assert upgrade.refusals([harmless], level) is None
     assert upgrade.refusals([(int(Opcode.EXEC), 0, 2, *inside(SET, LEASE))], level)
@@ -129,7 +129,7 @@ def test_commands_with_a_number_are_looked_at_too_and_scripts_are_no_commands_of
     ("limits", "bytes_max"), [(Limits(), 8 * MIB), (Limits(request_bytes_max=MIB), MIB)]
 )
 def test_older_members_get_no_larger_requests_than_they_take(limits, bytes_max):
-    upgrade = LevelSwitch(A, FakeObserver(), limits=limits)
+    upgrade = VersionUpgrade(A, FakeObserver(), limits=limits)
     upgrade.linked(B, hello(OLD))
     fits = (int(Opcode.SET), b"k", b"x" * (bytes_max - 2))
     assert upgrade.refusals([fits], OLD) is None

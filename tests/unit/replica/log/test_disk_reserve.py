@@ -30,7 +30,7 @@ def test_it_holds_a_snapshot_of_data_that_cannot_be_compressed() -> None:
                 (int(Opcode.SET), key, b""),
             ]
         apply(store, commands)
-        state_snapshot = sum(map(len, store.start_image().slices()))
+        state_snapshot = sum(map(len, store.start_snapshot().slices()))
         assert (
             state_snapshot <= ReserveSize(LIMITS).wanted_bytes(store, 0) - EMPTY_BYTES + 64 * 1024
         )

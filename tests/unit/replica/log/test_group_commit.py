@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftkv.replica.log.group_commit import (
     BARRIER_RETURN_MS,
-    GATHER_CLIENTS_MIN,
+    GROUP_COMMIT_CLIENTS_MIN,
     GROUP_COMMIT_MS,
     RETURN_MS,
     GroupCommit,
@@ -13,14 +13,14 @@ from raftkv.replica.log.group_commit import (
 
 def test_requests_do_not_wait_for_few_clients() -> None:
     group_commit = GroupCommit()
-    group_commit.begin(100, GATHER_CLIENTS_MIN - 1)
+    group_commit.begin(100, GROUP_COMMIT_CLIENTS_MIN - 1)
     assert not group_commit.keeps_waiting(100, in_flight=True)
     assert group_commit.until_ms is None
 
 
 def test_new_requests_wait_until_the_outcome_for_many_is_known() -> None:
     group_commit = GroupCommit()
-    group_commit.begin(100, GATHER_CLIENTS_MIN)
+    group_commit.begin(100, GROUP_COMMIT_CLIENTS_MIN)
     assert group_commit.keeps_waiting(100, in_flight=True)
     assert group_commit.until_ms == 100 + GROUP_COMMIT_MS
     assert group_commit.ends(100, in_flight=False)
@@ -30,7 +30,7 @@ def test_new_requests_wait_until_the_outcome_for_many_is_known() -> None:
 
 def test_new_requests_wait_no_longer_than_the_limit() -> None:
     group_commit = GroupCommit()
-    group_commit.begin(100, GATHER_CLIENTS_MIN)
+    group_commit.begin(100, GROUP_COMMIT_CLIENTS_MIN)
     assert group_commit.keeps_waiting(100 + GROUP_COMMIT_MS - 1, in_flight=True)
     assert not group_commit.keeps_waiting(100 + GROUP_COMMIT_MS, in_flight=True)
     assert group_commit.until_ms is None
@@ -38,7 +38,7 @@ def test_new_requests_wait_no_longer_than_the_limit() -> None:
 
 def ended(now_ms: int) -> GroupCommit:
     group_commit = GroupCommit()
-    group_commit.begin(now_ms, GATHER_CLIENTS_MIN)
+    group_commit.begin(now_ms, GROUP_COMMIT_CLIENTS_MIN)
     assert not group_commit.grows(now_ms, 5), "while they wait, nobody counts them"
     assert group_commit.ends(now_ms, in_flight=False)
     return group_commit

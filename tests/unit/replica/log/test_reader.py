@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.engine.ready import EntriesRead, Wanted
+from raftkv.engine.ready import EntriesRead, WantedEntries
 from raftkv.errors import DamagedDataError
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.log.reader import LogReader
@@ -50,7 +50,7 @@ class Reading:
         )
 
     def want(self, first: int, last: int, bytes_max: int = 1 << 20) -> None:
-        self.reader.start([Wanted(Index(first), Index(last), bytes_max)])
+        self.reader.start([WantedEntries(Index(first), Index(last), bytes_max)])
 
 
 def test_a_read_is_done_by_the_worker_and_bounded_in_bytes() -> None:

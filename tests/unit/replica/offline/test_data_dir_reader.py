@@ -20,7 +20,7 @@ def test_damage_that_stays_after_a_cut_ends_the_attempt(tmp_path, monkeypatch):
         raise DamagedDataError(disk.path("wal/1.segment"), 50, "a frame is missing")
 
     monkeypatch.setattr(data_dir_reader, "_recover", recover)
-    found = data_dir_reader.salvage(str(tmp_path))
+    found = data_dir_reader.read_data_dir(str(tmp_path))
     assert (found.node_id, found.damage, found.store.key_count) == ("n1", "a frame is missing", 0)
     assert len(tries) == 2
     assert (segments / "1.segment").read_bytes() == b"x" * 100
@@ -28,4 +28,4 @@ def test_damage_that_stays_after_a_cut_ends_the_attempt(tmp_path, monkeypatch):
 
 def test_another_directory_is_named(tmp_path):
     with pytest.raises(RaftKvError, match="is not a node's data directory"):
-        data_dir_reader.salvage(str(tmp_path))
+        data_dir_reader.read_data_dir(str(tmp_path))

@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.applier import BULK_BYTES_MIN
-from raftkv.replica.runtime.gc_timer import SECOND_LOOK_PASSES, CollectorTimer
+from raftkv.replica.runtime.gc_timer import SECOND_LOOK_PASSES, GcTimer
 from tests.support.sim.cluster import Cluster, SimSlot
 
 
@@ -55,8 +55,8 @@ def loop() -> FakeLoop:
 
 
 @pytest.fixture
-def timer(loop: FakeLoop) -> Iterator[CollectorTimer]:
-    timer = CollectorTimer(cast(asyncio.AbstractEventLoop, loop))
+def timer(loop: FakeLoop) -> Iterator[GcTimer]:
+    timer = GcTimer(cast(asyncio.AbstractEventLoop, loop))
     timer.start()
     try:
         yield timer
@@ -118,14 +118,14 @@ def test_the_keys_are_not_walked_again(loop: FakeLoop) -> None:
     assert max(objects_looked_at(loop)) < len(entries) / 10
 
 
-def test_what_a_large_batch_made_is_not_looked_at(loop: FakeLoop, timer: CollectorTimer) -> None:
+def test_what_a_large_batch_made_is_not_looked_at(loop: FakeLoop, timer: GcTimer) -> None:
     timer.before_bulk()
     entries = [[number] for number in range(50_000)]
     timer.after_bulk()
     assert max(objects_looked_at(loop)) < len(entries) / 10
 
 
-def test_knots_from_before_a_large_batch_are_freed(timer: CollectorTimer) -> None:
+def test_knots_from_before_a_large_batch_are_freed(timer: GcTimer) -> None:
     knot = weakref.ref(Knot())
     timer.before_bulk()
     timer.after_bulk()

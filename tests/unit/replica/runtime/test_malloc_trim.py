@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.replica.runtime.malloc_trim import give_back
+from raftkv.replica.runtime.malloc_trim import trim_heap
 
 _STATUS = Path("/proc/self/status")
 BLOCK = 4096
@@ -30,7 +30,7 @@ def test_pieces_between_what_stays_go_back_to_the_system() -> None:
     kept = [blocks[position] for position in range(0, BLOCKS, 8)]
     blocks.clear()
     held = resident_bytes()
-    give_back()
+    trim_heap()
     assert held - resident_bytes() > BLOCKS * BLOCK / 2
     assert len(kept) == BLOCKS / 8
 
@@ -39,4 +39,4 @@ def test_nothing_happens_where_the_library_has_no_such_call(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(ctypes, "CDLL", lambda _: object())
-    give_back()
+    trim_heap()

@@ -52,12 +52,12 @@ def request(node: SimNode) -> list[Any]:
 
 
 def images(node: SimNode) -> dict[int, bytes]:
-    return node.replica._agreement._snapshot_hashes.own
+    return node.replica._corruption_check._snapshot_hashes.own
 
 
 def agrees(node: SimNode, index: int = 0) -> bool:
     replica = node.replica
-    return replica._agreement.verdict(index, replica.configuration) is Verdict.AGREED
+    return replica._corruption_check.verdict(index, replica.configuration) is Verdict.AGREED
 
 
 def test_all_nodes_hash_the_same_index_also_without_writes() -> None:

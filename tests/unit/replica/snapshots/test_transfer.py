@@ -42,7 +42,7 @@ def filled(count: int = 200) -> KvStore:
 
 
 def write_snapshot(disk: SimDisk, store: KvStore) -> SnapshotMeta:
-    state_snapshot = store.start_image()
+    state_snapshot = store.start_snapshot()
     meta = SnapshotMeta(
         index=Index(state_snapshot.meta.applied_index),
         term=Term(1),

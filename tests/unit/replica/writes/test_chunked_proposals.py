@@ -24,7 +24,9 @@ GET = (int(Opcode.GET), b"k")
 
 def upgraded(limits: Limits = LIMITS) -> Cluster:
     cluster = healthy(2, limits=limits)
-    cluster.run_until(lambda: leader_of(cluster).replica.store.level == cluster_version.NEWEST)
+    cluster.run_until(
+        lambda: leader_of(cluster).replica.store.cluster_version == cluster_version.NEWEST
+    )
     return cluster
 
 

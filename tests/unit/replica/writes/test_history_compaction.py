@@ -9,7 +9,7 @@ from typing import Any
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.history import BYTES_KEPT, CHANGE_BYTES, PUT, REVISIONS_KEPT, History
-from raftkv.replica.writes.history_compaction import SLACK_REVISIONS, HistoryBounds
+from raftkv.replica.writes.history_compaction import SLACK_REVISIONS, HistoryCompaction
 from raftkv.types import Configuration
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 
@@ -23,7 +23,7 @@ def grown(history: History, revisions: int) -> None:
 
 def proposed(limits: Limits, history: History) -> Command | None:
     store: Any = SimpleNamespace(history=history)
-    return HistoryBounds(limits).take(store, Configuration("", ()), 0)
+    return HistoryCompaction(limits).take(store, Configuration("", ()), 0)
 
 
 def test_the_defaults_are_the_bounds_that_a_store_begins_with() -> None:

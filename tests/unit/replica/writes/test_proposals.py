@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.config.schema import Limits
-from raftkv.engine.ready import Outcome, Ready
+from raftkv.engine.ready import ProposalOutcome, Ready
 from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
 from raftkv.types import WriteSequence
@@ -231,5 +231,7 @@ def test_what_a_deposed_leader_gives_up_finds_its_way_to_the_next_one() -> None:
     replica = leader_of(healthy()).replica
     completion = TestSlot()
     batch = replica._batches._begin([(completion, [("command",)])], [("command",)], 1, 0)
-    replica._answer(Ready(WriteSequence(0), outcomes=[Outcome(batch, True, DISCARDED.reason)]), 0)
+    replica._answer(
+        Ready(WriteSequence(0), outcomes=[ProposalOutcome(batch, True, DISCARDED.reason)]), 0
+    )
     assert completion.answer is NOT_LEADER

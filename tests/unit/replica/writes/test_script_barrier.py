@@ -44,7 +44,7 @@ class Stop:
     def take(self) -> int:
         """Build one entry from the queued runs, apply it, and return its number of commands."""
         stamp = (1, 1, self.store.applied_index + 1)
-        dry_run = self.store.rehearse(self.scripts, stamp, 3)
+        dry_run = self.store.start_dry_run(self.scripts, stamp, 3)
         payload, batch = self.batches.take_with_scripts(
             0, dry_run, lambda commands: encode_batch(*stamp, commands), lambda: self.clock_ms
         )
@@ -166,7 +166,7 @@ def test_scripts_of_many_clients_do_not_keep_the_leader_from_the_others() -> Non
         stop.add(script(INCR, b"k"))
     ticks = iter((0, 0, SCRIPTS_MS + 1))
     stamp = (1, 1, 1)
-    dry_run = stop.store.rehearse(stop.scripts, stamp, 3)
+    dry_run = stop.store.start_dry_run(stop.scripts, stamp, 3)
     _, batch = tick.take_with_scripts(0, dry_run, lambda _: b"", lambda: next(ticks))
     dry_run.close()
     assert len(batch.answers) == 2
@@ -230,7 +230,7 @@ def test_a_script_that_its_leader_could_not_commit_has_done_nothing() -> None:
 
 def test_what_a_script_calls_is_what_all_members_know() -> None:
     stop = Stop()
-    dry_run = stop.store.rehearse(stop.scripts, (1, 1, 1), 2)
+    dry_run = stop.store.start_dry_run(stop.scripts, (1, 1, 1), 2)
     done = dry_run.perform(script(b"return redis.call('XADD','s','*','a','b')"))
     dry_run.close()
     assert isinstance(done.result, ErrorReply)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
-from raftkv.transport.peer_secret import sign, text_of_reset
+from raftkv.transport.peer_secret import reset_message, sign
 from tests.support.server.fake_replica import PEER_SECRET
 from tests.support.server.harness import Client, Cluster, encode
 
@@ -16,7 +16,7 @@ def proven(client: Client, user: str = "default", secret: bytes = PEER_SECRET) -
     """Return the request that sets the password `new`."""
     challenge = client.ask("RAFT RESETUSER")
     record = derive(redis_hash(b"new"), bytes(SALT_BYTES))
-    proof = sign(secret, text_of_reset(challenge, user.encode(), record))
+    proof = sign(secret, reset_message(challenge, user.encode(), record))
     return encode("RAFT", "RESETUSER", user, record, proof)
 
 

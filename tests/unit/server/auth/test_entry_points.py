@@ -11,7 +11,7 @@ from typing import Any, Final
 import pytest
 
 from raftkv.kv.acl.key_flags import key_uses
-from raftkv.kv.acl.requests import CHANNELS, WITHOUT_LOGIN, wide_reads
+from raftkv.kv.acl.requests import CHANNELS, WITHOUT_LOGIN, read_ranges
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.server.command_table import CommandSpec, Kind
 from tests.support.server.admin_port import ELSEWHERE, AdminPort, run
@@ -39,7 +39,7 @@ def foreign(spec: CommandSpec) -> Iterator[tuple[str, list[bytes]]]:
         name = name_of(words)
         if name in CHANNELS:
             yield CHANNEL, words
-        elif [*key_uses(name, words)] or [*wide_reads(name, words)]:
+        elif [*key_uses(name, words)] or [*read_ranges(name, words)]:
             yield KEY, words
 
 

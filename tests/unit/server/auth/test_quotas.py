@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.server.net.websocket_connection import PageClient
+from raftkv.server.net.websocket_connection import WebSocketConnection
 from tests.support.server.harness import Client, Cluster, FakeTransport, Node, encode, pipeline
 
 GREEDY = "10.0.0.9"
@@ -260,7 +260,7 @@ def test_pages_count_like_other_clients() -> None:
     node = Node(limits=Limits(address_clients_max=2))
     pages = []
     for _ in range(3):
-        page, transport = PageClient(node.service), FakeTransport(GREEDY)
+        page, transport = WebSocketConnection(node.service), FakeTransport(GREEDY)
         page.connection_made(cast(asyncio.Transport, transport))
         pages.append(transport)
     node.service.turn_ended()

@@ -5,13 +5,13 @@ from tests.support.server.harness import Cluster, Node, pipeline
 
 def test_select_waits_with_all_that_follows_it():
     node = Node()
-    node.replica.is_raising_level = True
+    node.replica.is_raising_cluster_version = True
     client = node.client()
     assert client.ask("SELECT 0") == b"OK"
     client.send(pipeline("SELECT 1", "SET k v"))
     node.replica.turn()
     assert client.replies() == []
-    node.replica.is_raising_level = False
+    node.replica.is_raising_cluster_version = False
     node.replica.turn()
     node.replica.turn()
     assert client.replies() == [b"OK", b"OK"]
@@ -20,7 +20,7 @@ def test_select_waits_with_all_that_follows_it():
 
 def test_select_is_answered_if_they_never_begin():
     node = Node()
-    node.replica.is_raising_level = True
+    node.replica.is_raising_cluster_version = True
     client = node.client()
     client.send(pipeline("SELECT 1"))
     node.wait(60_000)
@@ -30,10 +30,10 @@ def test_select_is_answered_if_they_never_begin():
 def test_a_new_leader_serves_if_they_never_begin():
     cluster = Cluster()
     node = cluster["n2"]
-    node.replica.is_raising_level = True
+    node.replica.is_raising_cluster_version = True
     cluster.lead("n2")
     cluster.turn()
-    assert not node.service.situation.leads
+    assert not node.service.leader_tracker.leads
     node.wait(60_000)
     cluster.turn()
     assert node.client().ask("SET k v") == b"OK"

@@ -221,7 +221,9 @@ class TestOtherNodes:
         other.send("SET other secret GET")
         proposed = [command for run, _ in self.leader.replica.proposed for command in run]
         results = self.leader.shared.apply(proposed)
-        self.behind.service.forwarder.lost.carried_out(self.leader.shared.store.marks, results)
+        self.behind.service.forwarder.lost.on_forwards_applied(
+            self.leader.shared.store.forward_markers, results
+        )
         self.behind.listener.peer_down(NodeId("n1"))
         self.behind.wait(5000)
         # The leader has refused the first one, so that the log has only the result of the second.
@@ -250,18 +252,18 @@ class TestOtherNodes:
         assert self.leader.shared.store.execute((3, b"a")) == b"1"
 
     @pytest.mark.parametrize(
-        ("level", "expected"), [(cluster_version.SAID, [2, 2, 2]), (2, [1, 1])]
+        ("level", "expected"), [(cluster_version.VERSION_3, [2, 2, 2]), (2, [1, 1])]
     )
     def test_older_members_get_forwards_that_they_know(
         self, level: int, expected: list[int]
     ) -> None:
         versions = []
-        carry_out = self.leader.listener.service.forwarder.received
+        execute = self.leader.listener.service.forwarder.received
 
         def received(node: NodeId, kind: int, body: bytes) -> None:
             if kind == PEER_FORWARD:
                 versions.append(body[0])
-            carry_out(node, kind, body)
+            execute(node, kind, body)
 
         self.leader.listener.service.forwarder.received = received
         for node in (self.leader, self.behind):
@@ -380,7 +382,7 @@ class TestFirstPassword:
 
     def test_counts_before_the_cluster_has_agreed_on_anything(self, file: Path) -> None:
         node = Node(leader="n1", security=SecurityConfig(password_file=str(file)))
-        node.shared.store._keyspace.cluster_version = cluster_version.WITH_HISTORY
+        node.shared.store._keyspace.cluster_version = cluster_version.VERSION_2
         client = node.client()
         assert client.ask("SET a 1") == NOAUTH
         assert client.ask("AUTH wrong") == WRONG_PASSWORD
@@ -435,7 +437,7 @@ class TestPasswords:
             action()
             return action
 
-        node.service.agenda.call_later = call_later
+        node.service.flush_queue.call_later = call_later
         for _ in range(12):
             assert node.client().ask("AUTH ann wrong") == WRONG_PASSWORD
         pauses = [seconds for seconds in waits if seconds != logins_module._REST_S]
@@ -489,7 +491,7 @@ def test_no_secret_is_shown_or_sent_anywhere() -> None:
         assert secret not in repr(shown)
         assert secret not in json.dumps(node.observer.events, default=repr)
         assert secret not in repr(node.replica.asked)
-        assert secret not in repr(node.service.slow_runs.log.newest(None, None))
+        assert secret not in repr(node.service.slow_requests.log.newest(None, None))
     assert b"AUTH" in bytes(watcher.transport.written)
     assert secret.encode() not in bytes(watcher.transport.written)
 

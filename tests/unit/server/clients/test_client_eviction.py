@@ -7,7 +7,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.server.clients import client_eviction
 from raftkv.server.clients.client_eviction import clients_memory_possible
-from raftkv.server.clients.registry import READ_BYTES_A_PASS
+from raftkv.server.clients.registry import READ_BYTES_PER_ITERATION
 from raftkv.server.net.connection import LARGE_READ_BYTES
 from tests.support.server.harness import Client, Node, encode
 
@@ -112,7 +112,7 @@ def test_a_client_that_leaves_holds_nothing() -> None:
 def test_a_pass_of_the_loop_takes_no_more_than_it_can_carry_out() -> None:
     node = Node()
     clients = [node.client() for _ in range(3)]
-    unfinished(clients[0], READ_BYTES_A_PASS - 1000)
+    unfinished(clients[0], READ_BYTES_PER_ITERATION - 1000)
     unfinished(clients[1], LARGE_READ_BYTES)
     assert [client.transport.reading for client in clients] == [True, False, True]
     # Small requests never rest.
@@ -160,4 +160,4 @@ def test_long_names_and_keys_that_are_waited_for_count() -> None:
 def test_a_long_word_that_is_no_command_is_not_kept() -> None:
     client = Node().client()
     client.send(encode("x" * 1_000_000))
-    assert len(client.connection.last_word) < 100
+    assert len(client.connection.last_command) < 100

@@ -25,8 +25,8 @@ def cluster():
 ROUTES = [
     ("n1", cluster_version.NEWEST),
     ("n2", cluster_version.NEWEST),
-    ("n1", cluster_version.SAID),
-    ("n2", cluster_version.SAID),
+    ("n1", cluster_version.VERSION_3),
+    ("n2", cluster_version.VERSION_3),
 ]
 # Keys and values that look like stored names, and commands that return them.
 SETUP = [

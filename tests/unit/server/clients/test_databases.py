@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.kv.catalog.databases import MARK, prefix_of
-from raftkv.kv.catalog.key_specs import key_places
+from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.server.command_table import CommandSpec
 from tests.support.kv.driver import check_invariants, reload
@@ -97,8 +97,8 @@ def test_every_key_of_a_request_is_renamed(spec: CommandSpec) -> None:
         if renamed[:2] == [b"KV", b"EVAL"] or renamed[:2] == [b"KV", b"EVAL_RO"]:
             continue
         prefix = prefix_of(3)
-        keys = [prefix + words[place] for place in key_places(words)]
-        assert keys == [renamed[place] for place in key_places(renamed)]
+        keys = [prefix + words[place] for place in key_positions(words)]
+        assert keys == [renamed[place] for place in key_positions(renamed)]
 
 
 NAMES = [

@@ -93,7 +93,7 @@ class TestQueueing:
             *(b"OK", QUEUED, reply, QUEUED, ABORTED, None)
         ]
         assert ask(client, "MULTI", "SET a 1", "EXEC") == [b"OK", QUEUED, [b"OK"]]
-        assert node.service.allowance.used_bytes == 0
+        assert node.service.memory_budget.used_bytes == 0
 
     def test_other_errors_are_replies_among_the_others(self) -> None:
         client = Node().client()
@@ -152,7 +152,7 @@ class TestQueueing:
         assert ask(client, "MULTI", "SET a 1", "QUIT", "EXEC") == [b"OK", QUEUED, b"OK"]
         assert client.transport.closed
         client.lose()
-        assert node.service.allowance.used_bytes == 0
+        assert node.service.memory_budget.used_bytes == 0
 
     def test_every_command_of_the_store_but_those_on_many_keys_may_be_queued(self) -> None:
         assert set(_ANSWERS) == {
@@ -233,13 +233,13 @@ class TestLimits:
         clients = [node.client() for _ in range(4)]
         for client in clients:
             ask(client, "MULTI", "SET a " + "x" * 20_000)
-        assert node.service.allowance.used_bytes <= limits.uncommitted_bytes_max
+        assert node.service.memory_budget.used_bytes <= limits.uncommitted_bytes_max
         (refused,) = ask(clients[0], "SET a " + "x" * 20_000)
         assert refused == "NOTAPPLIED overloaded"
         assert ask(clients[0], "EXEC") == [ABORTED]
         for client in clients:
             client.lose()
-        assert node.service.allowance.used_bytes == 0
+        assert node.service.memory_budget.used_bytes == 0
 
     @pytest.mark.parametrize("name", ["n1", "n2"])
     def test_a_client_that_is_gone_before_its_watch_is_answered(self, name: str) -> None:
@@ -249,7 +249,7 @@ class TestLimits:
         client.lose()
         settle(cluster)
         assert client.connection.transaction.watched == {}
-        assert cluster[name].service.allowance.used_bytes == 0
+        assert cluster[name].service.memory_budget.used_bytes == 0
 
 
 class TestWatch:
@@ -279,7 +279,7 @@ class TestWatch:
         ask(client, "WATCH a")
         node.client().ask("SET a 1")
         assert ask(client, *ends, "MULTI", "GET a", "EXEC")[-1] == [b"1"]
-        assert node.service.allowance.used_bytes == 0
+        assert node.service.memory_budget.used_bytes == 0
 
     def test_it_waits_for_writes_before_it_and_all_behind_waits_for_it(self) -> None:
         node = Node()
@@ -354,7 +354,7 @@ class TestFollower:
         client.send(pipeline("MULTI", "SET a 1", "EXEC"))
         node.wait(3000)
         assert client.replies() == [b"OK", QUEUED, "CLUSTERDOWN no leader elected"]
-        assert node.service.allowance.used_bytes == 0
+        assert node.service.memory_budget.used_bytes == 0
 
     def test_proxy_forwards_the_whole_once(self) -> None:
         cluster = Cluster(on_follower="proxy")

@@ -5,9 +5,9 @@ from __future__ import annotations
 from raftkv.config.schema import Config
 from raftkv.resp.encoder import SLICE_ELEMENTS
 from raftkv.seams import DISK_FULL, LEADERSHIP_LOST, NO_LEADER, NOT_LEADER
-from raftkv.server.clients.reply_queue import Replies
+from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.runs import Run, SlicedRun
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.session import ClientSession
 from tests.support.server.fake_replica import FakeClock, config_for, members
 
 MEMBERS = members([7001])
@@ -18,7 +18,7 @@ class FakeAsker:
     """A stream that only counts what is finished."""
 
     def __init__(self) -> None:
-        self.session = Session(CONFIG)
+        self.session = ClientSession(CONFIG)
         self.clock = FakeClock()
         self.waiting_since_ms = 0
         self.quitting = False
@@ -34,7 +34,7 @@ class FakeAsker:
         pass
 
 
-def expect(replies: Replies, count: int, kind: type[Run] = Run) -> Run:
+def expect(replies: ReplyQueue, count: int, kind: type[Run] = Run) -> Run:
     """Let a run of so many requests wait for its answers."""
     run = kind(FakeAsker(), [[b"GET", b"%d" % number] for number in range(count)], 0, count)
     replies.expect(run)
@@ -42,7 +42,7 @@ def expect(replies: Replies, count: int, kind: type[Run] = Run) -> Run:
 
 
 def test_replies_leave_in_the_order_of_the_requests() -> None:
-    replies = Replies(100)
+    replies = ReplyQueue(100)
     replies.add(b"+1\r\n")
     first, second = expect(replies, 1), expect(replies, 2)
     replies.add(b"+5\r\n")
@@ -56,7 +56,7 @@ def test_replies_leave_in_the_order_of_the_requests() -> None:
 
 
 def test_large_replies_are_taken_in_pieces() -> None:
-    replies = Replies(100)
+    replies = ReplyQueue(100)
     expect(replies, 5).resolve([b"v" * 600_000] * 5)
     pieces = [b"".join(replies.take())]
     while replies.goes_on:
@@ -66,7 +66,7 @@ def test_large_replies_are_taken_in_pieces() -> None:
 
 
 def test_a_message_never_divides_a_reply() -> None:
-    replies = Replies(100)
+    replies = ReplyQueue(100)
     run = expect(replies, 1, SlicedRun)
     run.resolve([[b"k"] * (SLICE_ELEMENTS + 1)])
     data = b"".join(replies.take())
@@ -80,7 +80,7 @@ def test_a_message_never_divides_a_reply() -> None:
 
 
 def test_every_request_of_a_failed_run_is_told_why() -> None:
-    replies = Replies(100)
+    replies = ReplyQueue(100)
     for failure in (DISK_FULL, NO_LEADER, LEADERSHIP_LOST):
         expect(replies, 2).fail(failure)
     assert b"".join(replies.take()) == (
@@ -91,7 +91,7 @@ def test_every_request_of_a_failed_run_is_told_why() -> None:
 
 
 def test_what_another_node_may_still_do_is_given_back() -> None:
-    replies = Replies(100)
+    replies = ReplyQueue(100)
     first, second = expect(replies, 2), expect(replies, 1)
     first.fail(NOT_LEADER)
     assert replies.take() == []
@@ -103,7 +103,7 @@ def test_what_another_node_may_still_do_is_given_back() -> None:
 
 
 def test_what_was_overtaken_is_not_given_back() -> None:
-    replies = Replies(100)
+    replies = ReplyQueue(100)
     first, second = expect(replies, 1), expect(replies, 1)
     first.fail(NOT_LEADER)
     second.resolve([b"2"])

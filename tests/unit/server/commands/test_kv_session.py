@@ -8,7 +8,7 @@ import pytest
 from redis.lock import Lock
 from valkey.lock import Lock as ValkeyLock
 
-from raftkv.kv.state.sessions import Session
+from raftkv.kv.state.sessions import OnceSession
 from raftkv.kv.store import KvStore
 from raftkv.seams import DISCARDED, NOT_LEADER, TIMEOUT
 from raftkv.server.command_table import Kind
@@ -159,7 +159,7 @@ _SCRIPTS = {
 }
 
 
-def sessions_of(store: KvStore) -> dict[int, Session]:
+def sessions_of(store: KvStore) -> dict[int, OnceSession]:
     return store._keyspace.system.sessions.by_id
 
 

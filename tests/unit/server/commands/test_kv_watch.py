@@ -148,7 +148,7 @@ class TestWatching:
         assert client.ask("RESET") == b"RESET"
         other.lose()
         assert node.service.watches.count == 0
-        assert node.service.allowance.used_bytes == 0
+        assert node.service.memory_budget.used_bytes == 0
 
     @pytest.mark.parametrize(
         ("line", "error"),
@@ -206,7 +206,7 @@ class TestWatching:
         event, fields = node.observer.events[0]
         assert (event, fields["error"]) == ("watches_failed", "KeyError('planted')")
         assert fields["traceback"].endswith("KeyError")
-        assert (node.service.watches.count, node.service.allowance.used_bytes) == (0, 0)
+        assert (node.service.watches.count, node.service.memory_budget.used_bytes) == (0, 0)
         again = resp3(node)
         again.ask("KV WATCH KEY k")
         assert other.ask("SET k 2") == b"OK"

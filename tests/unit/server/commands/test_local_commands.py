@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.server.cluster.topology import cluster_node_id, split_host_port
-from raftkv.types import Index, Saving
+from raftkv.types import Index, SnapshotStats
 from tests.support.server.harness import Cluster, Node, encode, pipeline
 
 
@@ -232,7 +232,7 @@ class TestConfig:
         client.ask("GET a")
         assert client.ask("CONFIG RESETSTAT") == b"OK"
         assert node.service.statistics.connections_accepted == 0
-        assert node.service.table.by_word[b"get"].calls == 0
+        assert node.service.table.by_command[b"get"].calls == 0
 
 
 class TestInfo:
@@ -271,7 +271,7 @@ class TestInfo:
     def test_fields_used_by_dashboards(self) -> None:
         node = Node()
         client = node.client()
-        node.replica.saving = Saving(
+        node.replica.saving = SnapshotStats(
             in_progress=True, saved_ms=1_700_000_000_123, duration_ms=2500, changes=7, failed=True
         )
         fields = lines(client.ask("INFO everything"))

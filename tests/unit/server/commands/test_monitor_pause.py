@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.server.clients.request_hooks import StagedParser
+from raftkv.server.clients.request_hooks import HookedParser
 from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 
 def monitored(monitor: Client) -> list[str]:
     """Return the lines that a monitor received, without time and address."""
-    monitor.node.service.agenda.write_all()
+    monitor.node.service.flush_queue.write_all()
     lines = [line.decode() for line in monitor.replies()]
     return [line.split("] ", 1)[1] for line in lines]
 
@@ -24,7 +24,7 @@ class TestMonitor:
         late = node.client()
         early.ask(encode("SET", 'a"\\\n\r\t\x07\x08\x00', b"\xff x"))
         late.ask("ping")
-        node.service.agenda.write_all()
+        node.service.flush_queue.write_all()
         first, second = monitor.replies()
         seconds = node.clock.wall_ms() // 1000
         assert first.startswith(b'%d.000000 [0 127.0.0.1:50000] "SET" ' % seconds)
@@ -57,9 +57,9 @@ class TestMonitor:
         first.ask("MONITOR")
         second.ask("MONITOR")
         first.lose()
-        assert isinstance(client.connection._parser, StagedParser)
+        assert isinstance(client.connection._parser, HookedParser)
         second.lose() if how == "lose" else second.send("RESET")
-        assert not isinstance(client.connection._parser, StagedParser)
+        assert not isinstance(client.connection._parser, HookedParser)
         assert not node.service.monitors
 
     def test_a_slow_monitor_is_closed(self) -> None:
@@ -93,7 +93,7 @@ class TestPause:
         assert client.replies() == [b"OK", b"1"]
         assert late.replies() == [1]
         assert client.transport.reading
-        assert not isinstance(client.connection._parser, StagedParser)
+        assert not isinstance(client.connection._parser, HookedParser)
 
     def test_all_requests_wait_until_the_later_end(self) -> None:
         node = Node()

@@ -92,7 +92,7 @@ class TestAfterALeaderChange:
                 client.send("SET a 1")
                 node.wait(50)
         assert client.transport.closed
-        assert node.service.parting.streams == {}
+        assert node.service.redirected_clients.streams == {}
 
     def test_one_that_reads_here_or_asks_this_node_alone_stays(self) -> None:
         node = Node("n2")
@@ -114,7 +114,7 @@ class TestAfterALeaderChange:
         assert client.ask("SET a 1") == b"OK"
         node.wait(1000)
         assert not client.transport.closed
-        assert node.service.parting.streams == {}
+        assert node.service.redirected_clients.streams == {}
 
     @pytest.mark.parametrize("choice", ["RAFT ROUTING PROXY", "READONLY", "SUBSCRIBE c", "MONITOR"])
     def test_one_that_needs_no_leader_by_then_stays(self, choice: str) -> None:

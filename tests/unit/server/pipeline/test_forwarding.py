@@ -14,7 +14,7 @@ from raftkv.config.validation import check_relations
 from raftkv.kv.store import KvStore
 from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
 from raftkv.server.pipeline.forwarding import PEER_FORWARD, PEER_FORWARD_REPLY, RelayedClient
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.types import NodeId
 from tests.support.server.harness import Cluster, encode, pipeline
 
@@ -40,7 +40,7 @@ class TestRelay:
         # The collector does not look at what has been there for long.
         cluster = proxied()
         client = cluster["n2"].client()
-        parts = (RelayedClient, RequestStream)
+        parts = (RelayedClient, RequestPipeline)
         # Other tests of this process may have left some.
         before = {id(one): one for one in gc.get_objects() if isinstance(one, parts)}
         gc.disable()

@@ -7,7 +7,7 @@ import pytest
 from raftkv.config.schema import Limits, TimingConfig
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.lua.effects import Clockwork, Scripting
+from raftkv.kv.lua.effects import ScriptClock, Scripting
 from tests.support.kv.commands import command, multi
 from tests.support.kv.leader import Leader
 from tests.support.server.harness import Cluster, Node, encode
@@ -41,7 +41,7 @@ def test_a_transaction_that_can_never_be_queued_names_the_setting():
 
 def test_a_leader_of_0_2_0_is_sent_no_request_that_it_would_drop():
     cluster = Cluster()
-    cluster["n2"].replica.store._keyspace.cluster_version = cluster_version.SAID
+    cluster["n2"].replica.store._keyspace.cluster_version = cluster_version.VERSION_3
     client = cluster["n2"].client()
     client.ask("RAFT ROUTING proxy")
     client.send(encode("DEL", *["k"] * 70_000))
@@ -53,7 +53,7 @@ def test_a_leader_of_0_2_0_is_sent_no_request_that_it_would_drop():
 def slow_leader(level):
     """Return a leader on whose clock each command of a script takes about a millisecond."""
     ticks = iter(range(10**9))
-    clockwork = Clockwork(lambda: next(ticks), TimingConfig().script_timeout_ms, 150)
+    clockwork = ScriptClock(lambda: next(ticks), TimingConfig().script_timeout_ms, 150)
     leader = Leader(Scripting(Limits(), clockwork))
     leader.take((int(Opcode.SET_LEVEL), level))
     return leader
@@ -64,7 +64,7 @@ LOOP = "for i=1,ARGV[1] do redis.call('incr','n') end return 1"
 
 def test_a_script_gets_seconds_once_all_members_wait_for_a_busy_leader():
     assert slow_leader(cluster_version.NEWEST).run(LOOP, 2500) == 1
-    assert "longer than 150 ms" in slow_leader(cluster_version.SAID).run(LOOP, 2500).message
+    assert "longer than 150 ms" in slow_leader(cluster_version.VERSION_3).run(LOOP, 2500).message
     error = slow_leader(cluster_version.NEWEST).run(LOOP, 3500)
     assert "longer than 3000 ms (timing.script_timeout_ms)" in error.message
 

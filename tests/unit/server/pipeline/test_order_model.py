@@ -115,7 +115,7 @@ def test_on_the_leader(program: tuple[list[str], list[tuple[int, str]], int]) ->
     )
     assert client.transport.reading
     client.lose()
-    assert node.service.allowance.used_bytes == 0
+    assert node.service.memory_budget.used_bytes == 0
 
 
 @given(program=PROGRAMS)

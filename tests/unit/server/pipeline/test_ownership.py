@@ -82,7 +82,7 @@ class TestSessions:
         assert replies == [EXPIRED, 0]
 
     def test_one_opened_before_the_upgrade_has_no_owner(self):
-        cluster = with_users(cluster_version.SAID)
+        cluster = with_users(cluster_version.VERSION_3)
         leader = cluster["n1"]
         pay = user(cluster, "pay", "KV SESSION OPEN", "KV ONCE 1 1 1 INCR pay:n")
         assert [commands[0][:2] for _, commands in leader.replica.asked[-2:]] == [
@@ -93,7 +93,7 @@ class TestSessions:
         assert user(cluster, "app").ask("KV OUTCOME 1 1") == [b"applied", 1]
 
     @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.long)])
-    @pytest.mark.parametrize("level", [cluster_version.SAID, cluster_version.NEWEST])
+    @pytest.mark.parametrize("level", [cluster_version.VERSION_3, cluster_version.NEWEST])
     @pytest.mark.parametrize("wrapper", [
         "", "KV EXEC 0 1 4", "KV TXN 1 l EXISTS = 0 1 2 DEL l 1 4",
         "KV EXEC 0 2 3 EVAL 'return 1' 0 4",
@@ -122,7 +122,7 @@ class TestSessions:
         assert three.all(write, write, "KV OUTCOME 1 1") == [[b"k"], [b"k"], [b"applied", [b"k"]]]
 
     def test_a_result_from_before_the_upgrade_has_no_prefix_after_it(self):
-        cluster = cluster_at(cluster_version.SAID)
+        cluster = cluster_at(cluster_version.VERSION_3)
         write = "KV ONCE 1 1 1 LMPOP 1 l LEFT"
         three = Session(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH l a", write)
         cluster["n1"].shared.apply([(int(Opcode.SET_LEVEL), cluster_version.VERSION_4)])

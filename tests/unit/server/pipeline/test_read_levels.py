@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.seams import NOT_LEADER, Failure, Slot
+from raftkv.seams import NOT_LEADER, Completion, Failure
 from raftkv.server.pipeline.forwarding import FORWARD_COMMANDS_MAX
 from tests.support.server.harness import Cluster, Node, encode, pipeline
 
@@ -186,7 +186,7 @@ class TestTokens:
         self, leader: str | None, limit_ms: int, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         node = Node("n2", leader=leader, on_follower="proxy")
-        asked: list[Slot] = []
+        asked: list[Completion] = []
         monkeypatch.setattr(node.replica, "take_token", lambda slot, *, ask: asked.append(slot))
         client = node.client()
         client.connection.stream.was_forwarded = True
@@ -204,7 +204,7 @@ class TestTokens:
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         node = Node("n2", leader=None, on_follower="proxy")
-        asked: list[Slot] = []
+        asked: list[Completion] = []
         monkeypatch.setattr(node.replica, "take_token", lambda slot, *, ask: asked.append(slot))
         client = node.client()
         client.connection.stream.was_forwarded = True

@@ -22,10 +22,10 @@ from raftkv.seams import (
     TIMEOUT,
     Failure,
 )
-from raftkv.server.clients.registry import CLOSES_A_PASS, LEFT_MAX
-from raftkv.server.clients.session import Session
+from raftkv.server.clients.registry import CLOSES_PER_ITERATION, LEFT_MAX
+from raftkv.server.clients.session import ClientSession
 from raftkv.server.net.connection import STALLED_MS, ClientConnection
-from raftkv.server.pipeline.request_pipeline import RequestStream
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.statistics import MEANINGS
 from tests.support.server.harness import Client, Node, encode, pipeline
@@ -69,7 +69,7 @@ class TestRuns:
             b"OK",
             b"OK",
         ]
-        spec = node.service.table.by_word[b"SET"]
+        spec = node.service.table.by_command[b"SET"]
         assert (spec.calls, spec.rejected) == (5, 1)
         assert node.shared.store.key_count == 5
 
@@ -161,9 +161,9 @@ class TestRuns:
         client.send(pipeline("SET a 1", "set a 1", "Set a 1", "GET", "PING"))
         node.replica.turn()
         table = node.service.table
-        assert table.by_word[b"set"].calls == 3
-        assert (table.by_word[b"get"].calls, table.by_word[b"get"].rejected) == (0, 1)
-        assert table.by_word[b"ping"].calls == 1
+        assert table.by_command[b"set"].calls == 3
+        assert (table.by_command[b"get"].calls, table.by_command[b"get"].rejected) == (0, 1)
+        assert table.by_command[b"ping"].calls == 1
 
 
 class TestLocalReplies:
@@ -535,7 +535,7 @@ class TestFailures:
     def test_a_connection_that_is_gone_is_gone_from_memory_too(self) -> None:
         # The collector does not look at what has been there for long.
         node = Node()
-        parts = (ClientConnection, RequestStream, Session, Mailbox)
+        parts = (ClientConnection, RequestPipeline, ClientSession, Mailbox)
         gc.collect()
         # Of nodes that other tests have left.
         others = {id(one): one for one in gc.get_objects() if isinstance(one, parts)}
@@ -585,7 +585,7 @@ class TestClosing:
     def test_a_thousand_that_leave_at_once_are_closed_a_few_a_pass(self) -> None:
         node = Node()
         passes: list[Callable[[], None]] = []
-        node.service.agenda.call_soon = lambda call: passes.append(call) or True
+        node.service.flush_queue.call_soon = lambda call: passes.append(call) or True
         clients = [node.client() for _ in range(1000)]
         for client in clients:
             client.connection.eof_received()
@@ -594,7 +594,7 @@ class TestClosing:
             assert len(passes) == 1
             passes.pop()()
             before, left = left, sum(not client.transport.closed for client in clients)
-            assert 0 < before - left <= CLOSES_A_PASS
+            assert 0 < before - left <= CLOSES_PER_ITERATION
 
     def test_who_has_left_takes_no_place_while_it_waits_to_be_closed(self) -> None:
         node = Node(limits=Limits(clients_max=2))
@@ -768,7 +768,7 @@ async def test_a_long_answer_gets_a_slice_a_pass_however_many_turns_there_are() 
     count = 20 * SLICE_ELEMENTS
     node = Node()
     loop = asyncio.get_running_loop()
-    node.service.agenda.call_soon = loop.call_soon
+    node.service.flush_queue.call_soon = loop.call_soon
     node.shared.apply([(int(Opcode.SET), b"%d" % number, b"v") for number in range(count)])
     client = node.client()
     client.send("KEYS *")
@@ -836,7 +836,7 @@ def test_stale_scans_leave_room_for_others() -> None:
 
 def test_who_comes_while_the_node_stops_is_told_that_nothing_was_executed() -> None:
     node = Node()
-    node.listener.service.situation.draining = True
+    node.listener.service.leader_tracker.draining = True
     client = Client(node)
     assert client.replies() == ["NOTAPPLIED shutting down"]
     assert client.transport.closed

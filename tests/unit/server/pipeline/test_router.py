@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 import pytest
 
 from raftkv.config.schema import Config
-from raftkv.server.clients.session import Session, relayed_session
+from raftkv.server.clients.session import ClientSession, relayed_session
 from raftkv.server.commands.registry import standard_commands
-from raftkv.server.pipeline.router import Way, route
+from raftkv.server.pipeline.router import Route, route
 from raftkv.types import Member
 from tests.support.server.fake_replica import config_for, members
 
@@ -37,7 +37,7 @@ class FakeNode:
 class FakeStream:
     """What a stream waits for."""
 
-    session: Session = field(default_factory=lambda: Session(CONFIG))
+    session: ClientSession = field(default_factory=lambda: ClientSession(CONFIG))
     has_watched: bool = False
     awaits_answers: bool = False
     awaits_writes: bool = False
@@ -50,71 +50,71 @@ FOLLOWER = {"leader": MEMBERS[1]}
 ALONE: dict[str, object] = {}
 
 # Request, node, what the client has set, what its stream waits for -> the way.
-DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], Way]] = [
+DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], Route]] = [
     # The server's own commands need nobody else.
-    ("PING", LEADER, "", {}, Way.HERE),
-    ("PING", ALONE, "", {"awaits_answers": True}, Way.HERE),
-    ("PUBLISH c m", LEADER, "", {}, Way.HERE),
-    ("PUBLISH c m", LEADER, "", {"awaits_answers": True}, Way.WAIT),
+    ("PING", LEADER, "", {}, Route.HERE),
+    ("PING", ALONE, "", {"awaits_answers": True}, Route.HERE),
+    ("PUBLISH c m", LEADER, "", {}, Route.HERE),
+    ("PUBLISH c m", LEADER, "", {"awaits_answers": True}, Route.WAIT),
     # On the leader, what is in no run.
-    ("BLPOP l 0", LEADER, "", {}, Way.PROPOSE),
-    ("SET a 1", LEADER, "", {}, Way.PROPOSE),
-    ("WATCH a", LEADER, "", {}, Way.READ),
-    ("KEYS *", LEADER, "", {}, Way.READ),
-    ("SCAN 0", LEADER, "", {}, Way.READ),
-    ("KEYS *", LEADER, "", {"awaits_answers": True}, Way.WAIT),
-    ("GET a", LEADER, "stale", {}, Way.LOOK),
-    ("GET a", LEADER, "stale", {"awaits_answers": True}, Way.WAIT),
-    ("GET a", LEADER, "stale", {"has_watched": True}, Way.READ),
-    ("GET a", LEADER, "readonly", {}, Way.READ),
-    ("WATCH a", LEADER, "stale", {}, Way.READ),
-    ("SET a 1", {**LEADER, "is_full": True}, "", {}, Way.REFUSE_GROWTH),
-    ("SET a 1", {**LEADER, "is_full": True}, "", {"awaits_answers": True}, Way.REFUSE_GROWTH),
+    ("BLPOP l 0", LEADER, "", {}, Route.PROPOSE),
+    ("SET a 1", LEADER, "", {}, Route.PROPOSE),
+    ("WATCH a", LEADER, "", {}, Route.READ),
+    ("KEYS *", LEADER, "", {}, Route.READ),
+    ("SCAN 0", LEADER, "", {}, Route.READ),
+    ("KEYS *", LEADER, "", {"awaits_answers": True}, Route.WAIT),
+    ("GET a", LEADER, "stale", {}, Route.LOOK),
+    ("GET a", LEADER, "stale", {"awaits_answers": True}, Route.WAIT),
+    ("GET a", LEADER, "stale", {"has_watched": True}, Route.READ),
+    ("GET a", LEADER, "readonly", {}, Route.READ),
+    ("WATCH a", LEADER, "stale", {}, Route.READ),
+    ("SET a 1", {**LEADER, "is_full": True}, "", {}, Route.REFUSE_GROWTH),
+    ("SET a 1", {**LEADER, "is_full": True}, "", {"awaits_answers": True}, Route.REFUSE_GROWTH),
     (
         "SET a 1",
         {**LEADER, "is_full": True},
         "",
         {"awaits_answers": True, "awaits_writes": True},
-        Way.WAIT,
+        Route.WAIT,
     ),
-    ("DEL a", {**LEADER, "is_full": True}, "", {}, Way.PROPOSE),
+    ("DEL a", {**LEADER, "is_full": True}, "", {}, Route.PROPOSE),
     # Another node leads.
-    ("GET a", FOLLOWER, "", {}, Way.REDIRECT),
-    ("SET a 1", FOLLOWER, "", {"awaits_answers": True}, Way.REDIRECT),
-    ("GET a", FOLLOWER, "readonly", {}, Way.LOOK),
-    ("GET a", FOLLOWER, "readonly", {"has_watched": True}, Way.REDIRECT),
-    ("GET a", FOLLOWER, "readonly", {"awaits_answers": True}, Way.WAIT),
-    ("KEYS *", FOLLOWER, "stale", {}, Way.LOOK),
-    ("SET a 1", FOLLOWER, "readonly", {}, Way.REDIRECT),
-    ("WATCH a", FOLLOWER, "stale", {}, Way.REDIRECT),
-    ("SET a 1", FOLLOWER, "proxy", {}, Way.FORWARD),
-    ("SET a 1", FOLLOWER, "proxy", {"awaits_answers": True}, Way.WAIT),
-    ("SET a 1", FOLLOWER, "proxy", {"is_late": True}, Way.REFUSE_LEADERLESS),
-    ("GET a", FOLLOWER, "proxy", {}, Way.FORWARD),
-    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Way.READ_BY_INDEX),
-    ("SET a 1", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Way.FORWARD),
-    ("KEYS *", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Way.FORWARD),
+    ("GET a", FOLLOWER, "", {}, Route.REDIRECT),
+    ("SET a 1", FOLLOWER, "", {"awaits_answers": True}, Route.REDIRECT),
+    ("GET a", FOLLOWER, "readonly", {}, Route.LOOK),
+    ("GET a", FOLLOWER, "readonly", {"has_watched": True}, Route.REDIRECT),
+    ("GET a", FOLLOWER, "readonly", {"awaits_answers": True}, Route.WAIT),
+    ("KEYS *", FOLLOWER, "stale", {}, Route.LOOK),
+    ("SET a 1", FOLLOWER, "readonly", {}, Route.REDIRECT),
+    ("WATCH a", FOLLOWER, "stale", {}, Route.REDIRECT),
+    ("SET a 1", FOLLOWER, "proxy", {}, Route.FORWARD),
+    ("SET a 1", FOLLOWER, "proxy", {"awaits_answers": True}, Route.WAIT),
+    ("SET a 1", FOLLOWER, "proxy", {"is_late": True}, Route.REFUSE_LEADERLESS),
+    ("GET a", FOLLOWER, "proxy", {}, Route.FORWARD),
+    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Route.READ_BY_INDEX),
+    ("SET a 1", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Route.FORWARD),
+    ("KEYS *", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Route.FORWARD),
     # A client that cannot connect to the leader.
-    ("SET a 1", FOLLOWER, "tls", {}, Way.FORWARD),
-    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "tls", {}, Way.READ_BY_INDEX),
+    ("SET a 1", FOLLOWER, "tls", {}, Route.FORWARD),
+    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "tls", {}, Route.READ_BY_INDEX),
     # Nobody leads.
-    ("GET a", ALONE, "", {}, Way.HOLD),
-    ("SET a 1", ALONE, "proxy", {}, Way.HOLD),
-    ("SET a 1", ALONE, "", {"is_patient": False}, Way.REFUSE_LEADERLESS),
-    ("GET a", ALONE, "readonly", {"is_patient": False}, Way.LOOK),
-    ("SET a 1", {"draining": True}, "", {}, Way.REFUSE_DRAINING),
+    ("GET a", ALONE, "", {}, Route.HOLD),
+    ("SET a 1", ALONE, "proxy", {}, Route.HOLD),
+    ("SET a 1", ALONE, "", {"is_patient": False}, Route.REFUSE_LEADERLESS),
+    ("GET a", ALONE, "readonly", {"is_patient": False}, Route.LOOK),
+    ("SET a 1", {"draining": True}, "", {}, Route.REFUSE_DRAINING),
     # Another node sent the request for a client of its own.
-    ("SET a 1", LEADER, "relayed", {}, Way.PROPOSE),
-    ("GET a", FOLLOWER, "relayed", {}, Way.REFUSE_RELAYED),
-    ("PING", LEADER, "relayed", {}, Way.REFUSE_LOCAL),
+    ("SET a 1", LEADER, "relayed", {}, Route.PROPOSE),
+    ("GET a", FOLLOWER, "relayed", {}, Route.REFUSE_RELAYED),
+    ("PING", LEADER, "relayed", {}, Route.REFUSE_LOCAL),
 ]
 
 
-def session_of(setting: str) -> Session:
+def session_of(setting: str) -> ClientSession:
     """Return the session of a client that has set one thing."""
     if setting == "relayed":
         return relayed_session(CONFIG, 2)
-    session = Session(CONFIG)
+    session = ClientSession(CONFIG)
     session.readonly = setting == "readonly"
     session.proxied = setting == "proxy"
     session.is_tls = setting == "tls"
@@ -125,7 +125,7 @@ def session_of(setting: str) -> Session:
 
 @pytest.mark.parametrize(("line", "node", "setting", "waits", "way"), DECISIONS)
 def test_decision(
-    line: str, node: dict[str, object], setting: str, waits: dict[str, bool], way: Way
+    line: str, node: dict[str, object], setting: str, waits: dict[str, bool], way: Route
 ) -> None:
     spec = TABLE.resolve(line.encode().split())
     stream = FakeStream(session=session_of(setting), **waits)
@@ -133,4 +133,4 @@ def test_decision(
 
 
 def test_every_way_is_in_the_table() -> None:
-    assert {way for *_, way in DECISIONS} == set(Way)
+    assert {way for *_, way in DECISIONS} == set(Route)

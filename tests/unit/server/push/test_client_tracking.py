@@ -26,8 +26,8 @@ def tracked(node: Node, options: str = "") -> Client:
 
 def told(client: Client) -> list[Any]:
     """The keys of each invalidation since the last look; None for all keys."""
-    client.node.service.agenda.end_turn()
-    client.node.service.agenda.end_turn()
+    client.node.service.flush_queue.end_turn()
+    client.node.service.flush_queue.end_turn()
     messages = client.replies()
     assert all(message[0] == b"invalidate" for message in messages)
     return [message[1] for message in messages]
@@ -62,7 +62,7 @@ class TestWhatIsTold:
         client.ask("GET a")
         client.send("SET a 1")
         client.node.replica.turn()
-        client.node.service.agenda.end_turn()
+        client.node.service.flush_queue.end_turn()
         assert client.replies() == [b"OK", [b"invalidate", [b"a"]]]
 
     def test_a_flush_is_told_as_all_keys(self) -> None:
@@ -163,11 +163,11 @@ class TestModes:
         assert client.ask("CLIENT GETREDIR") == number
         client.ask("GET a")
         other.ask("SET a 1")
-        node.service.agenda.end_turn()
+        node.service.flush_queue.end_turn()
         assert listener.replies() == [[b"message", b"__redis__:invalidate", [b"a"]]]
         client.ask("GET a")
         other.ask("FLUSHALL")
-        node.service.agenda.end_turn()
+        node.service.flush_queue.end_turn()
         assert listener.replies() == [[b"message", b"__redis__:invalidate", None]]
         listener.lose()
         client.ask("GET a")
@@ -211,7 +211,7 @@ class TestWhenChangesMayBeMissing:
         client.ask("GET a")
         client.send("GET b")
         node.shared.apply([(int(Opcode.SET), b"a", b"1")])
-        node.service.agenda.end_turn()
+        node.service.flush_queue.end_turn()
         assert client.replies() == []
         node.replica.fail_all(NOT_LEADER)
         node.replica.turn()
@@ -225,7 +225,7 @@ class TestWhenChangesMayBeMissing:
         for number in range(100):
             client.send(f"GET {number}")
             node.replica.turn()
-            node.service.agenda.end_turn()
+            node.service.flush_queue.end_turn()
             forgotten += [int(key) for message in client.replies() if message for key in message[1]]
         assert forgotten == list(range(100 - 9))
 

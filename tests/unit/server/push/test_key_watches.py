@@ -374,7 +374,7 @@ class TestProgress:
         for _ in range(5):
             bench.put(b"k")
         bench.hub.turn()
-        bench.hub.tell_progress(watch)
+        bench.hub.send_progress(watch)
         assert slow.messages[-1] == [b"kv-watch", 1, b"progress", 1]
 
     def test_a_thousand_are_spread_over_the_interval(self) -> None:

@@ -101,7 +101,7 @@ class TestSubscriptions:
             client.lose()
         assert asking.ask("PUBSUB CHANNELS") == []
         assert asking.ask("PUBSUB NUMPAT") == 0
-        assert node.service.allowance.used_bytes == 0
+        assert node.service.memory_budget.used_bytes == 0
 
     @pytest.mark.parametrize(
         ("line", "error"),
@@ -419,7 +419,9 @@ class TestSentinelEvents:
         node = Node()
         for member in "123":
             name = NodeId(f"n{member}")
-            node.service.situation.addresses.learn(name, f"127.0.0.1:800{member}", is_plain=True)
+            node.service.leader_tracker.addresses.learn(
+                name, f"127.0.0.1:800{member}", is_plain=True
+            )
         plain, encrypted = (listening(node, "PSUBSCRIBE +switch-master +slave") for _ in "12")
         encrypted.connection.session.is_tls = True
         node.replica.lead(None)
