@@ -33,7 +33,7 @@ __all__ = ["Cluster", "SimNode", "SimSlot", "Violation"]
 
 
 class Cluster:
-    """Nodes, network, and the invariants that hold at every moment."""
+    """Simulated nodes and their network, with invariant checks after every turn."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Cluster:
         heartbeat_ms: int = 50,
         keeps_reserve: bool = False,
     ) -> None:
-        # ISA-L's bytes depend on the processor, and a seed is to be the same run on all.
+        # ISA-L's output depends on the CPU, and a seed must give the same run everywhere.
         deflate.compress = zlib.compress
         self.world = World(seed)
         self.network = SimNetwork(self.world)
@@ -64,7 +64,7 @@ class Cluster:
         self.events: dict[str, int] = {}
         self.noted: Counter[str] = Counter()
         self.crashes = 0
-        # Clients ask nothing before.
+        # Clients send nothing before this time.
         self.quiet_until_ms = 0.0
         self.stops: list[tuple[str, Stopped]] = []
         names = [f"n{number}" for number in range(1, size + 1)]
@@ -78,8 +78,8 @@ class Cluster:
             snapshot_keep_log_bytes=4 * 1024,
             snapshot_chunk_bytes=8 * 1024,
             append_bytes_max=1024,
-            # Of its own source, so that no other choice depends on it. 0: whatever is
-            # durable and applied leaves the memory at once.
+            # A separate generator keeps other choices independent of this one. With 0, entries
+            # leave memory as soon as they are durable and applied.
             log_memory_bytes_max=random.Random(f"memory of seed {seed}").choice(
                 [0, 0, 1024, 4096, 16 * 1024]
             ),
@@ -106,7 +106,7 @@ class Cluster:
 
     @property
     def elections(self) -> int:
-        """Terms that had a leader."""
+        """Number of terms that had a leader."""
         return len(self.invariants.leaders)
 
     def start(self) -> None:
@@ -116,14 +116,14 @@ class Cluster:
     # ---------------------------------------------------------------- membership
 
     def members_with(self, name: str) -> tuple[Member, ...]:
-        """The members of today and one more, as a config file would list them."""
+        """Return the current members plus `name`, as a config file would list them."""
         members = {member.id: replace(member, disk_id="", voter=True) for member in self._members}
         node_id = NodeId(name)
         members.setdefault(node_id, Member(id=node_id, client=f"{name}:1", peer=f"{name}:2"))
         return tuple(members[node_id] for node_id in sorted(members))
 
     def spares(self) -> list[str]:
-        """Nodes that take no part and may be added."""
+        """Return the unused nodes, which may be added."""
         return sorted(set(self.network.nodes) - set(self.nodes))
 
     def join(self, name: str) -> None:
@@ -137,22 +137,22 @@ class Cluster:
         node.start()
 
     def join_missing(self) -> None:
-        """Start members that were added after all, though nobody answered."""
+        """Start members whose addition was committed without a reply."""
         for member in self._members:
             if member.id not in self.nodes:
                 self.join(member.id)
 
     def retire(self, node: SimNode) -> None:
-        """A node that was removed has ended: it is a spare one now."""
+        """Wipe a removed node that has stopped, and make it a spare."""
         self.nodes.pop(node.name, None)
         node.wipe()
 
     def insiders(self) -> list[SimNode]:
-        """Nodes that are members by the newest committed configuration."""
+        """Return the members of the newest committed configuration."""
         return [self.nodes[one.id] for one in self._members if one.id in self.nodes]
 
     def outsiders(self) -> list[str]:
-        """Nodes that run and are not members."""
+        """Return the nodes that are in use but are not members."""
         return sorted(set(self.nodes) - {member.id for member in self._members})
 
     def _note_members(self, replica: Replica) -> None:
@@ -180,7 +180,7 @@ class Cluster:
         *,
         invariant: str = "scenario",
     ) -> None:
-        """Let time pass until something holds; fail if it does not in time."""
+        """Run until `condition` holds; raise `Violation` after `limit_ms`."""
         end = self.world.now_ms + limit_ms
         while not condition():
             if self.world.now_ms >= end:
@@ -190,12 +190,12 @@ class Cluster:
             self.run(20)
 
     def leader(self) -> SimNode | None:
-        """The leader of the newest term among living nodes."""
+        """Return the live leader with the highest term."""
         leaders = [node for node in self.nodes.values() if node.alive and node.replica.is_leader]
         return max(leaders, key=lambda node: node.replica._core.term, default=None)
 
     def converged(self) -> bool:
-        """Whether all nodes live, agree on a leader, and have applied the same."""
+        """Return whether all members are alive and agree on the leader and the state."""
         insiders = self.insiders()
         statuses = [node.replica.status() for node in insiders if node.alive]
         return (
@@ -208,7 +208,7 @@ class Cluster:
         )
 
     def owes_nothing(self) -> bool:
-        """Whether every process that lives has answered all that it was asked."""
+        """Return whether every live process has replied to all its requests."""
         return not any(node.debts for node in self.nodes.values() if node.alive)
 
     def describe(self) -> str:
@@ -245,18 +245,18 @@ class Cluster:
             listener(node)
 
     def note(self, name: str) -> None:
-        """Count something that the simulated world did."""
+        """Count a simulated event."""
         self.noted[name] += 1
 
     def note_crash(self, node: SimNode) -> None:
-        """A process has ended; its connections are gone."""
+        """Notify the listeners that a process has ended."""
         for listener in self.crash_listeners:
             listener(node)
 
     def note_stop(self, node: SimNode, stopped: Stopped) -> None:
-        """A replica stopped itself; only the reasons that a test plants are fine."""
+        """Record that a replica stopped itself; only injected faults may cause that."""
         if node.retired:
-            # The very turn that ends it may have committed that it is no member.
+            # Its last turn may have committed its removal.
             self._note_members(node.replica)
             self.events["retired"] = self.events.get("retired", 0) + 1
             if any(member.id == node.name for member in self._members):

@@ -27,13 +27,13 @@ from tests.support.sim.world import World
 SECTOR_BYTES = 512
 PLENTY_BYTES = 1 << 40
 _SEGMENT_SUFFIX = ".segment"
-# A write of which a power cut kept some and not all; and those of them of which it kept
-# sectors anywhere. They are the fewer, because few writes are longer than a sector.
+# Counter names: writes that a power cut kept in part, and the subset torn by sector. The latter are
+# rare, because few writes are longer than a sector.
 TORN_WRITE = "torn_write"
 TORN_BY_SECTORS = "torn_by_sectors"
 
 
-# Its number, verb, name, and new name.
+# A directory operation: number, verb, name and new name.
 _NameChange = tuple[int, str, str, str]
 
 
@@ -50,7 +50,8 @@ class _Inode:
     data: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
     pending: list[_Write] = field(default_factory=list)
-    # When it got its name: what is older prepared it, and is none of the log.
+    # Operation number at which it got its name. Earlier writes only prepared the file and are not
+    # part of the log.
     named: int = 0
 
 
@@ -125,20 +126,20 @@ class SimFile:
 
 
 class SimDisk:
-    """The data directory of one node; survives the node's process.
+    """The data directory of one node, which outlives the node's process.
 
     Attributes:
-        space: Bytes that it can hold.
+        space: Capacity in bytes.
         sync_fails: The next sync fails.
-        write_fails: The next write fails, half done.
-        directory_sync_fails: The next sync of a directory fails.
-        directory_failures: How many of these have failed.
-        failed: A write or sync has failed; whoever saw it must stop.
-        rotten: A bit was flipped in what had been durable: it must be noticed.
-        effect: Called before each effect; may end the process.
+        write_fails: The next write fails halfway.
+        directory_sync_fails: The next directory sync fails.
+        directory_failures: Number of failed directory syncs.
+        failed: A write or sync has failed, so the node must stop.
+        rotten: A durable bit was flipped, which the node must detect.
+        effect: Called before each effect; may crash the process.
         happened: Counts of `TORN_WRITE` and `TORN_BY_SECTORS`.
-        wal_durable_to: Every write to a segment of the WAL up to this number is
-            durable, together with the name of the segment.
+        wal_durable_to: All writes to WAL segments up to this number are durable, as are the
+            segments' names.
     """
 
     def __init__(self, world: World, name: str) -> None:
@@ -158,8 +159,7 @@ class SimDisk:
         self.failed = False
         self.rotten = False
         self.wal_durable_to = 0
-        # A sync under way covers what was written before it was asked for, and
-        # what its own job writes.
+        # A running sync covers the writes before its submission, and those of its own job.
         self._sync_limit: tuple[int, int] | None = None
         self.effect: Callable[[str], None] = lambda _kind: None
         self.happened: Counter[str] = Counter()
@@ -184,21 +184,21 @@ class SimDisk:
         return sum(len(inode.data) for inode in self._files.values())
 
     def begin_job(self, limit: int) -> None:
-        """A job of the sync worker runs that was asked for when `limit` was written."""
+        """Start a sync job that was submitted when `limit` was the last write."""
         self._sync_limit = limit, self._number
 
     def end_job(self) -> None:
         self._sync_limit = None
 
     def is_covered(self, number: int) -> bool:
-        """Whether a sync that runs now makes this write durable."""
+        """Return whether a sync running now would make this write durable."""
         if self._sync_limit is None:
             return True
         asked, begun = self._sync_limit
         return number <= asked or number > begun
 
     def note_synced(self) -> None:
-        """Find out how much of the WAL is durable."""
+        """Update `wal_durable_to`."""
         first = self._number + 1
         for name, inode in self._files.items():
             if name.endswith(_SEGMENT_SUFFIX) and inode.pending:
@@ -303,13 +303,13 @@ class SimDisk:
     # -------------------------------------------------------------------- faults
 
     def fail(self, what: str) -> None:
-        """Fail the effect under way, once."""
+        """Fail the current operation, once."""
         self.sync_fails = self.write_fails = self.directory_sync_fails = False
         self.failed = True
         raise DiskFailedError(f"simulated: {what}")
 
     def lose_some(self, inode: _Inode, writes: list[_Write]) -> None:
-        """A sync of these writes failed; nothing will be tried again for them."""
+        """Persist a random subset of a failed sync's writes; the rest is never retried."""
         random = self._world.random
         forgets = random.random() < 0.5
         for write in writes:
@@ -321,7 +321,7 @@ class SimDisk:
                 _apply(inode.data, write)
 
     def crash_process(self) -> None:
-        """Forget nothing: what was written is in the page cache."""
+        """End the process. The page cache keeps all writes, unless a remount is due."""
         self._end_process()
         if self._mounts_again:
             self.cut_power()
@@ -352,7 +352,7 @@ class SimDisk:
             inode.data, inode.pending = bytearray(inode.durable), []
 
     def _tear(self, data: bytearray, write: _Write) -> None:
-        """Do a part of a write: its beginning, or some of its sectors."""
+        """Apply part of a write: a prefix, or random sectors."""
         random = self._world.random
         size = len(write.data)
         if size <= SECTOR_BYTES or random.random() < 0.5:
@@ -378,16 +378,15 @@ class SimDisk:
 
     @property
     def is_blank(self) -> bool:
-        """Whether there is nothing on it."""
         return not self._files
 
     def wipe(self) -> None:
-        """Everything is gone."""
+        """Delete all files."""
         self._files, self._durable_files, self._pending = {}, {}, []
         self.rotten = self._mounts_again = False
 
     def flip_bit(self, name: str, position: int, bit: int) -> None:
-        """Let one bit rot."""
+        """Flip one bit, in both the visible and the durable data."""
         inode = self._files[name]
         inode.data[position] ^= 1 << bit
         if position < len(inode.durable):

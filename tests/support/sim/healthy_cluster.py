@@ -10,7 +10,7 @@ from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 
 
 def healthy(seed: int = 1, **settings: Any) -> Cluster:
-    """Start a cluster, with settings of `Cluster`, and wait until all nodes agree."""
+    """Start a `Cluster` with `settings`, and wait until all nodes agree."""
     cluster = Cluster(seed, **settings)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None and cluster.converged())
@@ -18,7 +18,7 @@ def healthy(seed: int = 1, **settings: Any) -> Cluster:
 
 
 def leader_of(cluster: Cluster) -> SimNode:
-    """Return the leader, which there is."""
+    """Return the leader, which must exist."""
     leader = cluster.leader()
     assert leader is not None
     return leader
@@ -31,7 +31,7 @@ def follower_of(cluster: Cluster) -> SimNode:
 
 
 def write(cluster: Cluster, value: bytes = b"value") -> None:
-    """Let the leader set `key`, and wait until it says that it is done."""
+    """Set `key` through the leader and wait for the acknowledgement."""
     answers: list[object] = []
     slot = SimSlot(lambda results, failure: answers.append((results, failure)))
     leader_of(cluster).replica.propose([(Opcode.SET, b"key", value)], slot)
@@ -40,7 +40,7 @@ def write(cluster: Cluster, value: bytes = b"value") -> None:
 
 
 def run_workload(seed: int = 3, duration_ms: float = 25_000) -> Workload:
-    """Let clients work on a cluster without faults, and judge what they saw."""
+    """Run clients against a cluster without faults, and check their history."""
     cluster = Cluster(seed)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None)

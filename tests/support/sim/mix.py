@@ -18,16 +18,16 @@ KIB = 1024
 
 @dataclass(frozen=True)
 class Mix:
-    """One seed's draw.
+    """The parameters of one seed.
 
     Attributes:
-        size: Members at the beginning.
-        delay_ms: Range of the way of a frame.
+        size: Initial number of members.
+        delay_ms: Range of frame delays.
         late_share: See `SimNetwork`.
         copied_share: See `SimNetwork`.
-        pause_ms: Range of the time between two faults.
-        changes_pause_ms: Range of the time between two membership changes.
-        is_encrypted: The nodes have keys for their disks, which change.
+        pause_ms: Range of the time between faults.
+        changes_pause_ms: Range of the time between membership changes.
+        is_encrypted: The nodes encrypt their disks, with changing keys.
     """
 
     seed: int
@@ -41,7 +41,7 @@ class Mix:
     is_encrypted: bool
 
     def weights(self, names: Sequence[str]) -> dict[str, float]:
-        """Return how likely each fault is: none impossible, a few much likelier."""
+        """Return each fault's weight. All are positive, and a few are much larger."""
         source = random.Random(f"weights of seed {self.seed}")
         weights = {name: 0.1 + source.random() ** 3 for name in names}
         if source.random() < 0.5:
@@ -51,7 +51,6 @@ class Mix:
 
 
 def draw(seed: int) -> Mix:
-    """Draw the world of one seed."""
     source = random.Random(f"mix of seed {seed}")
     snapshot_bytes = source.choice([KIB, 2 * KIB, 4 * KIB, 8 * KIB, 24 * KIB])
     limits = Limits(
@@ -61,22 +60,22 @@ def draw(seed: int) -> Mix:
         snapshot_log_bytes=snapshot_bytes,
         snapshot_keep_log_bytes=min(snapshot_bytes, source.choice([0, 0, KIB, 4 * KIB])),
         snapshot_chunk_bytes=source.choice([512, 2 * KIB, 8 * KIB]),
-        # Of its own source, as the next one: most seeds have no limit, in some of the
-        # others it is exceeded nearly all the time.
+        # This and the following limits use separate generators, which keeps other choices
+        # independent of them. Half of the seeds have no memory limit; some exceed it almost
+        # constantly.
         maxmemory=random.Random(f"memory limit of seed {seed}").choice(
             [0, 0, 0, 6 * KIB, 10 * KIB, 16 * KIB]
         ),
-        # Of its own source, so that no other choice depends on it. 0: whatever is
-        # durable and applied leaves the memory at once.
+        # With 0, entries leave memory as soon as they are durable and applied.
         log_memory_bytes_max=random.Random(f"memory of seed {seed}").choice(
             [0, 0, KIB, 4 * KIB, 16 * KIB, 8192 * KIB]
         ),
-        # Of its own source as well: a command above it comes in parts of `append_bytes_max`.
+        # Larger commands are split into chunks of `append_bytes_max`.
         batch_bytes_max=random.Random(f"large commands of seed {seed}").choice(
             [80, 300, 1024 * KIB, 1024 * KIB]
         ),
-        # Of its own source as well. All are small beside what a seed writes, but for the
-        # last one, which the store knows without being told.
+        # All but the last, which is the store's default, are small compared with what a seed
+        # writes.
         history_revisions=random.Random(f"history of seed {seed}").choice([0, 50, 300, 10_000]),
     )
     pace = source.choice([0.6, 1.0, 2.0])

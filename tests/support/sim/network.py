@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from tests.support.sim.cluster import SimNode
 
 
-# Frames of each direction that may arrive again after a reconnect.
+# Number of recent frames per direction that may arrive again after a reconnect.
 RECENT = 6
 
-# What may become of frames of a link that broke.
+# Counter names for the frames of a broken link.
 FRAME_LATE = "frame_late"
 FRAME_COPIED = "frame_copied"
 FRAME_OF_DEAD = "frame_of_dead"
@@ -54,18 +54,17 @@ class _Link:
 
 
 class SimNetwork:
-    """All links.
+    """The links between all nodes.
 
     Attributes:
-        delay_ms: Range of the way of one frame.
-        late_share: Of the frames on a link that breaks, those that arrive late.
-        copied_share: Of the frames that a broken link had delivered, those that
-            arrive again.
-        late_ms: Range of how late both are.
-        slowness: Factor on the delay of single directions.
-        stalled: How many faults hold a direction.
-        happened: Counts of what became of frames, by `KINDS`.
-        held_ms: Until when the busy frames of a direction have asked to wait.
+        delay_ms: Range of frame delays.
+        late_share: Fraction of a broken link's queued frames that arrive late.
+        copied_share: Fraction of a broken link's recent frames that arrive again.
+        late_ms: Range of delays for both.
+        slowness: Delay factor per direction.
+        stalled: Number of faults that stall each direction.
+        happened: Frame counts, by `KINDS`.
+        held_ms: End of the hold requested by busy frames, per direction.
     """
 
     def __init__(self, world: World, *, delay_ms: tuple[float, float] = (0.1, 3.0)) -> None:
@@ -90,7 +89,7 @@ class SimNetwork:
         return frozenset((one, other))
 
     def connect_soon(self, one: str, other: str) -> None:
-        """Dial, and dial again until it works."""
+        """Dial after a short delay, and retry until it succeeds."""
         self.world.after(self.world.random.uniform(1, 60), lambda: self._connect(one, other))
 
     def _connect(self, one: str, other: str) -> None:
@@ -105,7 +104,7 @@ class SimNetwork:
             self.connect_soon(one, other)
             return
         if not self._know_each_other(first, second) or not can_link(first, second):
-            # After a refusal a dialer waits for long.
+            # A rejected dialer backs off for longer.
             self.world.after(
                 self.world.random.uniform(200, 1000), lambda: self._connect(one, other)
             )
@@ -126,7 +125,7 @@ class SimNetwork:
         return all(known)
 
     def linked(self, name: str) -> list[str]:
-        """Nodes that a node has a link with."""
+        """Return the nodes that have a link with `name`."""
         return sorted(other for pair in self._links if name in pair for other in pair - {name})
 
     def _announce(self, link: _Link, here: str, there: str, hello: PeerHello) -> None:
@@ -140,7 +139,7 @@ class SimNetwork:
         self.world.after(at - self.world.now_ms, up)
 
     def disconnect(self, one: str, other: str) -> None:
-        """Break a link; it comes back if both sides live."""
+        """Break a link; it reconnects if both nodes are alive."""
         pair = self._pair(one, other)
         link = self._links.pop(pair, None)
         if link is not None:
@@ -151,7 +150,7 @@ class SimNetwork:
         self.connect_soon(one, other)
 
     def _settle(self, link: _Link, one: str, other: str) -> None:
-        """Decide what becomes of the frames of a link that broke."""
+        """Drop, delay or duplicate the frames of a broken link."""
         both_live = self.nodes[one].alive and self.nodes[other].alive
         for way, queue in link.queues.items():
             if not queue and not link.recent[way]:
@@ -164,7 +163,7 @@ class SimNetwork:
             self.lost += len(queue)
 
     def _last_words(self, way: Direction, queue: deque[Frame]) -> None:
-        """Deliver some of what a process had sent before it died."""
+        """Deliver some of the frames that a process sent before it crashed."""
         source, target = way
         node = self.nodes[target]
         for _ in range(self.world.random.randrange(len(queue) + 1)):
@@ -174,7 +173,7 @@ class SimNetwork:
                 node.receive(NodeId(source), *queue.popleft())
 
     def _scatter(self, way: Direction, frames: Iterable[Frame], share: float, name: str) -> None:
-        """Let some frames of a broken link arrive later, in any order."""
+        """Deliver some frames of a broken link later, in random order."""
         if share:
             lives = self._lives(way)
             for frame in frames:
@@ -185,8 +184,8 @@ class SimNetwork:
         return self.nodes[way[0]].life, self.nodes[way[1]].life
 
     def _arrive_late(self, way: Direction, frame: Frame, lives: tuple[int, int], name: str) -> None:
-        # Why only between the same two processes: a socket does not outlive its
-        # process, and nobody takes a frame for another process' than its sender's.
+        # Only between the same two processes: a socket does not outlive its process, and a frame is
+        # never attributed to another process.
         def arrive() -> None:
             source, target = way
             node = self.nodes[target]
@@ -200,12 +199,12 @@ class SimNetwork:
             node.receive(NodeId(source), *frame)
 
         low, high = self.late_ms
-        # Most of them soon, some much later.
+        # Most arrive soon, a few much later.
         delay_ms = low + (high - low) * self.world.random.random() ** 3
         self.world.after(delay_ms, arrive)
 
     def node_gone(self, name: str) -> None:
-        """Every link of a node breaks."""
+        """Break all links of a node."""
         for other in sorted(self.nodes):
             if other != name:
                 self.disconnect(name, other)
@@ -268,12 +267,12 @@ class SimNetwork:
             node.receive(NodeId(source), *frame)
 
     def stall(self, directions: Iterable[Direction]) -> None:
-        """Hold everything that goes these ways until `release`."""
+        """Queue all frames in these directions until `release`."""
         for way in directions:
             self.stalled[way] += 1
 
     def release(self, directions: Iterable[Direction]) -> None:
-        """End one `stall` of these ways; what was held arrives, in its order."""
+        """Undo one `stall` of these directions; queued frames then arrive in order."""
         for way in sorted(directions):
             self.stalled[way] -= 1
             if self.stalled[way] <= 0:
@@ -288,7 +287,7 @@ class SimNetwork:
                 self.world.after(delay_ms, lambda: self._deliver(link, *way))
 
     def let_through(self, directions: Iterable[Direction]) -> None:
-        """Deliver what is held at this moment, and go on holding."""
+        """Deliver the frames queued so far, but keep the directions stalled."""
         for way in directions:
             link = self._links.get(self._pair(*way))
             node = self.nodes[way[1]]
@@ -297,7 +296,7 @@ class SimNetwork:
                 node.receive(NodeId(way[0]), *link.queues[way].popleft())
 
     def heal(self) -> None:
-        """Let everything flow again, as fast as ever."""
+        """Remove all stalls and slowdowns."""
         held = sorted(self.stalled)
         self.stalled.clear()
         self.slowness.clear()
@@ -306,7 +305,7 @@ class SimNetwork:
 
 
 def knows_busy_frames(node: SimNode) -> bool:
-    """Whether a node runs, and in a version that does not ignore them."""
+    """Return whether a node is alive and its version supports busy frames."""
     return node.alive and node.replica._version_upgrade.newest >= cluster_version.VERSION_4
 
 

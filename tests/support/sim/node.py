@@ -37,9 +37,9 @@ from tests.support.sim.world import SimClock
 if TYPE_CHECKING:
     from tests.support.sim.cluster import Cluster
 
-# What a process does to the world; it may end before each of them.
+# Kinds of effect, at each of which a process may crash.
 EFFECTS = ("persist", "sync", "send", "apply", "reply")
-# Before a node whose start failed is started again.
+# Delay before retrying a failed start.
 RETRY_MS = 500
 
 
@@ -55,10 +55,10 @@ class SimObserver:
 
 
 class SimSlot:
-    """Takes the answers of one run; checks that there is no second one.
+    """Completion for one run of commands; checks that it completes only once.
 
-    With a node, the answer is an effect of it: its process may end before. The node that
-    was asked, if it is named, owes an answer for as long as its process lives.
+    With `node`, the reply is an effect, so that node may crash before sending it. The `asked` node
+    must reply unless its process ends.
     """
 
     def __init__(
@@ -95,7 +95,7 @@ class SimSlot:
 
 
 class _WatchedNetwork(NodeNetwork):
-    """Shows everything that leaves to the invariants."""
+    """Reports every outgoing frame to the invariants."""
 
     def send(self, node: NodeId, kind: int, body: bytes) -> None:
         self._node.cluster.invariants.sent(self._node, node, kind, body)
@@ -108,7 +108,7 @@ class _WatchedNetwork(NodeNetwork):
 
 @contextlib.contextmanager
 def _watched_recovery(cluster: Cluster) -> Iterator[None]:
-    """Show what recovery applies: maybe nobody has applied it before."""
+    """Report the entries that recovery applies, since no node may have applied them yet."""
     apply = KvStore.apply
 
     def watched(store: KvStore, *arguments: Any) -> list[object]:
@@ -124,15 +124,16 @@ def _watched_recovery(cluster: Cluster) -> Iterator[None]:
 
 
 class SimNode:
-    """One node: its disk outlives its process.
+    """One node, whose disk outlives its process.
 
     Attributes:
-        debts: Slots that this process has to answer. Never walked: sets have no order.
-        slow_until_ms: When the last job that its slow disk was given ends.
-        keeper: Who gives it the keys of its disk; None where that is plain.
-        stalled_ms: How much of its time went into long commands at most
+        debts: Completions that this process still owes a reply. Never iterated, because set order
+            is not deterministic.
+        slow_until_ms: End time of the last job on its slow disk.
+        keeper: Provides its encryption keys; None without encryption.
+        stalled_ms: Upper bound on its total time in long commands
             (`tests.support.sim.faults.stalls`).
-        busy_lost_share: Of the busy frames that it sends at this moment.
+        busy_lost_share: Fraction of its busy frames that are currently lost.
     """
 
     core_class: type[RaftCore] = RaftCore
@@ -167,10 +168,10 @@ class SimNode:
     # ------------------------------------------------------------------ process
 
     def start(self) -> None:
-        """Recover from the disk and begin; try again later where the disk is at fault.
+        """Recover from the disk and start; retry later if the disk is full or fails.
 
-        A disk that was made to rot must be refused; then the operator follows the
-        advice, deletes the directory and starts the node again.
+        The node must reject a corrupted disk. The operator then deletes the directory, as the error
+        advises, and restarts the node.
         """
         rotten = self.disk.rotten
         try:
@@ -210,13 +211,13 @@ class SimNode:
     def _start(self) -> None:
         self.life += 1
         self.cluster.versions.starting(self.name)
-        # Each slot remembers the process that was asked, and this is another one.
+        # A new set, because old completions refer to the previous process's set.
         self.debts = set()
         self._turn_scheduled = False
         self._timer_at = 0.0
         self.retired = False
         if self.disk.is_blank:
-            # The operator lists the members of today for a node that starts afresh.
+            # The operator configures a fresh node with the current members.
             self.config = replace(self.config, members=self.cluster.members_with(self.name))
         self.config = with_other_timeouts(self.config, self.world.seed, self.life)
         self.disk.effect = self.effect
@@ -247,9 +248,9 @@ class SimNode:
             wake=self.wake,
             on_stop=self._stopped,
             on_configuration=lambda _: self.world.after(0.1, self._drop_strangers),
-            # There are few clients here; where one is enough, newcomers wait often.
+            # There are few clients here, so only a threshold of 1 makes group commit wait often.
             group_commit_clients_min=1 if self.world.seed % 2 else GROUP_COMMIT_CLIENTS_MIN,
-            # Messages are small here; one a turn means that some wait for the next one.
+            # Messages are small here, so only a limit of one per turn makes some of them wait.
             inbox_bytes_max=INBOX_BYTES_MAX if self.world.seed % 3 else 0,
             newest_cluster_version=self.cluster.versions.level_of(self.name),
         )
@@ -262,7 +263,7 @@ class SimNode:
         self.wake()
 
     def _watch(self) -> None:
-        """Show the invariants what this replica does, where it does it."""
+        """Hook the invariant checks into this replica."""
         invariants, replica = self.cluster.invariants, self.replica
         step, append = replica._core.step, replica._wal.append
         note_applied = replica._corruption_check.note_applied
@@ -301,7 +302,7 @@ class SimNode:
             return command
 
         def watched_handover(*arguments: Any) -> None:
-            # Also by itself, when the members give this node another address.
+            # A node also starts a transfer by itself when its address changes.
             self.cluster.foresight.handed_over_ms = self.world.now_ms
             hand_over(*arguments)
 
@@ -320,7 +321,7 @@ class SimNode:
         invariants.restarted(self)
 
     def has_other_store(self) -> bool:
-        """Whether a snapshot has replaced the store since this was asked last."""
+        """Return whether a snapshot has replaced the store since the last call."""
         before, self._store_seen = self._store_seen, self.replica.store
         return before is not self.replica.store
 
@@ -340,7 +341,7 @@ class SimNode:
         self.cluster.note_crash(self)
 
     def wipe(self) -> None:
-        """Everything on its disk is gone."""
+        """Erase the node's disk."""
         self.cluster.invariants.disk_lost(self)
         self.disk.wipe()
 
@@ -349,17 +350,17 @@ class SimNode:
         self.cluster.note_stop(self, stopped)
 
     def effect(self, kind: str = "send") -> None:
-        """Called before every effect: the process may end here."""
+        """Called before every effect; may crash the process."""
         if not self.crash_probability:
             return
-        # Answers are few among the effects.
+        # Replies are rare among the effects, so they get a higher crash rate.
         share = 4.0 if kind == "reply" else 1.0
         if self.world.chance(share * self.crash_probability):
             self.cluster.note(f"crash_before_{kind}")
             raise Crash
 
     def guarded(self, action: Callable[[], None]) -> None:
-        """Run something of this process, which may crash in the middle."""
+        """Run `action` in this process, and handle a crash or stop during it."""
         try:
             action()
         except Crash:
@@ -372,29 +373,29 @@ class SimNode:
 
     @property
     def is_frozen(self) -> bool:
-        """Whether the process stands still while the world goes on."""
+        """Whether the process is paused."""
         return self.world.now_ms < self.paused_until_ms
 
     @property
     def frozen_for_ms(self) -> float:
-        """How long it still does."""
+        """Remaining duration of the pause."""
         return max(0.0, self.paused_until_ms - self.world.now_ms)
 
     # ------------------------------------------------------------------- members
 
     def accepts(self, other: SimNode) -> bool:
-        """Whether a link with that node comes about, as far as the network is concerned."""
+        """Return whether this node is responsive and the cluster ids are compatible."""
         mine, its = self.replica.cluster_id, other.replica.cluster_id
         return not self.is_frozen and (not mine or not its or mine == its)
 
     def knows(self, other: SimNode) -> bool:
-        """Whether that node is one to have a link with."""
+        """Return whether this node wants a link with `other`."""
         return any(member.id == other.name for member in self.replica.contacts) or (
             self.replica.may_be_new_member(other.replica.hello())
         )
 
     def refused(self, by: SimNode) -> None:
-        """Another node proved who it is and says that this one is no member."""
+        """Report that an authenticated peer rejected this node as a non-member."""
         self.guarded(lambda: self.replica.peer_refused(NodeId(by.name), RefusalReason.UNKNOWN_NODE))
 
     def _drop_strangers(self) -> None:

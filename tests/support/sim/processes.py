@@ -17,11 +17,11 @@ def spread(
     jobs: int,
     prepare: Callable[[], None] | None = None,
 ) -> Iterator[Output]:
-    """Yield the results in the order of the inputs; closed early, it begins no further ones.
+    """Yield the results in input order. Closing the generator cancels pending calls.
 
     Args:
-        function: Of the top level of a module, like `prepare`.
-        inputs: One a call.
+        function: Must be a module-level function, as must `prepare`.
+        inputs: One per call.
         jobs: Number of processes.
         prepare: Called first in each process.
     """
@@ -29,5 +29,5 @@ def spread(
     try:
         yield from pool.map(function, inputs, chunksize=1)
     finally:
-        # Ctrl-C would have to wait for all that are left.
+        # Otherwise Ctrl-C would wait for all remaining calls.
         pool.shutdown(cancel_futures=True)

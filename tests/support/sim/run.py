@@ -32,23 +32,23 @@ from tests.support.sim.faults.stalls import StallNemesis
 from tests.support.sim.mix import draw
 from tests.support.sim.node import EFFECTS
 
-# Of simulated time under faults; the healing comes on top.
+# Simulated time under faults, not counting recovery.
 DURATION_MS = 60_000
 OPERATIONS_MIN = 300
-# Of the nemeses' last undoings: rests of rotten disks, late restarts.
+# Time for the nemeses' last scheduled actions, such as disk repairs and restarts.
 SETTLE_MS = 1_500
-# Bounds of a cluster without faults. Requests end after 4 s.
+# Time limits for a cluster without faults. Requests time out after 4 s.
 ELECT_MS = 10_000
 CONVERGE_MS = 30_000
 ANSWER_MS = 6_000
-# A snapshot of a node that nobody has added waits for nodes that would confirm it; one that
-# is asked for meanwhile comes behind it, and waits for as long.
+# On a node that was never added, a snapshot waits in vain for confirmation. A second one queues
+# after it and waits equally long.
 SNAPSHOT_ANSWER_MS = ANSWER_MS + 2 * PATIENCE_MS
 
 
 @dataclass
 class Report:
-    """What one run did."""
+    """Statistics of one run."""
 
     seed: int
     steps: int
@@ -86,7 +86,7 @@ def fault_kinds() -> list[str]:
 
 
 def replay_command(seed: int, duration_ms: float) -> str:
-    """Return what runs one seed again."""
+    """Return the command line that replays a seed."""
     return (
         f"python -m tests.support.sim.run --seed {seed} --duration-ms {duration_ms:.0f} --verbose"
     )
@@ -100,17 +100,17 @@ def run_seed(
     core_class: type[RaftCore] = RaftCore,
     history: Path | None = None,
 ) -> Report:
-    """Run one cluster under faults and judge it.
+    """Run one cluster under faults and check it.
 
     Args:
-        seed: Decides everything.
-        duration_ms: Of simulated time under faults.
+        seed: Determines the whole run.
+        duration_ms: Simulated time under faults.
         verbose: Print every event of every node.
-        core_class: Of the nodes; a mutant, perhaps.
-        history: Where to save what the clients saw, if the run comes to its end.
+        core_class: The nodes' core class, possibly with a planted bug.
+        history: Where to save the client history if the run completes.
 
     Raises:
-        Violation: A promise was broken; the message names the seed.
+        Violation: An invariant failed; the message names the seed.
     """
     mix = draw(seed)
     cluster = Cluster(
@@ -120,7 +120,7 @@ def run_seed(
         limits=mix.limits,
         core_class=core_class,
         verbose=verbose,
-        # Fewer heartbeats leave more of a run to what matters; some runs have the default.
+        # Fewer heartbeats make a run cheaper; some runs keep the default.
         heartbeat_ms=50 if seed % 5 == 0 else 90,
     )
     if mix.is_encrypted:
@@ -165,7 +165,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
         rights.stop()
         odd_requests.stop()
         cluster.run(SETTLE_MS)
-        # A change that nobody could answer may have been committed meanwhile.
+        # A membership change may have been committed without a reply.
         cluster.join_missing()
     heal_ms = _heal(cluster, workload)
     unexpected = [(name, stop) for name, stop in cluster.stops if "simulated: " not in stop.reason]
@@ -213,7 +213,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
 
 
 def _heal(cluster: Cluster, workload: Workload) -> float:
-    """Wait until a cluster without faults agrees; return how long that took."""
+    """Wait until the cluster converges after the faults; return how long that took."""
     workload.running = False
     cluster.versions.upgrade_all(cluster.nodes.values())
     began_ms = cluster.world.now_ms
@@ -222,7 +222,7 @@ def _heal(cluster: Cluster, workload: Workload) -> float:
     )
 
     def is_whole() -> bool:
-        # The last leader may have committed an addition that nobody could answer.
+        # The last leader may have committed an addition without a reply.
         cluster.join_missing()
         return cluster.converged()
 
@@ -236,7 +236,6 @@ def _heal(cluster: Cluster, workload: Workload) -> float:
 
 
 def main() -> int:
-    """Run seeds and print what they did."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int, help="replay one seed")
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds")

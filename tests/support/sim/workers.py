@@ -15,19 +15,19 @@ from raftkv.replica.event_loop import SYNC_SLOW_S
 if TYPE_CHECKING:
     from tests.support.sim.node import SimNode
 
-# How long a sync on the loop holds it up, at a disk of the usual speed.
+# How long an inline sync blocks the loop, on a disk of normal speed.
 ON_LOOP_MS = (0.05, 0.9)
-# Syncs that a slow one sends to the thread.
+# Number of syncs that go to the thread after a slow one.
 _ON_THREAD_AFTER_SLOW = 8
 _SLOW_MS = SYNC_SLOW_S * 1000
 
 
 class Crash(BaseException):
-    """The process ends here, between two effects."""
+    """The process crashes here, between two effects."""
 
 
 class SimWorker:
-    """Runs a job at the end of a random delay; a sync covers what was written before."""
+    """Runs each job after a random delay. A sync covers the writes before its submission."""
 
     def __init__(self, node: SimNode, delay_ms: tuple[float, float]) -> None:
         self._node = node
@@ -37,11 +37,11 @@ class SimWorker:
 
     @property
     def busy(self) -> bool:
-        """Whether a job was submitted that has not been done."""
+        """Whether a job is queued or running."""
         return self._running or bool(self._queue)
 
     def submit(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        """Do `job` later, then `done` with its result or exception."""
+        """Run `job` later, then call `done` with its result or exception."""
         self._queue.append((job, done, self._node.disk.number))
         self._start()
 
@@ -76,9 +76,8 @@ class SimWorker:
 class SimSyncer(SimWorker):
     """Syncs on the loop or on a thread, as `raftkv.replica.event_loop.SyncWorker` does.
 
-    Each life of a process draws how fast it finds its disk: so fast that every sync is
-    on the loop, never, or now and then. Other work on the disk and a slow sync send the
-    next ones to the thread, as in production.
+    Each process draws the fraction of syncs that run on the loop: none, half or nearly all. As in
+    production, other disk work or a slow sync sends the next syncs to the thread.
     """
 
     def __init__(
@@ -90,7 +89,7 @@ class SimSyncer(SimWorker):
         self._on_thread_left = 0
 
     def submit(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        """Do `job` at once or later, then `done` with its result or exception."""
+        """Run `job` now or later, then call `done` with its result or exception."""
         node = self._node
         if self._on_thread_left:
             self._on_thread_left -= 1
@@ -98,7 +97,7 @@ class SimSyncer(SimWorker):
             took_ms = node.world.random.uniform(*ON_LOOP_MS) * node.slow_disk
             if took_ms > _SLOW_MS:
                 self._on_thread_left = _ON_THREAD_AFTER_SLOW
-            # Nothing else of this process happens meanwhile; all others go on.
+            # This process is blocked meanwhile; the others keep running.
             node.paused_until_ms = max(node.paused_until_ms, node.world.now_ms + took_ms)
             node.cluster.events["sync_on_loop"] = node.cluster.events.get("sync_on_loop", 0) + 1
             self._carry_out(job, done, node.disk.number)
@@ -112,7 +111,7 @@ class SimSyncer(SimWorker):
             outcome = _outcome(job)
         finally:
             node.disk.end_job()
-        # What was saved is durable, and nobody has heard of it.
+        # A crash here leaves data that is durable but was never reported as such.
         node.effect("sync")
         done(outcome)
 

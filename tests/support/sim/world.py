@@ -15,7 +15,7 @@ WALL_START_MS = 1_700_000_000_000
 
 
 class World:
-    """Time, chance, and what happens next."""
+    """Simulated time, the random generator and the event queue."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -27,12 +27,12 @@ class World:
         self.trace_hash = 0
 
     def after(self, delay_ms: float, action: Callable[[], None]) -> None:
-        """Let `action` happen later."""
+        """Schedule `action` to run after `delay_ms`."""
         self._count += 1
         heapq.heappush(self._events, (self.now_ms + delay_ms, self._count, action))
 
     def run_until(self, end_ms: float) -> None:
-        """Let everything happen up to a time."""
+        """Run all events up to `end_ms`."""
         events = self._events
         pop = heapq.heappop
         while events and events[0][0] <= end_ms:
@@ -43,21 +43,21 @@ class World:
         self.now_ms = end_ms
 
     def note(self, data: bytes) -> None:
-        """Make something part of the trace: two runs of a seed must note the same."""
-        # Why not hash(): it is salted for bytes, and differs between versions.
+        """Add data to the trace hash, which must be equal in all runs of a seed."""
+        # Not hash(), which is salted for bytes and differs between Python versions.
         self.trace_hash = zlib.crc32(data, self.trace_hash)
 
     def chance(self, probability: float) -> bool:
-        """Throw the dice."""
+        """Return True with the given probability."""
         return self.random.random() < probability
 
 
 class SimClock:
-    """One node's clocks: a boot clock with an offset, a wall clock that may jump; both drift.
+    """One node's clocks: a boot clock with an offset, and a wall clock that may jump. Both drift.
 
     Attributes:
-        wall_error_ms: Of the wall clock, besides its drift.
-        rate: How fast both run; 1 is right.
+        wall_error_ms: Offset of the wall clock, in addition to its drift.
+        rate: Speed of both clocks; 1 is exact.
     """
 
     def __init__(self, world: World) -> None:
@@ -73,7 +73,7 @@ class SimClock:
         return self._counted_ms + (self._world.now_ms - self._counted_at_ms) * self.rate
 
     def set_rate(self, rate: float) -> None:
-        """Drift from now on."""
+        """Change the speed of the clocks from now on."""
         self._counted_ms = self._elapsed_ms()
         self._counted_at_ms = self._world.now_ms
         self.rate = rate
@@ -85,7 +85,7 @@ class SimClock:
         return str(self._boots)
 
     def reboot(self) -> None:
-        """The machine starts again: its boot clock begins anew."""
+        """Restart the boot clock, as a reboot does."""
         self._boots += 1
         self._boot_offset_ms = 1000 * self._boots - int(self._elapsed_ms())
 
@@ -93,5 +93,5 @@ class SimClock:
         return WALL_START_MS + int(self._elapsed_ms()) + self.wall_error_ms
 
     def delay_until(self, deadline_ms: int) -> float:
-        """Return in how much true time the boot clock shows this; at least a millisecond."""
+        """Return the true time until the boot clock reaches a deadline, at least 1 ms ahead."""
         return max(1, deadline_ms - self.now_ms()) / self.rate

@@ -40,7 +40,7 @@ _ARTEFACT = re.compile(
 
 @dataclass(frozen=True)
 class Finding:
-    """How a mutant was found.
+    """Result of the search for one planted bug.
 
     Attributes:
         seeds: Number of seeds tried until it was caught; 0 if it was not.
@@ -59,7 +59,7 @@ class Finding:
 def first_finding(
     name: str, seeds: Iterable[int] = range(SEEDS), duration_ms: float = DURATION_MS
 ) -> Finding:
-    """Try seeds until one shows a mutant."""
+    """Try seeds until one catches the planted bug."""
     began_s = time.monotonic()
     crashes, failure = 0, ""
     with MUTANTS[name].plant() as core_class, _watched_stops() as stops:
@@ -86,7 +86,7 @@ def first_finding(
 
 @contextlib.contextmanager
 def _watched_stops() -> Iterator[list[str]]:
-    """Collect why nodes stopped themselves."""
+    """Collect the reasons for which nodes stop themselves."""
     reasons: list[str] = []
     note_stop = Cluster.note_stop
 
@@ -105,7 +105,7 @@ def _hunt(arguments: tuple[str, int, int]) -> Finding:
 
 
 def hunt(names: Iterable[str], first: int, count: int, jobs: int) -> Iterator[Finding]:
-    """Hunt mutants, one after another in each process."""
+    """Search for each planted bug, in `jobs` processes."""
     tasks = [(name, first, count) for name in names]
     if jobs == 1:
         yield from map(_hunt, tasks)

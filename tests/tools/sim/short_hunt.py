@@ -30,14 +30,14 @@ from tests.support.repo import ROOT
 from tests.support.sim.planted.consensus import HINTS, MUTANTS
 
 FINDERS = Path(__file__).with_suffix(".json")
-# The quickest first: a hunt ends with the first test that fails.
+# Fastest first, because the search ends at the first failing test.
 ASKED = (
     "tests/unit/engine", "tests/unit/storage", "tests/unit/replica", "tests/unit/transport",
     "tests/unit/kv", "tests/unit/server", "tests/sim",
 )  # fmt: skip
 LIMIT_S = 1200
 _FAILED = re.compile(r"^FAILED (tests/[^\s\[]+)", re.MULTILINE)
-# Raised by a mutant's own code, these say that it is broken, not that a test has noticed it.
+# When a mutant's own code raises one of these, the mutant is broken, not caught.
 _ARTEFACTS = (AssertionError, AttributeError, LookupError, NameError, TypeError, ValueError)
 
 
@@ -65,14 +65,14 @@ def _planted(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _planted_everywhere(name: str) -> Iterator[None]:
-    """Plant a bug also for those who build a `RaftCore` by that name."""
+    """Plant a bug, also for code that instantiates `RaftCore` directly."""
     HINTS.clear()
     with MUTANTS[name].plant() as core_class:
 
         def new(cls: type[RaftCore], **_: Any) -> RaftCore:
             return object.__new__(core_class if cls is RaftCore else cls)
 
-        # It stays until the process ends: Python cannot take a `__new__` back.
+        # This lasts until the process ends, because Python cannot restore a replaced `__new__`.
         RaftCore.__new__ = new
         yield
 
@@ -99,7 +99,7 @@ def _hunt(name: str) -> str:
 
 
 def main() -> int:
-    """Run the short tests with each bug, and say which test noticed."""
+    """Run the short tests with each bug, and print which test catches it."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

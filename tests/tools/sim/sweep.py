@@ -34,13 +34,13 @@ from tests.support.sim.run import (
 )
 
 SAY_EVERY_S = 20
-# Counts that a sweep of so many seeds has to reach; fewer seeds, proportionally less.
+# `Goals` apply to this many seeds, and scale down for fewer.
 FULL_SEEDS = 2000
 
 
 @dataclass(frozen=True)
 class Goals:
-    """Least counts of a sweep of `FULL_SEEDS`."""
+    """Minimum counts for a sweep of `FULL_SEEDS` seeds."""
 
     each_fault: int = 100
     each_command: int = 100
@@ -52,7 +52,7 @@ class Goals:
 
 @dataclass(frozen=True)
 class Broken:
-    """A seed that broke a promise, or the simulator."""
+    """A seed that violated an invariant or crashed the simulator."""
 
     seed: int
     invariant: str
@@ -83,7 +83,7 @@ class Totals:
     broken: list[Broken] = field(default_factory=list)
 
     def add(self, report: Report) -> None:
-        """Count one seed that kept every promise."""
+        """Add the report of a seed that passed."""
         self.seeds += 1
         self.steps += report.steps
         self.simulated_ms += report.simulated_ms
@@ -104,19 +104,19 @@ class Totals:
 
     @property
     def acknowledged_share(self) -> float:
-        """Of all operations that clients asked for, refused ones included."""
+        """Fraction of all operations, including refused ones, that were acknowledged."""
         return self.acknowledged / self.operations if self.operations else 0.0
 
     def shortcomings(
         self, kinds: Iterable[str], goals: Goals, asked: int, commands: Iterable[str] = ()
     ) -> list[str]:
-        """Say what these runs did too seldom to show anything.
+        """List the coverage goals that these runs missed.
 
         Args:
-            kinds: Of fault; each has to fire at least once, however few seeds there are.
-            goals: For `FULL_SEEDS`.
-            asked: For how many seeds.
-            commands: Names of those that have to be acknowledged.
+            kinds: Fault kinds; each must fire at least once, however few seeds ran.
+            goals: Goals for `FULL_SEEDS` seeds.
+            asked: Number of seeds requested.
+            commands: Names of the commands that must be acknowledged.
         """
         share = min(1.0, asked / FULL_SEEDS)
 
@@ -158,8 +158,8 @@ def run_one(seed: int) -> Report | Broken:
     except Exception as error:
         return Broken(seed, type(error).__name__, f"{type(error).__name__}: {error}")
     finally:
-        # Nodes and their slots refer to each other; in the middle of a run, to look
-        # for such rings costs more than the run.
+        # Nodes and completions form reference cycles. Collecting them during a run would cost more
+        # than the run itself.
         gc.collect()
     return report
 
@@ -169,7 +169,7 @@ def _prepare() -> None:
 
 
 def outcomes(seeds: range, jobs: int) -> Iterator[Report | Broken]:
-    """Run seeds, in order in this process or as they end in several."""
+    """Run seeds in `jobs` processes, and yield their outcomes in order."""
     if jobs == 1:
         gc.disable()
         try:
@@ -181,7 +181,7 @@ def outcomes(seeds: range, jobs: int) -> Iterator[Report | Broken]:
 
 
 def sweep(seeds: range, jobs: int, *, totals: Totals | None = None, loud: bool = False) -> Totals:
-    """Run seeds and add up what they did, on top of what others did before."""
+    """Run seeds and add their statistics to `totals`."""
     totals = totals or Totals()
     started_s = said_s = time.monotonic()
     for done, outcome in enumerate(outcomes(seeds, jobs), 1):
@@ -204,7 +204,7 @@ def sweep(seeds: range, jobs: int, *, totals: Totals | None = None, loud: bool =
 
 
 def rows_of(totals: Totals, kinds: Iterable[str], elapsed_s: float) -> list[tuple[str, str]]:
-    """Return the table: a name and a figure a row; an empty figure is a heading."""
+    """Return the table as (name, figure) rows; an empty figure marks a heading."""
     runs = max(1, totals.seeds)
     rows = [
         ("seeds", f"{totals.seeds + len(totals.broken):,}"),
@@ -236,14 +236,14 @@ def rows_of(totals: Totals, kinds: Iterable[str], elapsed_s: float) -> list[tupl
 
 
 def text_table(rows: list[tuple[str, str]]) -> str:
-    """Return the table for a terminal."""
+    """Format the table for a terminal."""
     left = max(len(name) for name, _ in rows)
     right = max(len(figure) for _, figure in rows)
     return "\n".join(f"{name:<{left}}  {figure:>{right}}".rstrip() for name, figure in rows)
 
 
 def markdown(totals: Totals, rows: list[tuple[str, str]], failures: list[str]) -> str:
-    """Return the same for a page."""
+    """Format the table and the failures as Markdown."""
     lines = [
         "# Simulated clusters",
         "",
@@ -257,7 +257,6 @@ def markdown(totals: Totals, rows: list[tuple[str, str]], failures: list[str]) -
 
 
 def main() -> int:
-    """Run seeds, print the table, say whether all is well."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

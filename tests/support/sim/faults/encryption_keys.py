@@ -32,7 +32,7 @@ KINDS = ("key_added", "key_missed", "key_taken_away", "encryption_ended")
 
 
 class _WatchedCipher(Cipher):
-    """Notices a nonce that comes twice."""
+    """A cipher that detects nonce reuse."""
 
     __slots__ = ("seen",)
     seen: set[tuple[bytes, bytes]]
@@ -48,7 +48,7 @@ class _WatchedCipher(Cipher):
 
 
 class _WatchedKeys(DataKeys):
-    """Keys whose ciphers are watched."""
+    """Keys whose ciphers detect nonce reuse."""
 
     seen: set[tuple[bytes, bytes]]
 
@@ -60,19 +60,19 @@ class _WatchedKeys(DataKeys):
 
 
 class KeyKeeper:
-    """Who has the keys of one node.
+    """The operator who manages one node's keys.
 
     Attributes:
-        is_mixed_up: The node was given the keys of another one.
+        is_mixed_up: The node was given another node's keys.
     """
 
     def __init__(self, seed: int, name: str, note: Callable[[str], None]) -> None:
-        # Of its own source, so that no other choice depends on it.
+        # A separate generator keeps other choices independent of these.
         self._source = random.Random(f"keys of {name} in seed {seed}")
         self._note = note
         self._keys = [self._make_key()]
         self._is_plain = self._source.random() < 0.2
-        # Never walked: sets have no order.
+        # Never iterated, because set order is not deterministic.
         self._seen: set[tuple[bytes, bytes]] = set()
         self._stranger = self._make_key()
         self._newest_id = ""
@@ -88,7 +88,7 @@ class KeyKeeper:
         used = keys_in_use(disk)
         self._check(used)
         if self._stranger.id.hex() in used:
-            # A start that crashed may have got far enough to write with it.
+            # A start that crashed may already have written with this key.
             self.started()
         self.is_mixed_up = False
         keys, is_plain = self._keys, self._is_plain
@@ -114,7 +114,7 @@ class KeyKeeper:
         self._newest_id = handed.newest_id
 
     def _check(self, used: dict[str, list[str]]) -> None:
-        """Look at what the last process wrote."""
+        """Check that the previous process wrote new files with the newest key."""
         for name, files in used.items():
             for file in files:
                 if file not in self._files_before and name not in (self._newest_id, UNKNOWN):
@@ -123,17 +123,17 @@ class KeyKeeper:
         self._files_before = {file for files in used.values() for file in files}
 
     def started(self) -> None:
-        """Remember the key of another node, if this one had no need of its own."""
+        """Keep the other node's key if this node could start without its own."""
         if self.is_mixed_up:
             self._keys.insert(0, self._stranger)
             self.is_mixed_up = False
 
     def refused(self) -> None:
-        """Forget the key of another node: this one has ended, and must not have used it."""
+        """Discard the other node's key: this node has exited and must not have used it."""
         self.is_mixed_up = False
 
 
 def hand_out_keys(cluster: Cluster) -> None:
-    """Let every node of a cluster have a keeper."""
+    """Give every node of a cluster a `KeyKeeper`."""
     for name, node in cluster.network.nodes.items():
         node.keeper = KeyKeeper(cluster.world.seed, name, cluster.note)

@@ -32,7 +32,7 @@ KINDS = (
 
 
 class HardwareNemesis:
-    """Lets a machine fail now and then."""
+    """Injects hardware faults at random intervals."""
 
     def __init__(self, cluster: Cluster, *, pause_ms: tuple[float, float] = (300, 3000)) -> None:
         self._cluster = cluster
@@ -59,7 +59,7 @@ class HardwareNemesis:
         self._next()
 
     def stop(self) -> None:
-        """No more faults; every machine works again."""
+        """Stop injecting faults and repair every machine."""
         self.running = False
         for node in self._cluster.network.nodes.values():
             node.disk.sync_fails = node.disk.write_fails = node.disk.directory_sync_fails = False
@@ -72,14 +72,14 @@ class HardwareNemesis:
         self._world.after(self._world.random.uniform(*within_ms), action)
 
     def _restart_later(self, node: SimNode) -> None:
-        """Start a node again, more than once: it may end before its fault came."""
+        """Schedule two restarts, because the fault may strike only after the first."""
         for within_ms in ((100, 1500), (2000, 3000)):
             self._later(within_ms, lambda: None if node.alive else node.start())
 
     # --------------------------------------------------------------------- disks
 
     def _fail_sync(self, node: SimNode) -> bool:
-        """The next sync fails: the node must stop, and may be started again."""
+        """Fail the next sync. The node must stop, and is restarted later."""
         if not node.alive:
             return False
         node.disk.sync_fails = True
@@ -94,9 +94,9 @@ class HardwareNemesis:
         return True
 
     def _fail_directory_sync(self, node: SimNode) -> bool:
-        """The next sync of a directory fails: behind a new segment, or a new snapshot's name.
+        """Fail the next directory sync, which follows a new segment or snapshot.
 
-        Counted when it has happened: names are seldom changed.
+        The fault counts only once it has struck, because directories rarely change.
         """
         disk = node.disk
         if not node.alive or disk.directory_sync_fails:
@@ -117,7 +117,7 @@ class HardwareNemesis:
         return False
 
     def _rot(self, node: SimNode) -> bool:
-        """A bit of what a sync had covered turns over while the node is down."""
+        """Flip a synced bit while the node is down."""
         if not all(
             one.alive and one.replica.status().admitted for one in self._cluster.nodes.values()
         ):
@@ -131,7 +131,7 @@ class HardwareNemesis:
         return place is not None
 
     def _tight_disk(self, node: SimNode) -> bool:
-        """A little space is left: it runs out somewhere in the middle."""
+        """Leave so little space that it runs out in the middle of an operation."""
         node.disk.space = node.disk.used_bytes + self._world.random.randrange(200_000)
 
         def over() -> None:
@@ -141,7 +141,7 @@ class HardwareNemesis:
         return True
 
     def _hang_disk(self, node: SimNode) -> bool:
-        """A sync takes longer than an election does."""
+        """Make syncs take longer than an election."""
         node.slow_disk = 400.0
 
         def over() -> None:
@@ -157,7 +157,7 @@ class HardwareNemesis:
         return True
 
     def _jump_clocks(self, _: SimNode) -> bool:
-        """The wall clocks of all nodes jump a little, each its own way, and once far."""
+        """Step each node's wall clock by a small random amount."""
         dice = self._world.random
         for node in self._cluster.nodes.values():
             node.clock.wall_error_ms += dice.randrange(-400, 400)
@@ -166,13 +166,13 @@ class HardwareNemesis:
     # ----------------------------------------------------------------- processes
 
     def _suspend(self, node: SimNode) -> bool:
-        """A machine sleeps; its clocks go on, and its timers are late when it wakes."""
+        """Suspend a machine. Its clocks keep running, so its timers are overdue on resume."""
         node.paused_until_ms = self._world.now_ms + self._world.random.uniform(300, 6000)
         return node.alive
 
 
 def _choose_place(disk: SimDisk, random: Callable[[], float]) -> tuple[str, int] | None:
-    """Return a file and a position where rot must be noticed."""
+    """Return a file and a position at which corruption must be detected."""
     choice = random()
     if choice < 0.1 and disk.exists("identity"):
         return "identity", int(random() * disk.open("identity").size())
@@ -190,7 +190,7 @@ def _choose_place(disk: SimDisk, random: Callable[[], float]) -> tuple[str, int]
 
 
 def _covered_by_sync(disk: SimDisk) -> list[tuple[str, int]]:
-    """Return the segments, each with how much of it some frame says is synced."""
+    """Return each segment with the length that some frame proves to be synced."""
     proof = (0, 0)
     # Start of the newest closing mark, as long as no later frame proves that it was synced.
     unproven: tuple[int, int] | None = None
@@ -215,7 +215,7 @@ def _covered_by_sync(disk: SimDisk) -> list[tuple[str, int]]:
             position = frame.end
         sizes.append((name, header.number, position))
     if unproven is not None:
-        # Rot in it cannot be told from a torn write, and recovery writes it again.
+        # Corruption there looks like a torn write, and recovery rewrites the mark.
         number, start = unproven
         sizes = [(name, one, start if one == number else end) for name, one, end in sizes]
     return [

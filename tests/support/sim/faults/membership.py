@@ -21,7 +21,7 @@ VOTERS_MIN = 3
 
 
 class MembershipNemesis:
-    """Changes the membership now and then."""
+    """Changes the membership at random intervals."""
 
     def __init__(self, cluster: Cluster, *, pause_ms: tuple[float, float] = (100, 700)) -> None:
         self._cluster = cluster
@@ -57,7 +57,7 @@ class MembershipNemesis:
         self._next()
 
     def stop(self) -> None:
-        """No more changes."""
+        """Stop making changes, and start any member that is missing."""
         self.running = False
         self._cluster.join_missing()
 
@@ -93,7 +93,7 @@ class MembershipNemesis:
         self._ask(leader, ChangeKind.MOVE, member.id)
 
     def _two_at_once(self, leader: SimNode) -> None:
-        """Both in one turn: at most one of them may be committed (finding N3)."""
+        """Request two changes in one turn; at most one may be committed (finding N3)."""
         done: list[str] = []
         for member in leader.replica.configuration.members[:2]:
             self._ask(leader, ChangeKind.MOVE, member.id, done)
@@ -124,7 +124,7 @@ class MembershipNemesis:
     # ---------------------------------------------------------------- operator
 
     def _bury(self) -> None:
-        """End nodes that were removed and have not heard of it for long."""
+        """Stop removed nodes that have not noticed their removal for a long time."""
         cluster = self._cluster
         for name in cluster.outsiders():
             node = cluster.nodes[name]

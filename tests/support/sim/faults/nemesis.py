@@ -27,7 +27,7 @@ UNDELIVERABLE = "the client is gone"
 
 
 class Hold:
-    """Directions that are stalled until `release`."""
+    """Link directions that are stalled until `release`."""
 
     def __init__(self, nemesis: Nemesis, ways: Iterable[Direction]) -> None:
         self._network = nemesis.cluster.network
@@ -36,7 +36,7 @@ class Hold:
         self._held = True
 
     def release(self, *, breaks: bool = False) -> None:
-        """Let everything flow again, or lose it with the links."""
+        """Deliver the held frames, or with `breaks`, drop them by breaking the links."""
         if not self._held:
             return
         self._held = False
@@ -47,7 +47,7 @@ class Hold:
 
 
 class Nemesis:
-    """Lets a fault happen now and then, and undoes it after a while."""
+    """Injects faults at random intervals and reverts each after a while."""
 
     def __init__(self, cluster: Cluster, mix: Mix | None = None) -> None:
         self.cluster = cluster
@@ -55,7 +55,7 @@ class Nemesis:
         self.mix = mix or mixes.draw(cluster.world.seed)
         self.running = True
         self.reads = 0
-        # The newest entry of a write of ours that was acknowledged.
+        # Highest applied index at which one of our writes was acknowledged.
         self._acknowledged_index = 0
         self.fired: Counter[str] = Counter()
         network = cluster.network
@@ -109,7 +109,7 @@ class Nemesis:
         return fault
 
     def _step(self, steps: Iterator[float]) -> bool:
-        """Go on with a scheme; say whether it goes on later."""
+        """Run a scheme's next step; return whether another one follows."""
 
         def go_on() -> None:
             if self.running:
@@ -123,21 +123,21 @@ class Nemesis:
         return delay_ms is not None
 
     def hold(self, ways: Iterable[Direction]) -> Hold:
-        """Stall some directions."""
+        """Stall the given link directions."""
         return Hold(self, ways)
 
     def any(self) -> SimNode:
-        """Return any node that takes part."""
+        """Return a random node that is in use."""
         return self.cluster.nodes[self.world.random.choice(sorted(self.cluster.nodes))]
 
     def restart_later(self, node: SimNode, within_ms: tuple[float, float] = (50, 1500)) -> None:
-        """Start a node again that is down."""
+        """Restart a node after a random delay, if it is still down."""
         self.world.after(
             self.world.random.uniform(*within_ms), lambda: None if node.alive else node.start()
         )
 
     def burst(self, node: SimNode, count: int, every_ms: float = 0.7) -> None:
-        """Let a client write so many entries through one node."""
+        """Send `count` writes through one node."""
         size = self.world.random.choice([8, 40, 150])
 
         def write(number: int) -> None:
@@ -149,7 +149,7 @@ class Nemesis:
             self.world.after(number * every_ms, partial(write, number))
 
     def propose(self, node: SimNode, command: Command, *, raising: bool = False) -> None:
-        """Ask for one command; the answer cannot be delivered where it raises."""
+        """Propose one command. With `raising`, delivering the reply raises an exception."""
 
         def answered(results: object, _failure: object) -> None:
             if results is not None:
@@ -162,12 +162,12 @@ class Nemesis:
         node.guarded(lambda: node.replica.propose([command], SimSlot(answered, asked=node)))
 
     def probe(self, node: SimNode, count: int = 1, every_ms: float = 10.0) -> None:
-        """Let a client read from one node, again and again."""
+        """Send `count` reads to one node."""
         for number in range(count):
             self.world.after(number * every_ms, lambda: self._read(node))
 
     def _read(self, node: SimNode) -> None:
-        """Read, and see that nothing is missing that was acknowledged before."""
+        """Read, and check that the node has every write acknowledged before."""
         if not node.alive or not self.running:
             return
         floor = self._acknowledged_index
@@ -185,12 +185,12 @@ class Nemesis:
         node.guarded(lambda: node.replica.read([command], SimSlot(answered, asked=node)))
 
     def probe_levels(self, node: SimNode) -> None:
-        """Read at every level, and see that each keeps its promise."""
+        """Read at every level, and check each level's guarantee."""
         if node.alive and self.running:
             read_at_every_level(self.cluster, node)
 
     def ask_transfer(self, leader: SimNode, target: str | None) -> None:
-        """Ask a leader to hand leadership over."""
+        """Request a leadership transfer."""
 
         def answered(results: object, _failure: object) -> None:
             if results is not None:
@@ -202,7 +202,7 @@ class Nemesis:
         leader.guarded(lambda: leader.replica.transfer_leadership(node_id, slot))
 
     def ask_snapshot(self, node: SimNode) -> None:
-        """Ask for a snapshot, as an operator may at any time."""
+        """Request a snapshot, as an operator may at any time."""
         slot = SimSlot(lambda _results, _failure: None, asked=node)
         node.guarded(lambda: node.replica.take_snapshot(slot))
 
@@ -251,7 +251,7 @@ class Nemesis:
     # ------------------------------------------------------------------- disks
 
     def _power_cut_with_slow_disks(self) -> None:
-        """All lose power while much is written and nothing synced: who answered too early?"""
+        """Cut all power while many writes are unsynced, to expose early acknowledgements."""
         self.fired["power_cut_with_slow_disks"] += 1
         for node in self.cluster.nodes.values():
             node.slow_disk = 100.0
@@ -287,7 +287,7 @@ class Nemesis:
         self.world.after(self.world.random.uniform(200, 2500), over)
 
     def _wipe(self) -> None:
-        """Wipe one disk, if every other one counts: a minority, and no more."""
+        """Wipe one disk, only if all nodes are admitted, so that at most a minority is lost."""
         if not all(
             node.alive and node.replica.status().admitted for node in self.cluster.nodes.values()
         ):
@@ -313,7 +313,7 @@ class Nemesis:
         self._hold_for_a_while({(source, target)})
 
     def _partial(self) -> None:
-        """Some pairs do not hear each other: a bridge, a ring, a chain."""
+        """Partition random pairs of nodes, which forms bridges, rings or chains."""
         self.fired["partial"] += 1
         names = sorted(self.cluster.nodes)
         ways: set[Direction] = set()
@@ -333,7 +333,7 @@ class Nemesis:
         self.cluster.network.disconnect(*self._pair())
 
     def _flap(self) -> None:
-        """A link that breaks again and again."""
+        """Break one link repeatedly."""
         self.fired["flap"] += 1
         pair = self._pair()
         at_ms = 0.0
@@ -361,14 +361,14 @@ class Nemesis:
             self.ask_transfer(leader, None)
 
     def _failing_command(self) -> None:
-        """A command that nobody thought of raises on every node that applies it."""
+        """Propose a command that raises an unexpected exception on every node."""
         leader = self.cluster.leader()
         if leader is not None:
             self.fired["failing_command"] += 1
             self.propose(leader, (Opcode.APPEND, b"failing", None, 1))
 
     def _undeliverable_answer(self) -> None:
-        """Who asked is gone when the answer comes, and to answer raises."""
+        """Propose a write whose client is gone, so that replying raises an exception."""
         leader = self.cluster.leader()
         if leader is not None:
             self.fired["undeliverable_answer"] += 1
@@ -376,7 +376,7 @@ class Nemesis:
             self.propose(leader, command, raising=True)
 
     def stop(self) -> None:
-        """No more faults; everything works again."""
+        """Stop injecting faults and revert all of them."""
         self.running = False
         self.cluster.network.heal()
         for node in self.cluster.nodes.values():

@@ -24,17 +24,17 @@ if TYPE_CHECKING:
     from tests.support.sim.faults.nemesis import Nemesis
 
 Scheme = Iterator[float]
-# How closely a scheme watches for its moment, in ms.
+# Initial polling interval of a waiting scheme.
 WATCH_MS = 0.7
 
 
 def between(ones: set[str], others: set[str]) -> set[Direction]:
-    """Return the directions from some nodes to others."""
+    """Return the link directions from `ones` to `others`."""
     return {(one, other) for one in ones for other in others if one != other}
 
 
 def around(cluster: Cluster, inside: set[str]) -> set[Direction]:
-    """Return all directions between some nodes and the rest."""
+    """Return all link directions between `inside` and the other nodes."""
     outside = set(cluster.network.nodes) - inside
     return between(inside, outside) | between(outside, inside)
 
@@ -42,7 +42,7 @@ def around(cluster: Cluster, inside: set[str]) -> set[Direction]:
 def until(
     nemesis: Nemesis, condition: Callable[[], bool], limit_ms: float, *, patience: float = 1.05
 ) -> Scheme:
-    """Wait for something, and no longer than that, looking ever less often."""
+    """Poll `condition` at growing intervals, for at most `limit_ms`."""
     end_ms = nemesis.world.now_ms + limit_ms
     step_ms = WATCH_MS
     while not condition() and nemesis.world.now_ms < end_ms:
@@ -51,14 +51,14 @@ def until(
 
 
 def others_of(nemesis: Nemesis, node: SimNode) -> list[str]:
-    """Return the names of all others, in an order that the seed chose."""
+    """Return the names of the other nodes in random order."""
     names = sorted(name for name in nemesis.cluster.nodes if name != node.name)
     nemesis.world.random.shuffle(names)
     return names
 
 
 def successor(nemesis: Nemesis, leader: SimNode, term: int) -> Callable[[], bool]:
-    """Return the condition that somebody else leads a later term."""
+    """Return a predicate that is true once another node leads a later term."""
 
     def has_come() -> bool:
         now = nemesis.cluster.leader()
@@ -68,13 +68,13 @@ def successor(nemesis: Nemesis, leader: SimNode, term: int) -> Callable[[], bool
 
 
 def crash(nemesis: Nemesis, node: SimNode, back_ms: tuple[float, float] = (50, 1200)) -> None:
-    """End a process, sometimes with the power."""
+    """Crash a node, sometimes with a power cut, and restart it later."""
     node.crash(power_cut=nemesis.world.chance(0.5))
     nemesis.restart_later(node, back_ms)
 
 
 def _greet(nemesis: Nemesis) -> None:
-    """Read from whoever leads now, and write through it, as its first clients."""
+    """Send reads and writes to the current leader, as its first clients would."""
     leader = nemesis.cluster.leader()
     if leader is not None:
         nemesis.probe(leader, 8, 1.5)
@@ -85,10 +85,10 @@ def _greet(nemesis: Nemesis) -> None:
 
 
 def deaf_leader(nemesis: Nemesis) -> Scheme:
-    """A leader is heard and hears nothing, then is not heard either, and comes back.
+    """A leader loses its incoming links, then its outgoing ones, and later reconnects.
 
-    What it wrote in between is held by others and not known to be committed; what
-    it wrote after that is held by nobody else.
+    Entries from the first phase are replicated but not known to be committed. Entries from the
+    second exist only on that leader.
     """
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
@@ -115,10 +115,10 @@ def deaf_leader(nemesis: Nemesis) -> Scheme:
 
 
 def minority_leader(nemesis: Nemesis) -> Scheme:
-    """A leader and too few others write on alone; their answers reach it terms later.
+    """A leader replicates to a minority, whose replies arrive several terms later.
 
-    Meanwhile the rest goes on without them and overwrites what they acknowledged;
-    the answers come when the old leader leads again.
+    Meanwhile the majority overwrites the acknowledged entries. The replies arrive when the old
+    leader leads again.
     """
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
@@ -135,7 +135,7 @@ def minority_leader(nemesis: Nemesis) -> Scheme:
     try:
         nemesis.burst(leader, 5 + world.random.randrange(30), 4)
         yield from until(nemesis, successor(nemesis, leader, term), 2500)
-        # Nothing new reaches the friends from it, nor it from them.
+        # Now also cut the leader off from its minority.
         cut_off = nemesis.hold(between({leader.name}, friends))
         apart.release(breaks=world.chance(0.5))
         yield world.random.uniform(300, 1200)
@@ -156,9 +156,9 @@ def minority_leader(nemesis: Nemesis) -> Scheme:
 
 
 def divergent_return(nemesis: Nemesis) -> Scheme:
-    """A leader writes alone, others go on without it; it returns far behind and astray.
+    """An isolated leader keeps writing, then returns far behind with a divergent log.
 
-    While it is put right, its disk is slow and the power goes, or the new leader does.
+    While its log is repaired, its disk is slow and it loses power, or the new leader crashes.
     """
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
@@ -191,7 +191,7 @@ def divergent_return(nemesis: Nemesis) -> Scheme:
 def _trouble_while_it_catches_up(nemesis: Nemesis, node: SimNode) -> Scheme:
     world, cluster = nemesis.world, nemesis.cluster
     if world.chance(0.4):
-        # Watch for the turn in which it is put right.
+        # Wait for the turn in which its log is repaired.
         term = node.replica.status().term
         last = node.replica.status().last_index
         yield from until(
@@ -215,7 +215,7 @@ def _trouble_while_it_catches_up(nemesis: Nemesis, node: SimNode) -> Scheme:
 
 
 def short_reigns(nemesis: Nemesis) -> Scheme:
-    """Leaders follow each other, and each ends before it has told more than a few."""
+    """Several leaders in a row each fail after replicating to only a few nodes."""
     world, cluster = nemesis.world, nemesis.cluster
     held = []
     try:
@@ -242,10 +242,10 @@ def short_reigns(nemesis: Nemesis) -> Scheme:
 
 
 def figure_eight(nemesis: Nemesis) -> Scheme:
-    """The first leads again, with an entry of its old term; meanwhile another has led.
+    """Raft's figure 8: a leader is re-elected with an entry from its earlier term.
 
-    Nobody had that entry, and nobody has anything of the term in between but its
-    leader, who is away (Raft, figure 8).
+    No other node had that entry. The entries of the term in between exist only on that term's
+    leader, which is unreachable.
     """
     world, cluster = nemesis.world, nemesis.cluster
     first = cluster.leader()
@@ -278,7 +278,7 @@ def figure_eight(nemesis: Nemesis) -> Scheme:
 
 
 def crash_after_commit(nemesis: Nemesis) -> Scheme:
-    """A leader ends as soon as it has committed, before anybody else knows."""
+    """A leader crashes right after a commit, before any follower learns of it."""
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
     if leader is None:
@@ -305,7 +305,7 @@ def crash_after_commit(nemesis: Nemesis) -> Scheme:
 
 
 def wakes_alone(nemesis: Nemesis) -> Scheme:
-    """A leader sleeps for an election and wakes to what it was told before it slept."""
+    """A leader freezes during an election and wakes up to messages from before it."""
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
     if leader is None:
@@ -317,14 +317,14 @@ def wakes_alone(nemesis: Nemesis) -> Scheme:
         late = nemesis.hold(between(others, {leader.name}))
         yield world.random.uniform(0, 120)
     leader.paused_until_ms = world.now_ms + sleep_ms
-    # What clients ask meanwhile waits where it arrives.
+    # Client requests queue up at the frozen node.
     world.after(sleep_ms - 5, lambda: nemesis.probe(leader, 20, 8))
     yield world.random.uniform(4, 30)
     hold = nemesis.hold(around(cluster, {leader.name}))
     try:
         if late is not None:
             yield max(0.0, leader.paused_until_ms - world.now_ms - world.random.uniform(0, 80))
-            # What they had answered arrives, and nothing that they say since.
+            # Deliver the followers' old replies, but nothing newer.
             cluster.network.let_through(sorted(late.ways))
         now = cluster.leader()
         if now is not None and now is not leader:
@@ -337,10 +337,10 @@ def wakes_alone(nemesis: Nemesis) -> Scheme:
 
 
 def forgetful_leader(nemesis: Nemesis) -> Scheme:
-    """The leader forgets what it has not synced, and who has it is away.
+    """A leader loses its unsynced entries while the followers that have them are down.
 
-    One other node follows a leader with a slow disk, the rest hears nothing. Then the
-    leader loses power, and comes back to the rest while the follower is down.
+    A leader with a slow disk replicates to only some followers. It then loses power and rejoins the
+    other nodes while those followers are down.
     """
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
@@ -369,7 +369,7 @@ def forgetful_leader(nemesis: Nemesis) -> Scheme:
 
 
 def resend_during_sync(nemesis: Nemesis) -> Scheme:
-    """A follower is sent again what its slow disk is still syncing, and loses power."""
+    """A follower receives entries again while it is still syncing them, then loses power."""
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
     if leader is None:
@@ -396,7 +396,7 @@ def resend_during_sync(nemesis: Nemesis) -> Scheme:
 
 
 def crash_storm(nemesis: Nemesis) -> Scheme:
-    """For a while everybody ends between any two effects and is started again at once."""
+    """For a while, nodes crash between any two effects and restart at once."""
     world, cluster = nemesis.world, nemesis.cluster
     nodes = list(cluster.nodes.values())
     for node in nodes:
@@ -418,7 +418,7 @@ def crash_storm(nemesis: Nemesis) -> Scheme:
 
 
 def interrupted_install(nemesis: Nemesis) -> Scheme:
-    """A follower is away until only a snapshot helps; something comes in between."""
+    """A follower lags until it needs a snapshot, and the transfer is interrupted."""
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
     if leader is None:
@@ -472,11 +472,11 @@ def _interruption(nemesis: Nemesis, follower: SimNode) -> Scheme:
 
 
 def snapshot_in_the_middle(nemesis: Nemesis) -> Scheme:
-    """A snapshot ends in the middle of what a returning leader had not committed.
+    """A snapshot ends in the middle of a returning leader's uncommitted entries.
 
-    It writes entries that some have, and then others that nobody has. One who was
-    away gets the former piece by piece, takes a snapshot between two pieces and leads
-    when the old leader returns, whose log then goes on behind that snapshot, astray.
+    The leader writes entries that some followers receive, then entries that none receives. A
+    lagging node gets the former in several appends and takes a snapshot between two of them. It
+    leads when the old leader returns, whose log diverges after that snapshot.
     """
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
@@ -503,9 +503,9 @@ def snapshot_in_the_middle(nemesis: Nemesis) -> Scheme:
             return
         new = now.replica
         yield from until(nemesis, lambda: new.status().commit_index > shared, 1000)
-        # Any other entry might make it take the next snapshot too early.
+        # Any other entry could trigger the next snapshot too early.
         cluster.quiet_until_ms = world.now_ms + 6000
-        # Piece by piece: what is committed goes with each of them.
+        # The entries arrive in several appends, each with the commit index.
         holds[0].release(breaks=True)
         yield from until(
             nemesis,
@@ -519,10 +519,10 @@ def snapshot_in_the_middle(nemesis: Nemesis) -> Scheme:
         )
         if slow.alive and committed < slow.replica.status().applied_index < shared:
             nemesis.ask_snapshot(slow)
-            # Longer than it waits for a checkpoint; then it begins where it stands.
+            # After the checkpoint wait expires, it takes the snapshot at its current index.
             yield CHECKPOINT_WAIT_MS * 1.2
         holds[0].release(breaks=True)
-        # It counts once others are known to hold the same.
+        # The snapshot counts once other nodes confirm the same state.
         yield from until(
             nemesis,
             lambda: not slow.alive or slow.replica.status().snapshot_index > committed,
@@ -541,7 +541,7 @@ def snapshot_in_the_middle(nemesis: Nemesis) -> Scheme:
 
 
 def unheard(nemesis: Nemesis) -> Scheme:
-    """One node does not hear the leader, though all else works and clients are quiet."""
+    """One node stops hearing from the leader, in an otherwise healthy and idle cluster."""
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
     if leader is None:
@@ -561,9 +561,9 @@ def unheard(nemesis: Nemesis) -> Scheme:
 
 
 def restart_in_lease(nemesis: Nemesis) -> Scheme:
-    """All who promised a leader their vote restart, while one stands that has not.
+    """The followers that back a read lease restart while another node campaigns.
 
-    The leader hears nothing of it and reads on.
+    The leader is cut off and keeps serving reads.
     """
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
@@ -571,12 +571,12 @@ def restart_in_lease(nemesis: Nemesis) -> Scheme:
         return
     others = others_of(nemesis, leader)
     rival = cluster.nodes[others[0]]
-    # The rival's log has to stay as good as theirs.
+    # Keep the rival's log as up to date as the other followers' logs.
     cluster.quiet_until_ms = world.now_ms + 1800
     holds = [nemesis.hold(between({leader.name}, {rival.name}))]
     holds.append(nemesis.hold(between({rival.name}, {leader.name})))
     try:
-        # Until it has asked in vain, and is about to ask again.
+        # Wait until the rival has campaigned in vain and is about to retry.
         yield world.random.uniform(700, 900)
         ahead_ms = world.random.uniform(60, 160)
         yield from until(nemesis, lambda: _stands_within(rival, ahead_ms), 700, patience=1.0)
@@ -599,14 +599,14 @@ def restart_in_lease(nemesis: Nemesis) -> Scheme:
 
 
 def _stands_within(node: SimNode, ahead_ms: float) -> bool:
-    """Whether a follower is about to ask for votes."""
+    """Return whether a follower will campaign within `ahead_ms`."""
     if not node.alive:
         return True
     return node.replica._core.next_deadline_ms() - node.clock.now_ms() < ahead_ms
 
 
 def unheard_successor(nemesis: Nemesis) -> Scheme:
-    """A leader hands over and hears nothing more, least of all that it worked."""
+    """A leader starts a transfer, then receives nothing and never learns that it succeeded."""
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
     if leader is None:
@@ -629,7 +629,7 @@ def unheard_successor(nemesis: Nemesis) -> Scheme:
 
 
 def answers_after_the_end(nemesis: Nemesis) -> Scheme:
-    """A leader gets the answers to its last rounds when another one is about to lead."""
+    """A leader gets the replies to its last rounds just before another node is elected."""
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
     if leader is None:
@@ -657,7 +657,7 @@ def answers_after_the_end(nemesis: Nemesis) -> Scheme:
 
 
 def reads_in_a_minority(nemesis: Nemesis) -> Scheme:
-    """A leader and too few who follow it read on while the rest elects another one."""
+    """A leader and a minority keep serving reads while the majority elects a new leader."""
     world, cluster = nemesis.world, nemesis.cluster
     leader = cluster.leader()
     if leader is None or len(cluster.nodes) < 5:

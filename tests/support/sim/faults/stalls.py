@@ -33,7 +33,7 @@ TICK_MS = 25.0
 def stall(
     node: SimNode, duration_ms: float, *, applying: bool = False, lost_share: float = 0.0
 ) -> None:
-    """Let a node execute a command for so long, and tick meanwhile."""
+    """Simulate a command of `duration_ms` on a node, with its stall timer ticking."""
     world, stalls, life = node.world, node.replica.stalls, node.life
     end_ms = node.paused_until_ms = world.now_ms + duration_ms
     node.stalled_ms += duration_ms
@@ -44,7 +44,7 @@ def stall(
         if not node.alive or node.life != life:
             return
         if node.paused_until_ms != end_ms:
-            # Frozen in the middle, or let off: its next turn ends the stall.
+            # Another fault froze or resumed the node; its next turn ends the stall.
             node.stalled_ms += HOLD_MS_MAX + node.config.timing.election_timeout_ms[0]
             node.wake()
         elif not node.is_frozen:
@@ -59,7 +59,7 @@ def stall(
 
 
 def _consensus(engine: Any) -> object:
-    """Return what only a step may change, and no busy frame."""
+    """Return the engine state that only a step may change, never a busy frame."""
     peers = [
         (state.confirmed_round, engine.match_indexes[state.node], engine.next_indexes[state.node])
         for state in engine.peers.values()
@@ -69,7 +69,7 @@ def _consensus(engine: Any) -> object:
 
 
 def _a_tick_changes_nothing(node: SimNode) -> None:
-    """It interrupts a command, which must not notice."""
+    """A tick interrupts a command, so it must not raise or change the engine."""
     invariant = "a_tick_changes_nothing"
     node.cluster.invariants.checks[invariant] += 1
     engine = node.replica._core._engine
@@ -83,7 +83,7 @@ def _a_tick_changes_nothing(node: SimNode) -> None:
 
 
 def _watch_busy_frames(node: SimNode) -> None:
-    """Check what each frame does to the timers of the node that receives it."""
+    """Check how each busy frame affects the receiver's timers."""
     engine, invariant = node.replica._core._engine, "a_busy_frame_only_postpones"
     on_busy = engine.on_busy
 
@@ -103,7 +103,7 @@ def _watch_busy_frames(node: SimNode) -> None:
 
 
 def _watch_own_stalls(node: SimNode) -> None:
-    """Check the lease directly: a read seldom meets one that is too long."""
+    """Check the read lease directly, because reads rarely hit an overlong one."""
     engine, invariant = node.replica._core._engine, "a_stall_extends_no_read_lease"
     excuse_stall = engine.excuse_stall
 
@@ -118,7 +118,7 @@ def _watch_own_stalls(node: SimNode) -> None:
 
 
 class StallNemesis:
-    """Gives a node a long command now and then, and all of them a long entry.
+    """Injects long commands on single nodes, and long entries on all of them.
 
     Attributes:
         fired: Stalls by kind.
@@ -131,16 +131,15 @@ class StallNemesis:
         self._pause_ms = self._dice.choice([(500, 4000), (2000, 10_000)])
         self._running = True
         self._lives: dict[str, int] = {}
-        # The newest long entry: its index, how long it takes, and who has not applied it yet.
+        # The newest long entry: index, duration, and the nodes that have not applied it.
         self._entry: tuple[int, float, set[str]] = (0, 0.0, set())
-        # How long the next leader stalls that has proposed something; 0 for not at all.
+        # Stall duration for the next leader with a pending proposal; 0 for none.
         self._writing_ms = 0.0
         self.fired: Counter[str] = Counter()
         cluster.turn_listeners.append(self._turned)
         self._next()
 
     def stop(self) -> None:
-        """No more stalls."""
         self._running = False
 
     def _next(self) -> None:
@@ -160,7 +159,7 @@ class StallNemesis:
         self.fired[kind] += 1
         duration_ms = dice.choice([dice.uniform(30, 700), dice.uniform(700, 2500)])
         if kind == ANNOUNCED:
-            # Seldom past the bound, since that takes a fifth of a run.
+            # Rarely exceed the bound, because such a stall takes a fifth of a run.
             stall(node, OTHER_MS_MAX + 2500 if dice.random() < 0.05 else duration_ms)
         elif kind == SILENT:
             node.paused_until_ms = self._world.now_ms + duration_ms
@@ -177,7 +176,7 @@ class StallNemesis:
         return node.alive and not node.is_frozen and not node.replica.stalls.is_stalled
 
     def _cut_off(self, node: SimNode, duration_ms: float) -> None:
-        """A node believes that its peers wait, and is read from before it learns better."""
+        """Stall an isolated node, which assumes that its peers wait, then read from it."""
         cluster = self._cluster
         ways = scenarios.around(cluster, {node.name})
         cluster.network.stall(ways)

@@ -11,12 +11,12 @@ from dataclasses import replace
 
 from raftkv.config.schema import Config
 
-# The most stays: it decides when a deaf leader leaves, which is judged.
+# The maximum is fixed, because a check relies on when an isolated leader steps down.
 _MAX_MS = 600
 
 
 def with_other_timeouts(config: Config, seed: int, life: int) -> Config:
-    """Return the config of one start of a node; in two of three seeds as it is."""
+    """Return the config for one start of a node; unchanged in two of three seeds."""
     if seed % 3 != 1:
         return config
     dice = random.Random(f"timeouts of {config.node.id} in life {life} of seed {seed}")

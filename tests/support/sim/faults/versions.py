@@ -19,17 +19,17 @@ from tests.support.sim.checks.invariants import Violation
 if TYPE_CHECKING:
     from tests.support.sim.node import SimNode
 
-# One seed in so many has older nodes at its beginning.
+# One seed in this many starts with old nodes.
 EVERY_SEEDS = 4
 UPGRADE_CHANCE = 0.4
 DOWNGRADE_CHANCE = 0.15
 
 
 class Versions:
-    """Which nodes are older.
+    """Tracks which nodes run the old version.
 
     Attributes:
-        is_switching: The switch was proposed.
+        is_switching: A leader has proposed the new cluster version.
     """
 
     def __init__(self, seed: int) -> None:
@@ -41,11 +41,11 @@ class Versions:
         self._taken_back: set[str] = set()
 
     def level_of(self, name: str) -> int:
-        """Return what a node knows."""
+        """Return the newest cluster version that a node supports."""
         return cluster_version.VERSION_2 if name in self._older else cluster_version.NEWEST
 
     def starting(self, name: str) -> None:
-        """Choose the version in which a node is started."""
+        """Choose the version that a node starts with."""
         if not self._is_mixed:
             return
         if name not in self._started:
@@ -60,9 +60,9 @@ class Versions:
             self._taken_back.add(name)
 
     def switching(self, configuration: Configuration) -> None:
-        """A leader proposes to use what only the new version knows.
+        """Check that all members are upgraded when a leader proposes the switch.
 
-        A member that has just been taken back may have told it otherwise.
+        Members that were rolled back are exempt, because the leader may not know yet.
         """
         self.is_switching = True
         for member in configuration.members:
@@ -73,9 +73,9 @@ class Versions:
                 )
 
     def upgrade_all(self, nodes: Iterable[SimNode]) -> None:
-        """Upgrade who is still older, as an operator does in the end.
+        """Upgrade the remaining old nodes, as an operator eventually does.
 
-        One that was no member when the others went on finds nobody before.
+        An old node that was not a member at the switch cannot connect until then.
         """
         for node in nodes:
             if node.name in self._older:
@@ -85,7 +85,7 @@ class Versions:
                     node.world.after(100, node.start)
 
     def seen(self, node: SimNode, store: KvStore) -> None:
-        """An entry was applied, or an image loaded."""
+        """Check that an old node's store stays at a cluster version that it supports."""
         if node.name in self._older and store.cluster_version > cluster_version.VERSION_2:
             raise Violation(
                 f"{node.name} was given what its version does not know",
@@ -94,7 +94,7 @@ class Versions:
 
 
 def can_link(one: SimNode, other: SimNode) -> bool:
-    """Whether each knows what the other's log needs."""
+    """Return whether each node supports the cluster version that the other requires."""
     levels_known = one.replica.hello().cluster_version, other.replica.hello().cluster_version
     return (
         levels_known[0] >= other.replica.required_cluster_version

@@ -17,7 +17,7 @@ def _catch_up_at_once(self: LeaderTracker) -> bool:
 
 
 def _follow_late(self: Accounts) -> None:
-    """Take over the users of the turn before."""
+    """Use the users of the previous turn."""
     replica: Any = self._replica
     users = replica.store.users
     before = self.__dict__.setdefault("late", users)
@@ -27,7 +27,7 @@ def _follow_late(self: Accounts) -> None:
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Add them to the others; the arguments are those of `tests.support.sim.planted.consensus`."""
+    """Register this module's bugs, using the helpers of `consensus`."""
 
     def plant(name: str, rule: str, owner: Any, **replacements: Any) -> None:
         @mutant(name, rule)

@@ -16,7 +16,7 @@ def _without_parts(view: Any, *args: Any) -> None:
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Add the mutants of this module."""
+    """Register this module's bugs, using the helpers of `consensus`."""
     mutant("parts", "a snapshot includes the chunks of incomplete commands")(
         lambda: patched(View, __init__=_without_parts)
     )

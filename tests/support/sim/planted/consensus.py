@@ -65,10 +65,9 @@ class Mutant:
     """One planted bug.
 
     Attributes:
-        name: For the command line and the page.
-        rule: What holds without it, in one line.
-        plant: Puts it in place, for as long as the context lasts, and gives the
-            core class to run.
+        name: Name on the command line and the generated page.
+        rule: The rule that the bug breaks, in one line.
+        plant: Context manager that installs the bug and yields the core class to run.
     """
 
     name: str
@@ -92,7 +91,7 @@ def _core_of(engine: type[SnapshotOverrides]) -> type[RaftCore]:
 
 
 def _engine(name: str, rule: str) -> Callable[[type[SnapshotOverrides]], type[SnapshotOverrides]]:
-    """Plant another engine."""
+    """Register an engine subclass as a planted bug."""
 
     def add(engine: type[SnapshotOverrides]) -> type[SnapshotOverrides]:
         _mutant(name, rule)(lambda: contextlib.nullcontext(_core_of(engine)))
@@ -102,7 +101,7 @@ def _engine(name: str, rule: str) -> Callable[[type[SnapshotOverrides]], type[Sn
 
 
 def _core(name: str, rule: str) -> Callable[[type[RaftCore]], type[RaftCore]]:
-    """Plant another core."""
+    """Register a core subclass as a planted bug."""
 
     def add(core_class: type[RaftCore]) -> type[RaftCore]:
         _mutant(name, rule)(lambda: contextlib.nullcontext(core_class))
@@ -113,7 +112,7 @@ def _core(name: str, rule: str) -> Callable[[type[RaftCore]], type[RaftCore]]:
 
 @contextlib.contextmanager
 def patched(owner: Any, **replacements: Any) -> Iterator[type[RaftCore]]:
-    """Replace attributes of a module or class for a while."""
+    """Temporarily replace attributes of a module or class."""
     kept = {name: getattr(owner, name) for name in replacements}
     for name, value in replacements.items():
         setattr(owner, name, value)
@@ -138,7 +137,7 @@ class _RepliesWithoutTerm(SnapshotOverrides):
 
 @_engine("B", "a follower truncates only from the first real conflict")
 class _TruncatesAlways(SnapshotOverrides):
-    """Everything behind the previous index goes; the commit index with it, as the library's."""
+    """Truncates everything after the previous index and lowers the commit index, like PySyncObj."""
 
     def _skip_held(self, entries: list[WireEntry], previous: int) -> tuple[list[WireEntry], int]:
         if not entries and previous < self.log.last_index:
@@ -152,13 +151,13 @@ class _TruncatesAlways(SnapshotOverrides):
         self._SyncObj__raftCommitIndex = min(commit, self.log.last_index)
 
 
-# The commit index that N1's heartbeats carry, above the number of the round.
+# N1's heartbeats carry the commit index in the bits above the round number.
 _COMMIT_SHIFT = 40
 
 
 @_engine("N1", "a message that did not verify the log commits nothing")
 class _CommitsUnverified(SnapshotOverrides):
-    """While a snapshot streams in, heartbeats carry the commit index, and it is believed."""
+    """Heartbeats carry the commit index, which followers trust even while a snapshot streams in."""
 
     def send(self, node_id: NodeId, message: Any, depends: WriteSequence | None = None) -> None:
         if type(message) is Heartbeat and self.is_leader:
@@ -173,13 +172,13 @@ class _CommitsUnverified(SnapshotOverrides):
             self.set_commit(Index(commit))
 
 
-# Messages of one burst at most.
+# Maximum number of messages per burst.
 _BURST = 50
 
 
 @_engine("N4", "a burst of rejections rewinds the next index only once")
 class _RewindsAgain(SnapshotOverrides):
-    """The library's rejections, answers to them, and bursts that no answer interrupts."""
+    """Restores PySyncObj's rejections, its handling of them, and its uninterrupted bursts."""
 
     def _next_hint(self, previous: int, held_term: int | None) -> int:
         return self.log.last_index + 1 if held_term is None else previous
@@ -240,7 +239,7 @@ _mutant("sent early", "a message is sent only after the state it depends on is s
 
 @_engine("sync in flight", "an entry resent while its sync is in flight is not acknowledged")
 class _AcknowledgesWhatIsInFlight(SnapshotOverrides):
-    """Only what this very step writes is waited for."""
+    """An acknowledgement waits only for the writes of the current step."""
 
     def _acknowledge(self, node_id: NodeId, message: Append, index: Index) -> None:
         depends = self.log.hard_state_sequence
@@ -285,12 +284,12 @@ class _CountsUnsynced(SnapshotOverrides):
         SnapshotOverrides.advance_commit(self)
 
 
-# Commit indexes beside the logs, by the ids of their disks.
+# Commit indexes stored outside the logs, by disk id.
 HINTS: dict[str, int] = {}
 
 
 class _BelievesTheHint(SnapshotOverrides):
-    """What stands at or below the hint is committed, whatever it is (the library's loop)."""
+    """Treats any entry at or below the hint as committed, like PySyncObj's apply loop."""
 
     hint = 0
 
@@ -307,7 +306,7 @@ class _BelievesTheHint(SnapshotOverrides):
 
 @_core("hint", "the commit hint is stored in the log's frames and clamped to its end")
 class _HintBesideLogCore(RaftCore):
-    """The hint is kept beside the log, as the library's `.meta` file is, and believed."""
+    """Stores the hint outside the log, like PySyncObj's `.meta` file, and trusts it."""
 
     engine_class = _BelievesTheHint
 
@@ -454,7 +453,7 @@ class _AnyDisk(SnapshotOverrides):
 
 @_engine("V", "each voting member is counted once, and no other node")
 class _CountsVotes(SnapshotOverrides):
-    """The library's handler: everybody is asked, every answer counts."""
+    """Asks every node for a vote and counts every reply, like PySyncObj."""
 
     def is_named(self, node_id: NodeId, state: PeerState) -> bool:
         if self.role == CANDIDATE or self.prevotes is not None:
@@ -522,7 +521,7 @@ class _ReadsBeforeNoop(RaftCore):
 
 @_engine("read rounds", "a read needs replies to a round begun after it arrived")
 class _AnyRoundConfirms(SnapshotOverrides):
-    """An answer that arrives after the read confirms it, whenever its round began."""
+    """Any reply that arrives after a read confirms it, even one from an earlier round."""
 
     def _note_round(self, state: PeerState, round_: int) -> None:
         SnapshotOverrides._note_round(self, state, self.round)
@@ -538,7 +537,7 @@ class _ReadsWithoutRound(SnapshotOverrides):
 
 
 def _apply_again(applier: Any, store: Any) -> None:
-    """The entry that was being applied counts as not applied."""
+    """Mark the entry that was being applied as not applied."""
     applier._core._engine._SyncObj__raftLastApplied = Index(store.applied_index)
 
 
@@ -632,7 +631,7 @@ watches.plant_all(_mutant, patched)
 versions.plant_all(_mutant, patched)
 
 
-# --------------------------------------------------- sessions, scripts and rights
+# ---- ----------------------------------------------------- sessions, scripts and ACL
 
 sessions.plant_all(_mutant, patched)
 scripts.plant_all(_mutant, patched)

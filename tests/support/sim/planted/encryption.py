@@ -14,13 +14,13 @@ from raftkv.storage.wal_recovery import Recovery
 
 
 def _seal_by_place(cipher: Any, data: bytes, place: bytes) -> bytes:
-    """The position of a batch, or the number of a block, serves as nonce."""
+    """Use the batch position or block number as the nonce."""
     nonce = place[-48:][:8].ljust(NONCE_BYTES, b"\0")
     return nonce + bytes(cipher._aead.encrypt(nonce, data, place))
 
 
 def _begin_plain_parts(disk: Any, name: str, **named: Any) -> Any:
-    """What comes from the leader is written as it comes."""
+    """Write a snapshot received from the leader without encryption."""
     if name.endswith(".part"):
         return disk.open(name, create=True)
     return begin_file(disk, name, **named)
@@ -28,7 +28,7 @@ def _begin_plain_parts(disk: Any, name: str, **named: Any) -> Any:
 
 @contextlib.contextmanager
 def _blind(patched: Callable[..., Any]) -> Iterator[Any]:
-    """Without its key, nothing of a segment can be read: neither checksums nor synced ends."""
+    """Treat a segment whose key is missing as unreadable, including checksums and sync marks."""
     cipher_of, read_header = DataKeys.cipher_of, Recovery._read_header
     decode_frame = wal_recovery.decode_frame
     unread: set[bytes] = set()
@@ -59,7 +59,7 @@ _WRONG_KEY = Cipher(None, bytes(24), bytes)  # type: ignore[arg-type]
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Add the mutants of this module."""
+    """Register this module's bugs, using the helpers of `consensus`."""
     mutant("nonce by place", "nonces are random, because file offsets are rewritten")(
         lambda: patched(Cipher, seal=_seal_by_place)
     )

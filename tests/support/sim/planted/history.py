@@ -13,12 +13,12 @@ from raftkv.replica.writes.history_compaction import HistoryCompaction
 
 
 def _begin_anew(_loader: Any, _meta: HistoryMeta, revision: int) -> History:
-    """A restored store knows nothing of what was before it."""
+    """Start a restored store with an empty history."""
     return History(revision)
 
 
 def _compact_alone(bounds: Any, store: Any, _configuration: Any, _now_ms: int) -> Command | None:
-    """A leader drops what it has too much of, and tells nobody."""
+    """Compact the leader's history locally, without a log entry."""
     history = store.history
     kept = bounds._limits.history_revisions
     if history.revision - history.compacted > kept + 20:
@@ -30,7 +30,7 @@ _TAKE = HistoryLoader._add
 
 
 def _deaths_as_removals(loader: Any, change: tuple[int, int, bytes], before: Any) -> None:
-    """An image does not tell why a key went."""
+    """Load expirations from a snapshot as deletions."""
     revision, kind, key = change
     _TAKE(loader, (revision, kind - 1 if kind == EXPIRE else kind, key), before)
 
@@ -38,7 +38,7 @@ def _deaths_as_removals(loader: Any, change: tuple[int, int, bytes], before: Any
 def plant_all(
     mutant: Callable[[str, str], Callable[[Any], Any]], patched: Callable[..., Any]
 ) -> None:
-    """Name them with the decorators of the collection."""
+    """Register this module's bugs, using the helpers of `consensus`."""
     mutant("history lost", "a snapshot holds the history")(
         lambda: patched(HistoryLoader, finish=_begin_anew)
     )

@@ -14,7 +14,7 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.replica.reads.linearizable import Read
 from raftkv.replica.requests import ReplicaRequests
 
-# Revisions that are refused although they are held.
+# Number of retained revisions that are wrongly rejected.
 REFUSED = 20
 
 _check = mvcc_reads.check_revision
@@ -24,29 +24,29 @@ _read_sliced = ReplicaRequests.read_sliced
 
 
 def _get_of_the_next(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """The change behind the revision counts as one before it."""
+    """Read one revision later than requested."""
     opcode, key, revision = command
     return mvcc_reads.get_at(keyspace, (opcode, key, min(revision + 1, keyspace.revision)))
 
 
 def _take_back_without_gone(past: Any, changes: Any) -> None:
-    """Only keys that are still there are looked at: those removed meanwhile are left out."""
+    """Omit keys that have been deleted since the revision."""
     _take_back(past, changes)
     past.gone.clear()
 
 
 def _take_back_nothing(past: Any, changes: Any) -> None:
-    """What has changed since is shown as it is now."""
+    """Return current values instead of past ones."""
 
 
 def _skip_changed(past: Any, changes: Any) -> None:
-    """A key that has changed since is left out."""
+    """Omit keys that have changed since the revision."""
     _take_back(past, changes)
     past.entries = dict.fromkeys(past.entries)
 
 
 def _page_behind_the_next(*arguments: Any) -> Generator[None, None, object]:
-    """A page says to go on behind the first key that it has no room for."""
+    """Skip the first key that did not fit on the page."""
     answer: Any = yield from _page(*arguments)
     if answer[5] is not None:
         answer[5] += b"\0"
@@ -54,7 +54,7 @@ def _page_behind_the_next(*arguments: Any) -> Generator[None, None, object]:
 
 
 def _compacted_early(keyspace: Keyspace, revision: int) -> None:
-    """The oldest revisions that are held are refused, too."""
+    """Reject the oldest retained revisions as compacted."""
     _check(keyspace, revision)
     oldest = keyspace.history.compacted
     if revision < oldest + REFUSED and oldest:
@@ -64,7 +64,7 @@ def _compacted_early(keyspace: Keyspace, revision: int) -> None:
 
 
 def _read_at_once(replica: Any, command: Command, slot: Any, *, linearizable: bool) -> None:
-    """A range needs no round."""
+    """Serve a range read without a confirmation round."""
     if command[0] == Opcode.KV_RANGE and replica.is_leader:
         replica._execute_one(Read([command], slot, sliced=True))
     else:
@@ -74,7 +74,7 @@ def _read_at_once(replica: Any, command: Command, slot: Any, *, linearizable: bo
 def plant_all(
     mutant: Callable[[str, str], Callable[[Any], Any]], patched: Callable[..., Any]
 ) -> None:
-    """Name them with the decorator of the collection."""
+    """Register this module's bugs, using the helpers of `consensus`."""
     mutant("past off by one", "a past read returns the key as of the requested revision")(
         lambda: patched(
             store_module,

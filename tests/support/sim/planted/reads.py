@@ -30,7 +30,7 @@ class _VotesAfterStart(SnapshotOverrides):
 
 
 class _LeaseFromArrival(SnapshotOverrides):
-    """The lease counts from when the answer came, not from when its round began."""
+    """The lease counts from the arrival of a reply, not from the start of its round."""
 
     def _note_round(self, state: PeerState, round_: int) -> None:
         SnapshotOverrides._note_round(self, state, round_)
@@ -51,7 +51,7 @@ class _LeaseBeforeNoop(RaftCore):
 
 
 class _IndexWithoutRound(SnapshotOverrides):
-    """A leader answers a follower at once, without asking anybody."""
+    """A leader returns a read index without confirming its leadership."""
 
     def begin_index_round(self, round_: int, index: Index) -> None:
         SnapshotOverrides.begin_index_round(self, round_, index)
@@ -59,7 +59,7 @@ class _IndexWithoutRound(SnapshotOverrides):
 
 
 class _FreshSinceHeard(SnapshotOverrides):
-    """A store counts as new as of when the proof arrived."""
+    """Staleness counts from the arrival of the freshness proof."""
 
     def on_freshness(self, node_id: NodeId, message: Freshness) -> None:
         self._heard.append(self._heard[-1]._replace(round=0, at_ms=self.now_ms))
@@ -67,7 +67,7 @@ class _FreshSinceHeard(SnapshotOverrides):
 
 
 class _FreshUnconfirmed(SnapshotOverrides):
-    """What a leader knows to be committed is told without a round that confirms it."""
+    """A leader sends freshness proofs without a confirming round."""
 
     def prove_freshness(self) -> None:
         kept = self.confirmed_round
@@ -97,7 +97,7 @@ def plant_all(
     mutant: Callable[[str, str], Callable[[Any], Any]],
     patched: Callable[..., Any],
 ) -> None:
-    """Name them with the decorators of the collection."""
+    """Register this module's bugs, using the helpers of `consensus`."""
     engine("lease transfer", "a read lease ends before a leadership transfer")(
         _LeaseOutlivesTransfer
     )

@@ -16,7 +16,7 @@ def _whenever_it_leads(self: ScriptBarrier, _store: KvStore) -> bool:
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Add them to the others; the arguments are those of `tests.support.sim.planted.consensus`."""
+    """Register this module's bugs, using the helpers of `consensus`."""
 
     def plant(name: str, rule: str, owner: Any, **replacements: Any) -> None:
         @mutant(name, rule)

@@ -27,7 +27,7 @@ def _parts_without_answers(session: OnceSession, version: int) -> Any:
 
 
 def _always_new(session: OnceSession, number: int) -> tuple[object, int] | None:
-    """Take every copy for the first one."""
+    """Treat every copy of a write as the first."""
     kept = session.answers.get(number)
     return kept if kept is not None and kept[0] is FENCED else None
 
@@ -42,7 +42,7 @@ def _keep_few(
 
 
 def _free_to_newest(self: Sessions, session: OnceSession, lowest: int) -> None:
-    """Whatever is below the number of the command counts as finished."""
+    """Free all results below the newest one, even if the client still needs them."""
     _FREE_BELOW(self, session, max(session.answers, default=lowest))
 
 
@@ -54,11 +54,11 @@ def _keep_no_fence(
 
 
 def _renew_never(_self: Sessions, _session: OnceSession, _lease_time_ms: int) -> None:
-    """A session lives for its time after it was opened."""
+    """Never renew, so a session expires one TTL after it was opened."""
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Add them to the others; the arguments are those of `tests.support.sim.planted.consensus`."""
+    """Register this module's bugs, using the helpers of `consensus`."""
 
     def plant(name: str, rule: str, owner: Any, **replacements: Any) -> None:
         @mutant(name, rule)

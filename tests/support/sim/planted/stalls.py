@@ -26,7 +26,7 @@ def _tick_and_raise(stalls: Any) -> None:
 
 
 class _NoticeBroadcasts(SnapshotOverrides):
-    """The followers are told the commit index as a step would tell them."""
+    """A tick sends the commit index with a full broadcast, as a step would."""
 
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
         self.broadcast_requested = True
@@ -40,7 +40,7 @@ class _BusyInAnyTerm(SnapshotOverrides):
 
 
 class _BusyConfirms(SnapshotOverrides):
-    """A busy follower counts as one that has answered."""
+    """A follower's busy frame counts as a reply to the current round."""
 
     def on_busy(self, item: PeerBusy) -> None:
         SnapshotOverrides.on_busy(self, item)
@@ -85,7 +85,7 @@ def plant_all(
     mutant: Callable[[str, str], Callable[[Any], Any]],
     patched: Callable[..., Any],
 ) -> None:
-    """Name them with the decorators of the collection."""
+    """Register this module's bugs, using the helpers of `consensus`."""
     mutant("tick raises", "a tick raises nothing into the command that it interrupts")(
         lambda: patched(Stalls, tick=_tick_and_raise)
     )

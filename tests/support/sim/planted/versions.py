@@ -10,13 +10,13 @@ from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 
 
 def _all_that_answer(switch: Any, node: Any) -> int:
-    """A member that is down is taken for one that has been upgraded."""
+    """Assume that a member that is down has been upgraded."""
     hello = switch._linked.get(node)
     return hello.cluster_version if hello is not None else cluster_version.NEWEST
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Add the mutants of this module."""
+    """Register this module's bugs, using the helpers of `consensus`."""
     mutant("switch early", "the cluster version is not raised while a member is down")(
         lambda: patched(VersionUpgrade, _known_by=_all_that_answer)
     )

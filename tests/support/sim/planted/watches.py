@@ -20,7 +20,7 @@ _wait = WatchHub._wait
 
 
 def _falls_behind_too_late(hub: Any, watch: Watch, *arguments: Any) -> None:
-    """A watch without room counts the revision it was not told as told."""
+    """Mark a revision as delivered although the watcher's buffer was full."""
     if not watch.watcher.has_room():
         hub._leave_index(watch)
         watch.position = max(watch.position, arguments[0])
@@ -30,13 +30,13 @@ def _falls_behind_too_late(hub: Any, watch: Watch, *arguments: Any) -> None:
 
 
 def _leaves_unread(hub: Any, watch: Watch, *arguments: Any) -> None:
-    """A watch without room is passed over."""
+    """Skip a watcher whose buffer is full."""
     if watch.watcher.has_room():
         hub._push(watch, *arguments)
 
 
 def _adds_live(hub: Any, watch: Watch, first_revision: int | None) -> int:
-    """Whoever comes from the past is told what comes from now on."""
+    """Make a watch from a past revision live without catching up."""
     position = int(_add(hub, watch, first_revision))
     if not watch.is_live:
         hub._behind.clear()
@@ -45,20 +45,20 @@ def _adds_live(hub: Any, watch: Watch, first_revision: int | None) -> int:
 
 
 def _half_revisions(history: History, after: int, limit: int) -> Any:
-    """A slice ends behind so many changes, in the middle of a revision."""
+    """End a slice in the middle of a revision."""
     for revision, changes in _revisions(history, after, limit):
         yield revision, changes[: max(1, len(changes) // 2)]
 
 
 def _tells_again(hub: Any, change: Any, _revision: int, found: Any) -> None:
-    """A live watch is told what it caught up with, once more."""
+    """Resend changes that a live watch already received while catching up."""
     for watch in hub._live.all():
         if watch.matches(change[2]):
             found.setdefault(watch, []).append(change)
 
 
 def _progress_of_the_store(hub: Any, watch: Watch) -> int:
-    """Progress is what the store has, not what the watch was told."""
+    """Report the store's revision as progress, instead of the last delivered one."""
     return int(hub._history().revision)
 
 
@@ -68,7 +68,7 @@ def _never_compacted(history: History, revision: int) -> None:
 
 
 def _foreseen(replica: Any) -> History:
-    """A plain SET that is next in the log is told before it is committed."""
+    """Expose the next plain SET in the log before it is committed."""
     store = replica.store
     history: History = store.history
     entry = replica._core.log.entry_at(store.applied_index + 1)
@@ -89,7 +89,7 @@ def _foreseen(replica: Any) -> History:
 def plant_all(
     mutant: Callable[[str, str], Callable[[Any], Any]], patched: Callable[..., Any]
 ) -> None:
-    """Name them with the decorator of the collection."""
+    """Register this module's bugs, using the helpers of `consensus`."""
     mutant("watch skips", "a lagging watch resumes at the first undelivered change")(
         lambda: patched(WatchHub, _deliver=_falls_behind_too_late)
     )

@@ -20,10 +20,10 @@ _LETTERS = "abc"
 
 
 class Step(NamedTuple):
-    """One command, and the operation that it is.
+    """One command and the matching model operation.
 
     Attributes:
-        convert: From the reply to the result that the model knows.
+        convert: Converts the reply to the model's result.
     """
 
     kind: str
@@ -42,7 +42,7 @@ Mix = list[tuple[Maker, int]]
 
 
 class Steps(ABC):
-    """Makes up commands on the families of keys that it knows."""
+    """Base class of the command generators for one or more key families."""
 
     def __init__(self, dice: random.Random) -> None:
         self._dice = dice
@@ -50,14 +50,14 @@ class Steps(ABC):
 
     @abstractmethod
     def families(self) -> dict[str, Mix]:
-        """Return by family what may be asked, and how often."""
+        """Return the weighted command generators of each family."""
 
     @abstractmethod
     def last_reads(self, family: str, key: str) -> list[Step]:
-        """Return the reads that show all that a key, or a group, holds."""
+        """Return reads that cover the entire contents of a key or group."""
 
     def _value(self) -> str:
-        """Return a value that nobody else writes."""
+        """Return a unique value."""
         self._made += 1
         return f"{self._made}."
 
@@ -81,7 +81,7 @@ class Steps(ABC):
         return on_key("persist", key, (), (Opcode.PERSIST, key.encode()))
 
     def _exists(self, key: str) -> Step:
-        """Ask for what tells only whether there is the key."""
+        """Pick a command whose reply is used only to test whether the key exists."""
         name = key.encode()
         command, told_if_none = self._dice.choice(
             (
@@ -116,7 +116,7 @@ def across(
     keys: Iterable[str],
     convert: Callable[[Any], Value] | None = None,
 ) -> Step:
-    """Return a step on several keys: a transaction of one."""
+    """Return a step on several keys, modelled as a transaction of one command."""
     told = convert or plain
     names = tuple(dict.fromkeys((key, *keys)))
     steps = ((kind, key, *arguments),)
@@ -129,7 +129,6 @@ def members_of(group: str) -> tuple[str, ...]:
 
 
 def encoded(texts: Iterable[str]) -> list[bytes]:
-    """Return texts as arguments of a command."""
     return [text.encode() for text in texts]
 
 
@@ -137,7 +136,7 @@ def encoded(texts: Iterable[str]) -> list[bytes]:
 
 
 def plain(reply: Any) -> Value:
-    """Return a reply as a value of a history; an error as its text."""
+    """Convert a reply to a history value; an error becomes its text."""
     if isinstance(reply, bytes):
         return reply.decode("latin-1")
     if isinstance(reply, ErrorReply):
@@ -153,26 +152,26 @@ def plain(reply: Any) -> Value:
 
 
 def ordered(reply: Any) -> Value:
-    """Return a reply whose order says nothing."""
+    """Convert an unordered reply to a sorted tuple."""
     return tuple(sorted(map(_text, reply)))
 
 
 def couples(reply: Any) -> Value:
-    """Return a flat reply as pairs."""
+    """Convert a flat reply to pairs."""
     return tuple(
         (plain(first), plain(second)) for first, second in zip(reply[::2], reply[1::2], strict=True)
     )
 
 
 def ordered_couples(reply: Any) -> Value:
-    """Return pairs whose order says nothing."""
+    """Convert a flat, unordered reply to sorted pairs."""
     return tuple(
         sorted((_text(one), _text(two)) for one, two in zip(reply[::2], reply[1::2], strict=True))
     )
 
 
 def picked(convert: Callable[[Any], Any]) -> Callable[[Any], Value]:
-    """Return how to convert a random choice: that of a single one, too, becomes a list."""
+    """Return a converter for random selections; a single element becomes a tuple too."""
 
     def convert_choice(reply: Any) -> Value:
         if reply is None:
@@ -184,7 +183,7 @@ def picked(convert: Callable[[Any], Any]) -> Callable[[Any], Value]:
 
 
 def page(convert: Callable[[Any], Any]) -> Callable[[Any], Value]:
-    """Return how to convert a page of a scan that holds all: else it fits nothing."""
+    """Return a converter for a one-page scan; an incomplete page matches no model result."""
 
     def convert_page(reply: Any) -> Value:
         cursor, items = reply
@@ -199,5 +198,5 @@ def _text(item: bytes) -> str:
 
 
 def on_clock_of_history(start: int) -> Callable[[Any], Value]:
-    """Return how to convert a deadline: no key and no deadline are told by what is below zero."""
+    """Return a converter of deadlines to the history's clock; -1 and -2 are unchanged."""
     return lambda reply: reply if reply < 0 else reply - start

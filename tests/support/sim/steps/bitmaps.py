@@ -14,10 +14,9 @@ _Field = tuple[str, int, int, int, int, str]
 
 
 class BitSteps(Steps):
-    """Reads and changes bits; strings stay short, so that reads tell much."""
+    """Bitmap commands. Strings stay short, so that each read reveals much of the state."""
 
     def families(self) -> dict[str, Mix]:
-        """See `Steps`."""
         bits: Mix = [
             (self._set_bit, 30), (self._get_bit, 10), (self._count, 10), (self._position, 8),
             (self._bitfield, 14), (self._bitfield_ro, 8), (self._get, 18), (self._del, 2),
@@ -29,7 +28,6 @@ class BitSteps(Steps):
         return {"bits": bits, "bit group": one_of_them}
 
     def last_reads(self, family: str, key: str) -> list[Step]:
-        """See `Steps`."""
         return [self._get(one) for one in (members_of(key) if "group" in family else (key,))]
 
     def _in_group(self, make: Callable[[str], Step]) -> Callable[[str], Step]:
@@ -60,7 +58,7 @@ class BitSteps(Steps):
         first, last, unit = self._range()
         end = self._dice.choice((None, last))
         bit = self._dice.randrange(2)
-        # Without an end there is no unit.
+        # A unit requires an end.
         unit = "byte" if end is None else unit
         command = (Opcode.BITPOS, key.encode(), bit, first, end, int(unit == "bit"), None)
         return on_key("bitpos", key, (bit, first, end, unit), command)

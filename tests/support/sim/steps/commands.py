@@ -55,7 +55,7 @@ def _one_if_done(reply: Any) -> Value:
 
 
 class Asker(Steps):
-    """Makes up commands; every value it writes is another one."""
+    """Generates commands for all families. Every value that it writes is unique."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world.random)
@@ -93,14 +93,13 @@ class Asker(Steps):
         return members_of(key) if family is not None and "group" in family else (key,)
 
     def last_reads(self, family: str, key: str) -> list[Step]:
-        """Return the reads that end a run: they show all that a key, or a group, holds."""
+        """Return the final reads of a run, which cover the contents of a key or group."""
         for steps in self._collections:
             if family in steps.families():
                 return steps.last_reads(family, key)
         return [self.mget(key)] if "group" in family else [self._get(key)]
 
     def families(self) -> dict[str, Mix]:
-        """See `Steps`."""
         register = [
             (self._get, 38), (self._set, 22), (self._setnx, 8), (self._setxx, 6),
             (self._getset, 5), (self._set_get, 4), (self._setnx_get, 4), (self._getdel, 4),
@@ -234,7 +233,7 @@ class Asker(Steps):
         return on_key("expiretime", key, (), command, on_clock_of_history(WALL_START_MS // 1000))
 
     def _until_ms(self) -> tuple[int, int]:
-        """Return a time in the future: on the clock of the history, in us, and of the store."""
+        """Return a future time on the history's clock (microseconds) and on the store's (ms)."""
         until_ms = int(self._world.now_ms) + self._ttl_ms()
         return until_ms * 1000, WALL_START_MS + until_ms
 
@@ -256,7 +255,7 @@ class Asker(Steps):
 
     def _expire_if(self, key: str) -> Step:
         ttl_ms, extension = self._ttl_ms(), self._dice.choice((0, 1, 2))
-        # One of the last values that were written may well be there.
+        # A recently written value is likely to match.
         compared = f"{max(1, self._made - self._dice.randrange(4))}."
         command = (Opcode.EXPIRE_IF, key.encode(), compared.encode(), ttl_ms, extension)
         return on_key("pexpireif", key, (compared, ttl_ms, extension), command)
@@ -266,7 +265,7 @@ class Asker(Steps):
         return Step("incrby", (key,), (amount,), (Opcode.INCRBY, key.encode(), amount), plain)
 
     def _incr_by_script(self, key: str) -> Step:
-        """Count as scripts do that read first, and write what they have computed."""
+        """Increment with a read-modify-write script."""
         amount = self._dice.choice((1, 2, 5, -1, -3))
         words = (key.encode(), b"%d" % amount)
         command = (Opcode.EVAL, int(ScriptKind.TEXT), _COUNTING, 1, *words)
@@ -295,7 +294,7 @@ class Asker(Steps):
 
     def _strlen(self, key: str) -> Step:
         name = key.encode()
-        # All of a text is what it has in common with itself.
+        # The LCS of a string with itself is the whole string.
         commands = ((Opcode.STRLEN, name), (Opcode.LCS, name, name, 1, 0, 0, 0, None))
         return Step("strlen", (key,), (), self._dice.choice(commands), plain)
 
@@ -314,7 +313,7 @@ class Asker(Steps):
         return Step("transaction", tuple(keys), tuple(steps), command, convert)
 
     def mget(self, group: str) -> Step:
-        """The read that ends a run."""
+        """Read all keys of a group, as at the end of a run."""
         keys = list(members_of(group))
         command = (Opcode.MGET, *(key.encode() for key in keys))
         return self._transaction([("get", key) for key in keys], keys, command, plain)
@@ -325,7 +324,7 @@ class Asker(Steps):
         return self._transaction([("get", key) for key in keys], keys, command, plain)
 
     def _range(self, group: str) -> Step:
-        """Read a whole group as a range, which is in slices, and of one moment all the same."""
+        """Read a whole group with KV RANGE, which runs in slices but must be atomic."""
         keys = list(members_of(group))
         first, *_, last = sorted(key.encode() for key in keys)
         command = (Opcode.KV_RANGE, first, last + b"\0", 100, None, 0)
@@ -373,7 +372,7 @@ class Asker(Steps):
         source, target = self._dice.sample(members_of(group), 2)
         replace = self._dice.choice((0, 1))
         flags = int(CopyFlag.REPLACE) if replace else 0
-        # Between databases it does the same: there, a key has another name.
+        # A copy between databases is the same operation, since a database is a key prefix.
         opcode = self._dice.choice((Opcode.COPY, Opcode.COPY_TO))
         command = (opcode, source.encode(), target.encode(), flags)
         return self._transaction(
@@ -387,7 +386,7 @@ class Asker(Steps):
         return self.transactions.ask(group)
 
     def _member_get(self, group: str) -> Step:
-        """Read a value together with its revisions, which no model knows."""
+        """Read with KV GET, ignoring the revisions, which the model lacks."""
         key = self._dice.choice(members_of(group))
         command = (Opcode.KV_GET, key.encode())
         return on_key("get", key, (), command, lambda reply: plain(reply[1]) if reply else None)

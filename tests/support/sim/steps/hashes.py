@@ -29,16 +29,15 @@ _ALL_FIELDS = _FIELDS + _COUNTERS + _FLOATS
 
 
 def _only(reply: Any) -> Value:
-    """Return what the one field was answered with."""
+    """Return the result for the only field."""
     return plain(reply[0] if type(reply) is list else reply)
 
 
 class HashSteps(Steps):
-    """Reads and changes hashes; some fields are counters."""
+    """Hash commands; some fields are counters."""
 
     def families(self) -> dict[str, Mix]:
-        """See `Steps`."""
-        # Many writers of one field: each result shows the order.
+        # Many clients write the same field, so each result reveals the order.
         changes: Mix = [
             (self._set, 18), (self._set_if_none, 6), (self._set_all, 4), (self._delete, 8),
             (self._increase, 10), (self._increase_float, 4),
@@ -54,7 +53,6 @@ class HashSteps(Steps):
         return {"hash": changes + reads + ends}
 
     def last_reads(self, family: str, key: str) -> list[Step]:
-        """See `Steps`."""
         return [self._get_all(key)]
 
     def _some(self) -> list[str]:

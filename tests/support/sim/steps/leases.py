@@ -18,7 +18,7 @@ _REMEMBERED = 3
 
 
 class LeaseSteps(Steps):
-    """Takes, keeps and gives back a key."""
+    """Acquires, renews and releases a leased key."""
 
     def __init__(self, dice: Any) -> None:
         super().__init__(dice)
@@ -26,7 +26,6 @@ class LeaseSteps(Steps):
         self._leases = 0
 
     def families(self) -> dict[str, Mix]:
-        """See `Steps`."""
         return {
             "leased": [
                 (self._take, 30), (self._get, 26), (self._keep, 20), (self._revoke, 8),
@@ -36,16 +35,15 @@ class LeaseSteps(Steps):
         }  # fmt: skip
 
     def last_reads(self, family: str, key: str) -> list[Step]:
-        """See `Steps`."""
         return [self._get(key)]
 
     def _a_lease(self, key: str) -> tuple[int, int]:
-        """Return id and time to live of one of the last takes."""
+        """Return the id and TTL of a recent lease on the key."""
         return self._dice.choice(self._taken.get(key) or [(2**50, 1000)])
 
     def _take(self, key: str) -> Step:
         self._leases += 1
-        # Ids of one family of keys differ from those of all others.
+        # Each key has its own range of lease ids.
         lease_id = (hash_of(key) << 20) + self._leases
         ttl_ms = self._dice.choice((200, 800, 3000))
         self._taken[key] = [*self._taken.get(key, [])[1 - _REMEMBERED :], (lease_id, ttl_ms)]
@@ -100,7 +98,7 @@ class LeaseSteps(Steps):
 
 
 def hash_of(key: str) -> int:
-    """Return a small number that tells keys apart, in every process the same."""
+    """Return a 31-bit hash of a key that is the same in every process."""
     number = 0
     for letter in key.encode():
         number = (number * 257 + letter) % 2**31

@@ -18,15 +18,14 @@ from tests.support.sim.steps.base import (
 )
 
 _ENDS = ("left", "right")
-# An element that is there more than once, beside those which are all different.
+# The only element that may repeat; all others are unique.
 _COMMON = "p"
 
 
 class ListSteps(Steps):
-    """Reads and changes lists, as queues most of all; they stay short."""
+    """List commands, mostly queue operations on short lists."""
 
     def families(self) -> dict[str, Mix]:
-        """See `Steps`."""
         queue: Mix = [
             (self._push, 26), (self._push_if_there, 4), (self._pop, 14), (self._pop_many, 5),
             (self._set, 4), (self._insert, 5), (self._remove, 5), (self._trim, 4),
@@ -41,7 +40,6 @@ class ListSteps(Steps):
         return {"list": queue, "list group": group}
 
     def last_reads(self, family: str, key: str) -> list[Step]:
-        """See `Steps`."""
         keys = members_of(key) if "group" in family else (key,)
         return [self._whole(one) for one in keys]
 
@@ -134,7 +132,7 @@ class ListSteps(Steps):
         return self._whole(self._dice.choice(members_of(group)))
 
     def _move(self, group: str) -> Step:
-        # The same one now and then: a list that is rotated.
+        # Source and target are sometimes equal, which rotates the list.
         source, target = self._dice.choices(members_of(group), k=2)
         ends = self._end(), self._end()
         command = (Opcode.LMOVE, *encoded((source, target)), *map(_ENDS.index, ends))
@@ -147,7 +145,7 @@ class ListSteps(Steps):
         return across("lmpop", keys[0], (keys, end, count), command, keys)
 
     def _pop_first_one(self, group: str) -> Step:
-        """Pop as those do who wait; the reply has the element alone instead of a list."""
+        """Pop as blocking commands do; the reply has one element instead of a list."""
         keys = tuple(self._dice.sample(members_of(group), 2))
         end = self._end()
         command = (Opcode.LIST_POP_FIRST, _ENDS.index(end), *encoded(keys))
@@ -155,6 +153,6 @@ class ListSteps(Steps):
 
 
 def _with_one_element(reply: Any) -> Value:
-    """Return a key and an element as a key and a list of one."""
+    """Convert (key, element) to (key, (element,))."""
     told = plain(reply)
     return (told[0], (told[1],)) if isinstance(told, tuple) else told

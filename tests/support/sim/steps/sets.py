@@ -30,10 +30,9 @@ _COMBINED = {
 
 
 class SetSteps(Steps):
-    """Reads and changes sets of a few members: what was taken at random shows in the rest."""
+    """Set commands on few members, so that the remainder reveals a random pop."""
 
     def families(self) -> dict[str, Mix]:
-        """See `Steps`."""
         alone: Mix = [
             (self._add, 28), (self._remove, 8), (self._pop, 8), (self._pop_many, 4),
             (self._members, 16), (self._has, 6), (self._have, 6), (self._size, 4),
@@ -46,7 +45,6 @@ class SetSteps(Steps):
         return {"set": alone, "set group": group}
 
     def last_reads(self, family: str, key: str) -> list[Step]:
-        """See `Steps`."""
         keys = members_of(key) if "group" in family else (key,)
         return [self._members(one) for one in keys]
 

@@ -30,24 +30,23 @@ _COMBINED = {
     "union": (Opcode.ZUNION, Opcode.ZUNIONSTORE),
     "diff": (Opcode.ZDIFF, Opcode.ZDIFFSTORE),
 }
-# A search around a place in Africa that reaches beyond the other side of the earth.
+# A geo search around (0, 0) whose radius covers the whole earth.
 _EVERYWHERE = (None, b"0", b"0", b"30000", None, b"KM", 0, 0, 0, None)
-# By, low, high.
+# Kind of range, lower bound, upper bound.
 _Range = tuple[str, int | str, int | str]
 
 
 class SortedSetSteps(Steps):
-    """Reads and changes sorted sets; scores are integers, so that sums of them are exact."""
+    """Sorted set commands. Scores are integers, so sums are exact."""
 
     def families(self) -> dict[str, Mix]:
-        """See `Steps`."""
         alone: Mix = [
             (self._add, 28), (self._remove, 6), (self._pop, 7), (self._remove_range, 5),
             (self._range, 14), (self._score, 6), (self._scores, 5), (self._size, 3), (self._has, 8),
             (self._rank, 6), (self._count, 5), (self._scan, 4), (self._pick, 4),
             (self._exists, 1), (self._del, 1),
         ]  # fmt: skip
-        # A range of names makes sense among equal scores only.
+        # Lexicographic ranges are defined only for equal scores.
         names: Mix = [
             (self._add_name, 36), (self._range_of_names, 28), (self._count_names, 12),
             (self._remove_names, 12), (self._remove, 6),
@@ -60,7 +59,6 @@ class SortedSetSteps(Steps):
         return {"sorted set": alone, "names": names, "sorted set group": group}
 
     def last_reads(self, family: str, key: str) -> list[Step]:
-        """See `Steps`."""
         keys = members_of(key) if "group" in family else (key,)
         return [self._whole(one) for one in keys]
 
@@ -106,7 +104,7 @@ class SortedSetSteps(Steps):
         return on_key("zcard", key, (), self._dice.choice(commands), _number)
 
     def _has(self, key: str) -> Step:
-        """Ask for what is told of members only, such as where they are."""
+        """Test membership with a geo command, which returns null for a missing member."""
         member = self._member()
         words = key.encode(), member.encode()
         command = self._dice.choice(
@@ -147,12 +145,12 @@ class SortedSetSteps(Steps):
 
     @staticmethod
     def _encoded(bounds: _Range) -> tuple[Any, Any]:
-        """Return bounds as a command has them: only ranks are numbers."""
+        """Return the bounds as command arguments; only ranks are integers."""
         _, low, high = bounds
         return tuple(one if isinstance(one, int) else one.encode() for one in (low, high))
 
     def _selection(self, bounds: _Range) -> tuple[tuple[Value, ...], tuple[Any, ...]]:
-        """Return a range with its order and its limit: for the model, and for a command."""
+        """Add an order and a limit to a range; return the model's and the command's arguments."""
         reverse = self._dice.randrange(2)
         offset, limit = (0, -1) if bounds[0] == "rank" else self._dice.choice(((0, -1), (1, 2)))
         flags = int(RangeFlag.REVERSE) * reverse
@@ -211,14 +209,14 @@ class SortedSetSteps(Steps):
         return across("zmpop", keys[0], (keys, end, count), command, keys)
 
     def _pop_first_one(self, group: str) -> Step:
-        """Pop as those do who wait; the reply has one member and its score alone."""
+        """Pop as blocking commands do; the reply has one member and score instead of a list."""
         keys = tuple(self._dice.sample(members_of(group), 2))
         end = self._dice.choice(_ENDS)
         command = (Opcode.ZPOP_FIRST, _ENDS.index(end), *encoded(keys))
         return across("zmpop", keys[0], (keys, end, 1), command, keys, _with_one_member)
 
     def _sources(self, group: str) -> tuple[str, tuple[Value, ...], tuple[Any, ...]]:
-        """Return how to combine two keys: a name, the model's arguments, and a command's words."""
+        """Pick an operation on two keys: its name, model arguments and command arguments."""
         keys = tuple(self._dice.sample(members_of(group), 2))
         name = self._dice.choice(list(_COMBINED))
         aggregate = "sum" if name == "diff" else self._dice.choice(("sum", "min", "max"))
@@ -249,7 +247,7 @@ class SortedSetSteps(Steps):
         return across("zrangestore", target, (source, *arguments), command, (source,))
 
     def _store_places(self, group: str) -> Step:
-        """Store the members that are anywhere on earth: all, with their scores."""
+        """Copy all members and scores with a GEOSEARCHSTORE that covers the earth."""
         target, source = self._dice.sample(members_of(group), 2)
         command = (Opcode.GEOSEARCHSTORE, *encoded((target, source)), *_EVERYWHERE)
         return across("zunionstore", target, ((source,), "sum", ()), command, (source,))
@@ -262,17 +260,17 @@ class SortedSetSteps(Steps):
 
 
 def _number(reply: Any) -> Value:
-    """Return how many members there are, maybe told by name."""
+    """Return the member count from a number or a list of members."""
     return len(reply) if isinstance(reply, list) else plain(reply)
 
 
 def _is_told(reply: Any) -> Value:
-    """Return whether there is anything behind a member."""
+    """Return 1 if a geo reply shows that the member exists, else 0."""
     one = reply[0] if isinstance(reply, list) else reply
     return int(one is not None and not isinstance(one, NullArray))
 
 
 def _with_one_member(reply: Any) -> Value:
-    """Return a key, a member and its score as a key and a list of one pair."""
+    """Convert (key, member, score) to (key, ((member, score),))."""
     told = plain(reply)
     return (told[0], (told[1:],)) if isinstance(told, tuple) else told

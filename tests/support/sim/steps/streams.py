@@ -13,15 +13,14 @@ from tests.support.sim.steps.base import Mix, Step, Steps, encoded, on_key, plai
 _GROUP = b"g"
 _CONSUMERS = ("x", "y")
 _HIGHEST = (1 << 64) - 1
-# No two of them belong to one register, so that their count is exact.
+# No two of these share a HyperLogLog register, so their count is exact.
 _ELEMENTS = ("a", "b", "c", "d", "e", "f")
 
 
 class StreamSteps(Steps):
-    """Adds entries with growing ids, and lets two consumers of a group have them."""
+    """Adds entries with increasing ids, and delivers them to two consumers of a group."""
 
     def families(self) -> dict[str, Mix]:
-        """See `Steps`."""
         stream: Mix = [
             (self._add, 34), (self._range, 12), (self._size, 3), (self._read, 5),
             (self._remove, 4), (self._trim, 2), (self._set_last, 1),
@@ -35,7 +34,6 @@ class StreamSteps(Steps):
         return {"stream": stream, "sketch": sketch}
 
     def last_reads(self, family: str, key: str) -> list[Step]:
-        """See `Steps`."""
         if family == "sketch":
             return [self._count(key)]
         return [self._range(key), self._pending(key)]
@@ -53,14 +51,14 @@ class StreamSteps(Steps):
         return on_key(kind, key, arguments, command, _or_code_word(convert))
 
     def _id(self) -> int:
-        """Return one of the ids that were given last, or the next one."""
+        """Return a recently used id, or the next one."""
         return max(self._made + self._dice.randrange(-8, 2), 1)
 
     # -------------------------------------------------------------------- entries
 
     def _add(self, key: str) -> Step:
         self._made += 1
-        # Now and then behind what somebody else has added meanwhile.
+        # Sometimes use an older id, which another client's entry may have overtaken.
         id_ = max(self._made - self._dice.choice((0, 0, 0, 3)), 1)
         value = f"{self._made}."
         words = (1, int(TrimKind.NONE), 0, 0, 0, id_, 0, b"f", value.encode())
@@ -106,7 +104,7 @@ class StreamSteps(Steps):
         return self._ask("xgroupdestroy", Opcode.XGROUP_DESTROY, key, (_GROUP,))
 
     def _join(self, key: str) -> Step:
-        """Add a consumer that never gets anything: only errors tell something."""
+        """Create an idle consumer; the reply only shows whether the key exists."""
         words = (_GROUP, b"idle")
         return self._ask(
             "xnews", Opcode.XGROUP_CREATECONSUMER, key, words, convert=lambda _: None
@@ -151,7 +149,7 @@ class StreamSteps(Steps):
         command = (Opcode.XINFO, int(InfoKind.NEWS), key.encode(), _GROUP, 0)
         return on_key("xnews", key, (), command, _or_code_word(plain))
 
-    # -------------------------------------------------------------------- counts
+    # ---- ---------------------------------------------------------------- HyperLogLog
 
     def _count_also(self, key: str) -> Step:
         elements = self._dice.sample(_ELEMENTS, self._dice.randrange(1, 3))
@@ -169,7 +167,7 @@ def _is_missing(reply: Any) -> bool:
 
 
 def _or_code_word(convert: Callable[[Any], Value]) -> Callable[[Any], Value]:
-    """Return how to convert a reply: an error is its first word."""
+    """Wrap a converter so that an error becomes its code."""
     return lambda reply: (
         reply.message.split()[0] if isinstance(reply, ErrorReply) else convert(reply)
     )
@@ -181,5 +179,5 @@ def _entries(reply: Any) -> Value:
 
 
 def _of_first_key(reply: Any) -> Value:
-    """Return what was read of the only stream."""
+    """Return the entries read from the only stream."""
     return None if isinstance(reply, NullArray) else _entries(reply[1])

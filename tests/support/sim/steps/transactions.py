@@ -22,9 +22,9 @@ from raftkv.kv.catalog.opcodes import (
 from tests.support.linearizability.history import Value
 from tests.support.sim.steps.base import Step, members_of, plain
 
-# Runs the commands that it is given, if keys have the strings that it is given, too. What it
-# does depends on what it reads, as in most scripts.
-# It does nothing at all in a full store: else it would end in the middle.
+# Runs the given commands if the given keys hold the expected strings. As in most scripts, its
+# writes depend on its reads. The first call makes it fail on a full store before it has any effect,
+# instead of halfway.
 _SCRIPT = b"""
 redis.call('SETRANGE', 'none', 0, '')
 local at, results = 2, {}
@@ -46,10 +46,10 @@ class _Seen(NamedTuple):
 
 
 class TransactionAsker:
-    """Makes up transactions on the keys of a group.
+    """Generates transactions on the keys of a group.
 
     Args:
-        dice: Source of chance.
+        dice: Random generator.
         new_value: Returns a value that was never written before.
     """
 
@@ -59,7 +59,7 @@ class TransactionAsker:
         self._seen: dict[str, dict[str, _Seen]] = {}
 
     def learn(self, command: Command, result: Any) -> None:
-        """Take note of what an observation of keys found."""
+        """Remember the values and revisions that a transaction read."""
         if command[0] != Opcode.EXEC or not isinstance(result, list) or not result:
             return
         if isinstance(result[-1], list):
@@ -158,7 +158,7 @@ class TransactionAsker:
         wrap: Callable[[Sequence[Command]], Command],
         convert: Callable[[Any], Any],
     ) -> Step:
-        """Make a transaction of some commands behind checks."""
+        """Build a transaction of random commands, guarded by `checks`."""
         steps: list[tuple[Value, ...]] = []
         inside: list[Command] = []
         for _ in range(self._dice.choice((1, 2, 2, 3))):
@@ -177,7 +177,7 @@ class TransactionAsker:
 
         def told(reply: Any) -> Any:
             results = convert(reply)
-            # Null is an empty list that is none; a transaction here is never empty.
+            # Transactions here are never empty, so an empty result means a null reply.
             return (*passed, *results) if results else None
 
         return Step("transaction", tuple(keys), (*checks, *steps), wrap(inside), told)
