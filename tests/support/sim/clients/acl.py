@@ -1,6 +1,6 @@
 """A user who keeps writing while their permissions are granted and revoked.
 
-Each node runs the production ACL check: `LeaderTracker`, which says when a new leader is up to date,
+Each node runs the production ACL check: `LeaderTracker`, which says when a leader is up to date,
 and `Accounts`. From the acknowledgement of a revocation until the next grant, no write of the user
 may take effect through any node. The user also writes in the first turn in which a new leader
 accepts writes, when held requests are executed.
