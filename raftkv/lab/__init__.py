@@ -1,15 +1,16 @@
-"""Clusters that are made to be hurt: real nodes, with links, disks and clocks that can fail.
+"""Fault injection for real local clusters: processes, links, disks and clocks.
 
-`raftkv lab` and the scripts in tests/chaos are built from these parts:
+`raftkv lab` and the scripts in tests/chaos share these modules:
 
-* `nodes`: one member, whose process can be killed and frozen;
-* `wishes` and `node`: what its disk and its clock do, changed while it runs;
-* `links`: the directions between nodes, which can be cut and slowed; `proxies` does it
-  without privileges, tests/support/chaos/network.py to the packets themselves;
-* `faults`: each thing that can be done to these, until it is undone again.
+* `nodes`: a node whose process can be killed and frozen;
+* `fault_flags` and `node`: disk and clock faults that can be switched at run time;
+* `links`: directed links that can be cut or delayed. `proxies` implements them without privileges,
+  tests/support/chaos/network.py at packet level;
+* `faults`: one context manager per fault.
 
-`cluster`, `load`, `scenarios`, `run`, `reasons` and `verdict` are the run of `raftkv lab`
-itself. With `--web` visitors of a page lead it: `guide` and `hands` do what they wish,
-`reports`, `book` and `picture` tell the page, `site` serves it, `saved` keeps the run.
-Nothing here reaches a cluster that it has not started.
+`cluster`, `load`, `scenarios`, `run`, `explanations` and `checker` make up a run of `raftkv lab`.
+With `--web`, `web_session` and `manual_faults` execute the user's actions; `reports`, `narration`
+and `page_state` feed the page; `http` serves it; `replay_file` records the run.
+
+The lab only touches clusters that it started itself.
 """

@@ -1,16 +1,16 @@
-"""Was every promise kept? Decided from what the clients of `raftkv lab` were told.
+"""Linearizability checks for the client histories of `raftkv lab`.
 
-Deciding whether any history is linearizable is hard in general. It is easy, and
-exact, for the two shapes that the lab writes:
+Checking an arbitrary history is hard. The lab restricts itself to two workloads that can be checked
+cheaply and exactly:
 
-* a register with one writer that writes 1, 2, 3, ... and leaves it for a new one
-  after a write whose outcome is unknown. Three rules decide: no read sees what was
-  not asked for yet, none misses what was acknowledged before it began, and none goes
-  behind what an earlier read saw. (L. Lamport, On interprocess communication, 1986)
-* a counter to which every client adds one, and whose answers say the order.
+* A single-writer register. The writer writes 1, 2, 3, ... and moves to a new register after a write
+  with an unknown outcome. A read must not return a value whose write has not started, miss a write
+  acknowledged before the read began, or return an older value than an earlier read. (L. Lamport, On
+  interprocess communication, 1986)
+* A counter that all clients increment. The replies give the order.
 
-Pure. Times are microseconds of one clock; an operation precedes another when it
-returned before the other was called. Users: lab.load, cli.lab.
+Pure. Times are microseconds on one clock. An operation precedes another if it returned before the
+other was called.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from typing import NamedTuple
 
 
 class Outcome(enum.Enum):
-    """What a client was told."""
+    """Outcome of a write, as the client saw it."""
 
     ACKNOWLEDGED = "acknowledged"
-    REFUSED = "refused"  # certainly not executed
-    UNKNOWN = "unknown"  # perhaps executed, now or later
+    REFUSED = "refused"  # definitely not executed
+    UNKNOWN = "unknown"  # may have been executed, or may be later
 
 
 class Write(NamedTuple):
-    """One write of a register, or one new key; its value is its own."""
+    """A write to a register or a new key, with a unique value."""
 
     value: int
     called_us: int
@@ -40,7 +40,7 @@ class Write(NamedTuple):
 
 
 class Read(NamedTuple):
-    """One answered read of a register; 0 where there was nothing."""
+    """A completed read of a register; the value is 0 if the key did not exist."""
 
     value: int
     called_us: int
@@ -48,7 +48,7 @@ class Read(NamedTuple):
 
 
 class Increment(NamedTuple):
-    """One addition of one; the result is known if it was acknowledged."""
+    """An increment by one; `result` is valid only if it was acknowledged."""
 
     result: int
     called_us: int
@@ -57,22 +57,22 @@ class Increment(NamedTuple):
 
 
 def register_problems(writes: Sequence[Write], reads: Sequence[Read]) -> list[str]:
-    """Say what is wrong with a register.
+    """Check the history of a register.
 
     Args:
-        writes: Of its only writer, in order, with ascending values. An unknown
-            outcome is the last.
-        reads: Of anybody, in any order.
+        writes: The single writer's writes, in order, with ascending values. Only the last may have
+            an unknown outcome.
+        reads: All clients' reads, in any order.
 
     Returns:
-        One sentence a problem; empty exactly if the history is linearizable.
+        One message per violation; empty if and only if the history is linearizable.
     """
     assert all(one.outcome is not Outcome.UNKNOWN for one in writes[:-1])
     effective = {one.value: one for one in writes if one.outcome is not Outcome.REFUSED}
     acknowledged = [one for one in writes if one.outcome is Outcome.ACKNOWLEDGED]
     returned_us = [one.returned_us for one in acknowledged]
     problems = []
-    seen: list[tuple[int, int]] = [(-1, 0)]  # when a read returned, the most seen up to then
+    seen: list[tuple[int, int]] = [(-1, 0)]  # (return time, highest value read so far)
     for read in sorted(reads, key=lambda one: one.returned_us):
         seen.append((read.returned_us, max(read.value, seen[-1][1])))
     for read in reads:
@@ -81,42 +81,42 @@ def register_problems(writes: Sequence[Write], reads: Sequence[Read]) -> list[st
         seen_before = seen[bisect_left(seen, (read.called_us, 0)) - 1][1]
         write = effective.get(read.value)
         if read.value and write is None:
-            problems.append(f"a read gave {read.value}, which was refused or never written")
+            problems.append(f"a read returned {read.value}, which was refused or never written")
         elif write is not None and write.called_us > read.returned_us:
-            problems.append(f"a read gave {read.value} before it was written")
+            problems.append(f"a read returned {read.value} before it was written")
         elif read.value < least:
-            problems.append(f"a read gave {read.value} after {least} had been acknowledged")
+            problems.append(f"a read returned {read.value} after {least} was acknowledged")
         elif read.value < seen_before:
-            problems.append(f"a read gave {read.value} after {seen_before} had been read")
+            problems.append(f"a read returned {read.value} after {seen_before} had been read")
     return problems
 
 
 def counter_problems(increments: Sequence[Increment], final: Read) -> list[str]:
-    """Say what is wrong with a counter.
+    """Check the history of a counter.
 
     Args:
-        increments: Of everybody, in any order.
-        final: A read behind all of them.
+        increments: All clients' increments, in any order.
+        final: A read that started after all of them.
 
     Returns:
-        One sentence a problem; empty exactly if the history is linearizable.
+        One message per violation; empty if and only if the history is linearizable.
     """
     answered = sorted(one for one in increments if one.outcome is Outcome.ACKNOWLEDGED)
     results = [one.result for one in answered]
     problems = [
-        f"two increments were answered with {one}"
-        for one, other in pairwise(results)
-        if one == other
+        f"two increments returned {one}" for one, other in pairwise(results) if one == other
     ]
     if results and results[-1] > final.value:
         problems.append(
-            f"an increment was answered with {results[-1]}, and the counter says {final.value}"
+            f"an increment returned {results[-1]}, but the final counter is {final.value}"
         )
-    # Behind each result: the earliest return of it and all greater ones.
+    # For each result: the earliest return time among it and all greater results.
     limits_us = [final.returned_us]
     for one in reversed(answered):
         if one.called_us > limits_us[-1]:
-            problems.append(f"{one.result} was counted after a greater number had been answered")
+            problems.append(
+                f"an increment returned {one.result} after a greater value was returned"
+            )
         limits_us.append(min(one.returned_us, limits_us[-1]))
     limits_us.reverse()
     known = set(results)
@@ -124,23 +124,24 @@ def counter_problems(increments: Sequence[Increment], final: Read) -> list[str]:
     unknown_us = sorted(one.called_us for one in increments if one.outcome is Outcome.UNKNOWN)
     if len(missing) > len(unknown_us):
         problems.append(
-            f"the counter says {final.value}: {len(results)} increments were acknowledged and "
+            f"the counter is {final.value}, but {len(results)} increments were acknowledged and "
             f"{len(unknown_us)} are unknown, so some were counted twice"
         )
-    # Both ascend, so the earliest unknown one serves the smallest number best.
+    # Both lists ascend, so it is optimal to match the earliest unknown increment with the smallest
+    # missing value.
     for value, called_us in zip(missing, unknown_us, strict=False):
         if called_us > limits_us[bisect_left(results, value)]:
-            problems.append(f"{value} was counted before anybody asked for it")
+            problems.append(f"the counter reached {value} before that increment was sent")
     return problems
 
 
 def key_problems(writes: Sequence[Write], present: set[int], where: str) -> list[str]:
-    """Say which new keys are missing, or are there although they were refused.
+    """Report acknowledged keys that a node lacks, and refused keys that it has.
 
     Args:
-        writes: One a key.
-        present: Values of the keys that a node holds.
-        where: Name of the node.
+        writes: One write per key.
+        present: Values of the keys that the node holds.
+        where: Node id.
     """
     problems = []
     lost = [
@@ -148,18 +149,18 @@ def key_problems(writes: Sequence[Write], present: set[int], where: str) -> list
     ]
     ghosts = [one for one in writes if one.outcome is Outcome.REFUSED and one.value in present]
     if lost:
-        problems.append(f"{where} lacks {len(lost)} acknowledged writes, {lost[0].value} first")
+        problems.append(f"{where} lacks {len(lost)} acknowledged writes (first: {lost[0].value})")
     if ghosts:
-        problems.append(f"{where} holds {len(ghosts)} refused writes, {ghosts[0].value} first")
+        problems.append(f"{where} holds {len(ghosts)} refused writes (first: {ghosts[0].value})")
     return problems
 
 
 class Check(NamedTuple):
-    """One line of the verdict.
+    """Result of one consistency check.
 
     Attributes:
-        promise: What was checked, with its figures.
-        problems: Empty if it holds.
+        promise: The guarantee that was checked, with its figures.
+        problems: Violations; empty if the check passed.
     """
 
     promise: str
@@ -167,5 +168,5 @@ class Check(NamedTuple):
 
     @property
     def holds(self) -> bool:
-        """Whether nothing contradicts it."""
+        """Whether the check passed."""
         return not self.problems

@@ -1,14 +1,13 @@
-"""A throw-away cluster of real processes, made to be hurt.
+"""A temporary cluster of real processes for fault injection.
 
-Owns a temporary directory of its own, the ports, the config files, the processes and
-the links between them. Nothing here can reach another cluster: addresses, directory and
-settings are made here, settings in the environment are not handed on, and no signal
-goes to a process that was not started here.
+Owns a temporary directory, the ports, the config files, the processes and the links between them.
+It cannot affect another cluster: it generates its own addresses, directory and settings, passes on
+no `RAFTKV_*` variables, and signals only processes that it started.
 
-A lab that was itself killed cannot clean up; the next one ends its processes, which are
-known by their start time, and deletes its directory.
+A lab that is killed cannot clean up. The next lab kills its processes, identified by pid and start
+time, and deletes its directory.
 
-Not thread-safe: belongs to one event loop. Users: lab.run, lab.scenarios.
+Not thread-safe: use it from one event loop.
 """
 
 from __future__ import annotations
@@ -46,19 +45,19 @@ from raftkv.deploy.processes import (
 from raftkv.errors import RaftKvError
 from raftkv.lab.node import WISHES_VARIABLE
 from raftkv.lab.nodes import Node, Process
-from raftkv.lab.proxies import Doorway, ProxiedLinks
+from raftkv.lab.proxies import ProxiedLinks, ProxyAddresses
 from raftkv.types import Member, NodeId
 
 _PREFIX = "raftkv-lab-"
 _OWNER_FILE = "lab.pid"
-# Each lab takes a block: a row of ports a purpose, a port a node.
+# Each lab takes a block of ports: one row per purpose, one port per node.
 _PORTS = range(17400, 25400, 40)
 _PORT_ROW = 10
 _STOP_S_MAX = 8.0
 _POLL_S = 0.02
-# Place of the lab's own page in the first row of ports, behind the nodes.
-_PAGE_PLACE = 9
-# A log of small files, so that a full disk is felt soon.
+# Offset of the lab page's port in the first row, after the nodes' ports.
+_PAGE_PORT_OFFSET = 9
+# Small WAL segments, so that a full disk takes effect quickly.
 SMALL_LOG = (
     "limits.value_bytes_max=65536",
     "limits.request_bytes_max=196608",
@@ -70,15 +69,15 @@ _STATUS_S_MAX = 0.4
 
 
 class NoPortsError(RaftKvError):
-    """There are no free ports for the nodes."""
+    """No block of ports is free for the nodes."""
 
 
 class LabNode(Node):
-    """One node.
+    """A node of the lab's cluster.
 
     Attributes:
-        client: Where clients reach it, whatever is cut.
-        status: What it said last; None while it does not answer.
+        client: Client address; link faults do not affect it.
+        status: Latest status; None while the node does not respond.
     """
 
     def __init__(
@@ -90,26 +89,26 @@ class LabNode(Node):
             f"{LOCAL_HOST}:{base_port + row * _PORT_ROW + number - 1}" for row in range(4)
         )
         self.status: NodeStatus | None = None
-        self._settings = [word for one in settings for word in ("--set", one)]
-        # Set while this process ends because it was made to.
-        self._is_ended = True
+        self._settings = [arg for one in settings for arg in ("--set", one)]
+        # True if the process has not started yet, or the lab stopped it.
+        self._is_exit_expected = True
 
     @property
     def failure(self) -> str:
-        """How its process ended by itself; empty if it runs or was made to end."""
-        if self._is_ended or self.process is None or self.process.poll() is None:
+        """Description of an unexpected exit; empty if it is running or the lab stopped it."""
+        if self._is_exit_expected or self.process is None or self.process.poll() is None:
             return ""
         lines = self.log.read_text(encoding="utf-8", errors="replace").splitlines()
-        last = lines[-1] if lines else "it wrote nothing"
-        return f"{self.id} ended by itself with exit code {self.process.returncode}: {last}"
+        last = lines[-1] if lines else "no output"
+        return f"{self.id} exited unexpectedly with code {self.process.returncode}: {last}"
 
-    def can_answer(self) -> bool:
-        """Whether there is a process that is not frozen."""
+    def can_respond(self) -> bool:
+        """Whether the process is running and not frozen."""
         return self.is_running and not self.is_paused
 
     @property
     def role(self) -> str:
-        """What it is, in one word."""
+        """The Raft role, or `down`, `paused` or `starting`."""
         if not self.is_running:
             return "down"
         if self.is_paused:
@@ -122,7 +121,7 @@ class LabNode(Node):
         }
         environment[WISHES_VARIABLE] = str(self.wishes_path)
         with self.log.open("ab") as log:
-            # A session of its own: Ctrl-C is for the lab, which decides.
+            # Start a new session, so that Ctrl-C reaches only the lab.
             process = subprocess.Popen(
                 [sys.executable, "-P", "-m", "raftkv.lab.node", *arguments, *self._settings],
                 cwd=self.directory, env=node_environment(environment),
@@ -131,24 +130,23 @@ class LabNode(Node):
             )  # fmt: skip
         record = ProcessRecord(process.pid, identity_of(process.pid))
         save_record(self.directory / f"{self.id}.pid", record)
-        self._is_ended = False
+        self._is_exit_expected = False
         self.status = None
         return process
 
     def pause(self) -> None:
-        """Freeze its process."""
         super().pause()
         self.status = None
 
     def kill(self) -> None:
-        """End its process at once; returns when it is gone."""
-        self._is_ended = True
+        """Kill the process and wait until it has exited."""
+        self._is_exit_expected = True
         super().kill()
         self.status = None
 
     async def stop(self) -> None:
-        """Ask its process to end (SIGTERM), and wait; killed if it does not."""
-        self._is_ended = True
+        """Send SIGTERM and wait; kill the process if it does not exit in time."""
+        self._is_exit_expected = True
         self.resume()
         if self.is_running:
             self.signal(signal.SIGTERM)
@@ -160,26 +158,26 @@ class LabNode(Node):
 
 
 class LabCluster:
-    """All nodes of one lab.
+    """The nodes of one lab.
 
     Args:
-        count: How many nodes.
-        base_port: First port of the block to take; None for one that is free.
-        settings: `section.key=value`, for every node.
+        count: Number of nodes.
+        base_port: First port of the block; None picks a free block.
+        settings: `section.key=value` overrides for every node.
 
     Attributes:
-        page_port: For a page of the lab itself.
-        directory: Holds everything; deleted at the end.
-        keep: Whether it is kept instead.
-        links: Between the nodes.
-        changed: Called when somebody begins to lead: its node and its term.
+        page_port: Port for the lab's web page.
+        directory: Holds all files; deleted on close.
+        keep: Whether to keep `directory` instead.
+        links: Links between the nodes.
+        changed: Called with the node and term when a new leader is elected.
     """
 
     def __init__(
         self, count: int, *, base_port: int | None = None, settings: Sequence[str] = ()
     ) -> None:
         base_port = _free_ports(count) if base_port is None else base_port
-        self.page_port = base_port + _PAGE_PLACE
+        self.page_port = base_port + _PAGE_PORT_OFFSET
         self.keep = False
         self.changed: Callable[[LabNode, int], None] = lambda _node, _term: None
         self.directory = Path(tempfile.mkdtemp(prefix=_PREFIX))
@@ -188,11 +186,13 @@ class LabCluster:
         self.nodes = [
             LabNode(self.directory, number, base_port, settings) for number in range(1, count + 1)
         ]
-        self.links = ProxiedLinks({node.id: Doorway(node.dialed, node.peer) for node in self.nodes})
+        self.links = ProxiedLinks(
+            {node.id: ProxyAddresses(node.dialed, node.peer) for node in self.nodes}
+        )
         self._write_files()
         self._client = AsyncClient(self.clients, deadline_s=_STATUS_S_MAX)
         self._watching: asyncio.Task[None] | None = None
-        self._told_term = 0
+        self._reported_term = 0
 
     def _write_files(self) -> None:
         ensure_peer_secret(self.directory / "data" / PEER_SECRET_NAME)
@@ -224,7 +224,7 @@ class LabCluster:
         await self.close()
 
     async def close(self) -> None:
-        """End every process and delete the directory, unless it is to be kept."""
+        """Kill all nodes and delete the directory, unless `keep` is set."""
         if self._watching is not None:
             self._watching.cancel()
         for node in self.nodes:
@@ -232,26 +232,26 @@ class LabCluster:
         await self._client.close()
         await self.links.close()
         if self.keep:
-            # Nobody owns it any more: the next lab must not clean it up.
+            # Without an owner file, the next lab does not delete the directory.
             (self.directory / _OWNER_FILE).unlink(missing_ok=True)
         else:
             shutil.rmtree(self.directory, ignore_errors=True)
 
-    # ------------------------------------------------------------------ questions
+    # -------------------------------------------------------------------- queries
 
     @property
     def clients(self) -> list[str]:
-        """Addresses for clients."""
+        """Client addresses of all nodes."""
         return [node.client for node in self.nodes]
 
     @property
     def majority(self) -> int:
-        """As many as have to agree."""
+        """Quorum size."""
         return len(self.nodes) // 2 + 1
 
     @property
     def leader(self) -> LabNode | None:
-        """Who led in the newest term when last asked."""
+        """The leader with the highest term, as of the last poll."""
         leaders = [
             (node.status.term, node.id, node)
             for node in self.nodes
@@ -261,21 +261,21 @@ class LabCluster:
 
     @property
     def term(self) -> int:
-        """The newest term that any node has told."""
+        """The highest term that any node has reported."""
         return max((node.status.term for node in self.nodes if node.status is not None), default=0)
 
     def followers(self) -> list[LabNode]:
-        """Return everybody but the leader."""
+        """Return all nodes except the leader."""
         return [node for node in self.nodes if node is not self.leader]
 
     @property
     def failure(self) -> str:
-        """Whose process ended by itself; empty if nobody's did."""
+        """Description of the first node that exited unexpectedly; empty if none did."""
         return next((node.failure for node in self.nodes if node.failure), "")
 
     @property
-    def is_whole(self) -> bool:
-        """Whether every node runs, follows the same leader, and has applied all of its log."""
+    def is_healthy(self) -> bool:
+        """Whether all nodes are running, follow the same leader and have caught up."""
         leader = self.leader
         if leader is None or leader.status is None:
             return False
@@ -284,21 +284,21 @@ class LabCluster:
             node.status is not None
             and node.status.leader_id == leader.id
             and node.status.term == leader.status.term
-            # Under load a status is always a little behind.
+            # Under load, a polled status always lags a little.
             and node.status.applied_index + 200 >= last
             and int(node.status.fields.get("admitted") or 0) == 1
             for node in self.nodes
         )
 
-    async def ask_everybody(self) -> list[NodeStatus]:
-        """Ask all nodes about themselves now, a second each at most."""
+    async def fetch_statuses(self) -> list[NodeStatus]:
+        """Fetch the status of every node, with a timeout of one second."""
         client = self._client.within(1.0)
         return await asyncio.gather(*[client.node_status(node.client) for node in self.nodes])
 
-    # ------------------------------------------------------------------- watching
+    # -------------------------------------------------------------------- polling
 
     async def _watch(self) -> None:
-        """Ask every node that can answer, several times a second."""
+        """Poll the status of every running node several times per second."""
         async with asyncio.TaskGroup() as group:
             for node in self.nodes:
                 group.create_task(self._watch_node(node))
@@ -306,49 +306,49 @@ class LabCluster:
     async def _watch_node(self, node: LabNode) -> None:
         while True:
             await asyncio.sleep(_STATUS_S)
-            if not node.can_answer():
+            if not node.can_respond():
                 continue
             status = await self._client.node_status(node.client)
-            if not node.can_answer():
+            if not node.can_respond():
                 continue
             node.status = None if status.error else status
-            if not status.error and status.is_leader and status.term > self._told_term:
-                self._told_term = status.term
+            if not status.error and status.is_leader and status.term > self._reported_term:
+                self._reported_term = status.term
                 self.changed(node, status.term)
 
 
 def _free_ports(count: int) -> int:
-    """Return a base port whose whole block is free.
+    """Return the base port of a block whose ports are all free.
 
     Raises:
-        NoPortsError: There is none.
+        NoPortsError: No block is free.
     """
-    # Labs that start at the same time shall not begin with the same block.
-    places = list(_PORTS)
-    first = os.getpid() % len(places)
-    for base_port in places[first:] + places[:first]:
+    # Offset by pid, so that labs started at the same time try different blocks first.
+    blocks = list(_PORTS)
+    first = os.getpid() % len(blocks)
+    for base_port in blocks[first:] + blocks[:first]:
         ports = [base_port + row * _PORT_ROW + node for row in range(4) for node in range(count)]
-        ports.append(base_port + _PAGE_PLACE)
+        ports.append(base_port + _PAGE_PORT_OFFSET)
         if all(is_free(f"{LOCAL_HOST}:{port}") for port in ports):
             return base_port
     raise NoPortsError(f"no free ports between {_PORTS.start} and {_PORTS.stop}")
 
 
 def sweep_abandoned() -> list[Path]:
-    """End and delete what labs of this user left that were killed; returns their directories."""
+    """Clean up after this user's labs that were killed; return the deleted directories."""
     swept = []
     for directory in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
         with contextlib.suppress(OSError):
-            about = directory.lstat()
+            stat = directory.lstat()
             owner = load_record(directory / _OWNER_FILE)
-            if directory.is_symlink() or about.st_uid != os.getuid():
+            if directory.is_symlink() or stat.st_uid != os.getuid():
                 continue
             if owner is None or owner.is_alive():
                 continue
             records = [load_record(path) for path in directory.glob("n*.pid")]
             nodes = [record for record in records if record is not None and record.kill()]
             end_s = time.monotonic() + _STOP_S_MAX
-            # What still writes would bring the directory back.
+            # A node that is still writing would recreate the directory.
             while any(node.is_alive() for node in nodes) and time.monotonic() < end_s:
                 time.sleep(_POLL_S)
             shutil.rmtree(directory, ignore_errors=True)

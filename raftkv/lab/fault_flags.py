@@ -1,10 +1,10 @@
-"""What the disk and the clock of a running node shall do: one page of shared memory.
+"""Flags that inject disk and clock faults into a running node, in shared memory.
 
-Whoever breaks the node writes wishes; the node reads them at every operation, and counts
-what came true. Each is an aligned 64-bit number, so no reader sees half of a write. The
-file is mapped, so a wish takes effect at once and costs nothing while it is zero.
+The fault injector sets the flags. The node reads them on every operation and counts the faults that
+occurred. Each field is an aligned 64-bit integer, so reads are never torn. The file is
+memory-mapped, so a change takes effect at once and an unset flag costs almost nothing.
 
-The node's end is `raftkv.lab.node`; a node that was started in the usual way knows of none.
+Only nodes started through `raftkv.lab.node` read the flags.
 """
 
 from __future__ import annotations
@@ -13,25 +13,24 @@ import mmap
 from pathlib import Path
 
 _SIZE = 4096
-_WISHES = (
+_FLAGS = (
     "sync_delay_us", "sync_fails", "write_fails", "wall_offset_ms", "boot_offset_ms", "disk_full",
 )  # fmt: skip
 _COUNTS = ("syncs", "syncs_failed", "writes_failed", "clock_reads")
-_PLACES = {name: place for place, name in enumerate((*_WISHES, *_COUNTS))}
+_CELL_INDEXES = {name: index for index, name in enumerate((*_FLAGS, *_COUNTS))}
 
 
 class Wishes:
-    """One node's page; made if it is not there.
+    """Fault flags and counters of one node; creates the file if it does not exist.
 
     Attributes:
-        sync_delay_us: Every sync takes so much longer.
-        sync_fails: Not 0: every sync fails, and what it was to save is not on the disk.
-        write_fails: Not 0: every write fails.
-        wall_offset_ms: Added to the wall clock; any sign.
-        boot_offset_ms: Added to the boot clock; must not shrink while the node runs.
-        disk_full: Not 0: no file can grow.
-        syncs, syncs_failed, writes_failed, clock_reads: What happened, since the page
-            was made.
+        sync_delay_us: Delay added to every sync.
+        sync_fails: If nonzero, every sync fails and its data is not persisted.
+        write_fails: If nonzero, every write fails.
+        wall_offset_ms: Added to the wall clock; may be negative.
+        boot_offset_ms: Added to the boot clock; must not decrease while the node runs.
+        disk_full: If nonzero, no file can grow.
+        syncs, syncs_failed, writes_failed, clock_reads: Counts since the file was created.
     """
 
     sync_delay_us: int
@@ -54,15 +53,15 @@ class Wishes:
 
     def __getattr__(self, name: str) -> int:
         try:
-            return int(vars(self)["cells"][_PLACES[name]])
+            return int(vars(self)["cells"][_CELL_INDEXES[name]])
         except KeyError:
             raise AttributeError(name) from None
 
     def __setattr__(self, name: str, value: int) -> None:
-        vars(self)["cells"][_PLACES[name]] = value
+        vars(self)["cells"][_CELL_INDEXES[name]] = value
 
     def clear(self) -> None:
-        """Take every wish back, except the clock that must not go back."""
-        for name in _WISHES:
+        """Reset all flags except `boot_offset_ms`, because that clock must be monotonic."""
+        for name in _FLAGS:
             if name != "boot_offset_ms":
                 setattr(self, name, 0)

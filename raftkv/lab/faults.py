@@ -1,9 +1,8 @@
-"""What can be done to a cluster, one context manager each: entering hurts, leaving heals.
+"""Faults as context managers: entering injects the fault, leaving reverts it.
 
-Several may hold at the same time, also of the same kind: each undoes its own part only.
-They know neither who chose the victims nor who watches. `raftkv lab` tells a story
-around them, the scripts in tests/chaos draw them by lot, and a page could let a visitor
-hold one for as long as he likes, with `contextlib.ExitStack`.
+Several faults can be active at once, including faults of the same kind; each reverts only its own
+changes. The caller chooses the targets: `raftkv lab` by scenario or by the user's clicks, the
+scripts in tests/chaos at random.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ from raftkv.lab.nodes import Node
 
 @contextmanager
 def cut(links: Links, directions: Iterable[Direction]) -> Iterator[None]:
-    """Nothing gets through in these directions."""
-    # What is cut already belongs to another fault, which mends it.
+    """Block all traffic in the given directions."""
+    # Directions that are already cut belong to another fault, which restores them.
     fresh = [one for one in directions if not links.is_cut(one)]
     links.cut(fresh)
     try:
@@ -30,7 +29,7 @@ def cut(links: Links, directions: Iterable[Direction]) -> Iterator[None]:
 
 @contextmanager
 def slow_links(links: Links, directions: Iterable[Direction], delay_s: float) -> Iterator[None]:
-    """Everything in these directions arrives later."""
+    """Delay all traffic in the given directions by `delay_s`."""
     directions = list(directions)
     links.slow(directions, delay_s)
     try:
@@ -41,7 +40,7 @@ def slow_links(links: Links, directions: Iterable[Direction], delay_s: float) ->
 
 @contextmanager
 def killed(nodes: Sequence[Node]) -> Iterator[None]:
-    """Nodes are killed at the same moment; afterwards those that are still down are started."""
+    """Kill the nodes simultaneously; on exit, restart those that are still down."""
     for node in nodes:
         if node.is_running:
             node.signal(signal.SIGKILL)
@@ -54,7 +53,7 @@ def killed(nodes: Sequence[Node]) -> Iterator[None]:
 
 
 def start_again(nodes: Iterable[Node]) -> None:
-    """Wake who is frozen and start who does not run."""
+    """Resume frozen nodes and start stopped ones."""
     for node in nodes:
         node.resume()
         if not node.is_running:
@@ -63,7 +62,7 @@ def start_again(nodes: Iterable[Node]) -> None:
 
 @contextmanager
 def frozen(nodes: Sequence[Node]) -> Iterator[None]:
-    """Nodes are frozen, if they run, and wake."""
+    """Freeze the running nodes among `nodes`; resume them on exit."""
     victims = [node for node in nodes if node.is_running]
     for node in victims:
         node.pause()
@@ -76,7 +75,7 @@ def frozen(nodes: Sequence[Node]) -> Iterator[None]:
 
 @contextmanager
 def slow_disks(delays_s: dict[Node, float]) -> Iterator[None]:
-    """Every sync of a node takes so much longer."""
+    """Delay every sync of each node by the given number of seconds."""
     before_us = {node: node.wishes.sync_delay_us for node in delays_s}
     for node, delay_s in delays_s.items():
         node.wishes.sync_delay_us = round(delay_s * 1e6)
@@ -89,7 +88,7 @@ def slow_disks(delays_s: dict[Node, float]) -> Iterator[None]:
 
 @contextmanager
 def full_disks(nodes: Sequence[Node]) -> Iterator[None]:
-    """There is no space on the disks of these nodes."""
+    """Make the nodes' disks report that they are full."""
     for node in nodes:
         node.fill_disk()
     try:
@@ -101,7 +100,7 @@ def full_disks(nodes: Sequence[Node]) -> Iterator[None]:
 
 @contextmanager
 def wrong_clocks(offsets_ms: dict[Node, int]) -> Iterator[None]:
-    """The wall clocks of nodes are ahead by so much, or behind."""
+    """Shift each node's wall clock by the given offset."""
     for node, offset_ms in offsets_ms.items():
         node.wishes.wall_offset_ms = offset_ms
     try:

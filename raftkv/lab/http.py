@@ -1,14 +1,12 @@
-"""The page of a lab over HTTP: the one of every node, with what breaks the cluster.
+"""HTTP server for the lab's page: the live page plus fault controls.
 
-Owns the server, and who may act. It listens on loopback only, and a request must come from
-there, by a name of this machine, and from no foreign page: a browser sends requests for
-every page that it shows. Nodes have none of these paths.
+Listens on loopback only. A request must come from loopback and name this machine in `Host`. Actions
+from other origins are rejected, because any page open in the browser can send requests here. Nodes
+do not serve the `/api/lab` routes.
 
-    /                the page; its parts and its WebSocket as at every node
-    POST /api/lab    breaks or mends something, as `wishes` below
+    /                the page; assets and WebSocket are the same as on a node
+    POST /api/lab    executes an action (the structs below, tagged by `action`)
     /api/lab/run     the run so far, as one HTML file
-
-Users: cli.lab. Tests: tests/unit/lab/test_http.py, tests/integration/page/test_lab_page.py.
 """
 
 from __future__ import annotations
@@ -34,42 +32,41 @@ _SHUTDOWN_S: Final = 0.5
 _FILE_NAME: Final = "raftkv-lab.html"
 
 
-class Cable(msgspec.Struct, tag="cable", tag_field="wish"):
-    """Cut the cable between two nodes, or mend it."""
+class LinkAction(msgspec.Struct, tag="cable", tag_field="wish"):
+    """Cut or restore the link between two nodes."""
 
     between: tuple[str, str]
     broken: bool
 
 
-class Fault(msgspec.Struct, tag="fault", tag_field="wish"):
-    """Do something to a node, or take it back; `kind` is one of `hands.NODE_FAULTS`."""
+class NodeAction(msgspec.Struct, tag="fault", tag_field="wish"):
+    """Inject or revert a node fault; `kind` is a key of `manual_faults.NODE_FAULTS`."""
 
     kind: str
     node: str
     broken: bool
 
 
-class MendAll(msgspec.Struct, tag="mend", tag_field="wish"):
-    """Take everything back."""
+class RevertAllAction(msgspec.Struct, tag="mend", tag_field="wish"):
+    """Revert all manual faults."""
 
 
-class GoOn(msgspec.Struct, tag="next", tag_field="wish"):
-    """Go on with the scenario, or begin the next one, or a certain one."""
+class NextAction(msgspec.Struct, tag="next", tag_field="wish"):
+    """Continue the paused scenario, or start the next or the named one."""
 
     scenario: str = ""
 
 
-class Judge(msgspec.Struct, tag="judge", tag_field="wish"):
-    """Ask for the verdict."""
+class CheckAction(msgspec.Struct, tag="judge", tag_field="wish"):
+    """Run the consistency checks."""
 
 
-_DECODER: msgspec.json.Decoder[Cable | Fault | MendAll | GoOn | Judge] = msgspec.json.Decoder(
-    Cable | Fault | MendAll | GoOn | Judge
-)
+Action = LinkAction | NodeAction | RevertAllAction | NextAction | CheckAction
+_DECODER: msgspec.json.Decoder[Action] = msgspec.json.Decoder(Action)
 
 
 def may_act(host: str, origin: str | None, headers: Iterable[str]) -> bool:
-    """Whether a request that changes something comes from the page of this lab, or no page at all.
+    """Whether a state-changing request comes from the lab's own page or from a non-browser.
 
     Args:
         host: The `Host` header.
@@ -77,7 +74,7 @@ def may_act(host: str, origin: str | None, headers: Iterable[str]) -> bool:
         headers: Names of all headers.
     """
     if origin is None:
-        # A browser names the origin of everything that can change something.
+        # Browsers send `Origin` with every state-changing request.
         return not is_from_browser(headers)
     return origin.lower() == f"http://{host.lower()}"
 
@@ -86,29 +83,29 @@ class LabSite:
     """HTTP server of one lab.
 
     Args:
-        port: To listen at, on loopback.
-        picture: What the page shows.
-        guide: Takes the wishes.
-        recording: Of the run.
+        port: Port to listen on, on loopback.
+        picture: State shown on the page.
+        session: Executes the user's actions.
+        recording: Recording of the run, for download.
     """
 
-    def __init__(self, port: int, picture: Picture, guide: Guide, recording: Recording) -> None:
+    def __init__(self, port: int, picture: Picture, session: Guide, recording: Recording) -> None:
         self.url = f"http://{LOCAL_HOST}:{port}/"
         self._port = port
-        self._guide = guide
+        self._session = session
         self._recording = recording
         self._pages = LivePages(picture, names=tuple, origins=tuple, bundle=LAB_PAGE)
 
     @contextlib.asynccontextmanager
     async def serve(self) -> AsyncIterator[None]:
-        """Answer until the context ends.
+        """Serve requests until the context exits.
 
         Raises:
             OSError: The port is in use.
         """
         application = web.Application(client_max_size=_BODY_BYTES_MAX, middlewares=[_guard])
         application.router.add_get("/", self._pages.index)
-        application.router.add_post("/api/lab", self._handle_wish)
+        application.router.add_post("/api/lab", self._handle_action)
         application.router.add_get("/api/lab/run", self._handle_run)
         self._pages.add_routes(application)
         runner = web.AppRunner(
@@ -124,34 +121,34 @@ class LabSite:
             await asyncio.gather(beating, return_exceptions=True)
             await runner.cleanup()
 
-    async def _handle_wish(self, request: web.Request) -> web.Response:
+    async def _handle_action(self, request: web.Request) -> web.Response:
         headers = request.headers
         if not may_act(headers.get("Host", ""), headers.get("Origin"), headers):
-            return _refusal(403, "only the page of this lab may break its cluster")
+            return _error_response(403, "only the lab's own page may inject faults")
         try:
-            wish = _DECODER.decode(await request.read())
-            self._carry_out(wish)
+            action = _DECODER.decode(await request.read())
+            self._execute(action)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            return _refusal(400, str(error))
+            return _error_response(400, str(error))
         except RefusedError as error:
-            return _refusal(409, str(error))
+            return _error_response(409, str(error))
         return web.Response(status=204)
 
-    def _carry_out(self, wish: Cable | Fault | MendAll | GoOn | Judge) -> None:
-        guide = self._guide
-        match wish:
-            case Cable(between=(one, other), broken=broken):
-                hands = guide.check_hands()
-                (hands.cut if broken else hands.mend)(one, other)
-            case Fault(kind=kind, node=node, broken=broken):
-                hands = guide.check_hands()
-                (hands.hurt if broken else hands.heal)(kind, node)
-            case MendAll():
-                guide.check_hands().let_go()
-            case GoOn(scenario=scenario):
-                guide.go_on(scenario)
-            case Judge():
-                guide.judge()
+    def _execute(self, action: Action) -> None:
+        session = self._session
+        match action:
+            case LinkAction(between=(one, other), broken=broken):
+                manual_faults = session.require_manual_faults()
+                (manual_faults.cut if broken else manual_faults.restore)(one, other)
+            case NodeAction(kind=kind, node=node, broken=broken):
+                manual_faults = session.require_manual_faults()
+                (manual_faults.inject if broken else manual_faults.revert)(kind, node)
+            case RevertAllAction():
+                session.require_manual_faults().revert_all()
+            case NextAction(scenario=scenario):
+                session.advance(scenario)
+            case CheckAction():
+                session.judge()
 
     async def _handle_run(self, request: web.Request) -> web.Response:
         packed = self._recording.packed()
@@ -162,7 +159,7 @@ class LabSite:
         )  # fmt: skip
 
 
-def _refusal(status: int, reason: str) -> web.Response:
+def _error_response(status: int, reason: str) -> web.Response:
     return web.json_response({"error": reason}, status=status)
 
 
@@ -170,7 +167,9 @@ def _refusal(status: int, reason: str) -> web.Response:
 async def _guard(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Answer this machine only, by a name of its own."""
+    """Reject requests that are not from this machine or use a foreign `Host`."""
     if not is_here(request.remote or "", request.headers.get("Host", "")):
-        return _refusal(403, "the lab is for this machine: open it by the address it told")
+        return _error_response(
+            403, "the lab accepts only local requests: use the URL that it printed"
+        )
     return await handler(request)

@@ -1,8 +1,7 @@
-"""The links between the nodes of a cluster, by direction: who sends, who hears.
+"""Directed links between the nodes of a cluster.
 
-Owns the names of the directions and how groups of them are chosen. How bytes are held
-back belongs to those who implement it: `raftkv.lab.proxies`, which needs no privileges,
-and tests/support/chaos/network.py, which drops packets.
+Defines directions and selects groups of them. Subclasses block the traffic: `raftkv.lab.proxies`
+needs no privileges, and tests/support/chaos/network.py drops packets.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 
-# From whom, to whom, by the ids of the nodes.
+# (sender id, receiver id)
 Direction = tuple[str, str]
 
 
@@ -19,21 +18,21 @@ class Links(ABC):
     """All links of one cluster.
 
     Args:
-        nodes: Their ids.
+        nodes: Node ids.
 
     Attributes:
-        directions: Every direction between two different nodes.
+        directions: Every ordered pair of distinct nodes.
     """
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self.directions: list[Direction] = list(itertools.permutations(nodes, 2))
 
     def of(self, node: str) -> set[Direction]:
-        """Every direction to and from a node."""
+        """Return all directions to and from a node."""
         return {direction for direction in self.directions if node in direction}
 
     def between(self, one: Iterable[str], other: Iterable[str]) -> set[Direction]:
-        """Every direction between two groups."""
+        """Return all directions between two groups of nodes."""
         left, right = set(one), set(other)
         return {
             (source, target)
@@ -43,20 +42,20 @@ class Links(ABC):
 
     @abstractmethod
     def cut(self, directions: Iterable[Direction]) -> None:
-        """Let nothing through in these directions."""
+        """Block all traffic in these directions."""
 
     @abstractmethod
     def mend(self, directions: Iterable[Direction] | None = None) -> None:
-        """Let everything through again; without an argument, everywhere."""
+        """Unblock these directions, or all directions if None."""
 
     @abstractmethod
     def slow(self, directions: Iterable[Direction], delay_s: float) -> None:
-        """Let everything in these directions arrive so much later; 0: no later than usual."""
+        """Delay traffic in these directions by `delay_s`; 0 removes the delay."""
 
     @abstractmethod
     def is_cut(self, direction: Direction) -> bool:
-        """Whether nothing gets through in a direction."""
+        """Whether the direction is blocked."""
 
     def is_cut_off(self, node: str) -> bool:
-        """Whether something to or from a node is held back."""
+        """Whether any direction to or from the node is blocked."""
         return any(self.is_cut(direction) for direction in self.of(node))

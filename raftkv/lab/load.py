@@ -1,16 +1,16 @@
-"""The clients of `raftkv lab`: they write, read, and remember what they were told.
+"""Workload of `raftkv lab`: clients that write, read and record every outcome.
 
-Each client is a task with the package's own client library, as an application would
-use it. Four things are asked for, in random order:
+Each client is a task that uses the regular client library. It picks one of four operations at
+random:
 
-* a new key, which must be on every node in the end if its write was acknowledged, and
-  on none if it was refused;
-* the next number in a register of its own, left for a new one after an unknown outcome;
-* the value of anybody's register;
-* one more on a counter that all share.
+* Write a new key. At the end, the key must be on every node if the write was acknowledged, and on
+  none if it was refused.
+* Write the next number to its own register; after an unknown outcome, move to a new register.
+* Read any client's register.
+* Increment a shared counter.
 
-These are the shapes that lab.verdict decides exactly. Times are microseconds of the
-monotonic clock. Belongs to one event loop. Users: lab.run.
+`lab.checker` can check these histories exactly. Times are microseconds on the monotonic clock. Use
+it from one event loop.
 """
 
 from __future__ import annotations
@@ -40,23 +40,23 @@ from raftkv.lab.checker import (
     register_problems,
 )
 
-# How long a client waits, one after the other of these: some give a silent node up before
-# the others have elected, so that one is asked again soon; the last hears every refusal.
+# Request deadlines, assigned to the clients in turn. The short ones give up on a silent node before
+# the election ends, so a new leader is tried soon; the longest receives every refusal.
 _DEADLINES_S = (0.5, 0.8, 1.2, 3.0)
 _SETTLE_DEADLINE_S = 15.0
 _KEYS_AT_ONCE = 500
 _COUNTER = "lab:counter"
-# Written over and over to use up what logs have reserved.
+# Overwritten repeatedly to use up the space that the logs have preallocated.
 _FILLER = "lab:filler"
 _FILLER_BYTES = 60_000
 _FILLER_TIMES = 40
 _PROBLEMS_SHOWN = 3
-# How many times as long a client waits while it rests.
-_REST = 10
+# Factor by which the think time grows while `is_resting` is set.
+_IDLE_FACTOR = 10
 
 
 def now_us() -> int:
-    """Read the clock of the history."""
+    """Return the monotonic time used for the history, in microseconds."""
     return time.monotonic_ns() // 1000
 
 
@@ -71,15 +71,15 @@ class LabLoad:
     """All clients of a lab.
 
     Args:
-        addresses: Of the nodes.
-        clients: How many.
-        source: Decides what is asked.
-        think_s: Mean pause of a client after an answer.
+        addresses: Client addresses of the nodes.
+        clients: Number of clients.
+        source: Random generator that picks the operations.
+        think_s: Mean pause of a client after each reply.
 
     Attributes:
-        counts: Outcomes of all operations that changed something, or should have.
-        read_count: Answered reads.
-        is_resting: Whether clients ask much less, because nobody looks.
+        counts: Number of writes by outcome.
+        read_count: Number of completed reads.
+        is_resting: Whether the clients are throttled because no page is open.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class LabLoad:
             addresses,
             deadline_s=max(_DEADLINES_S),
             connections_max=2 * clients,
-            # What a fault leaves unknown is counted here, and judged.
+            # Do not hide unknown outcomes: the lab counts and checks them.
             exactly_once=False,
         )
         self._source = source
@@ -113,30 +113,30 @@ class LabLoad:
         return register
 
     def start(self) -> None:
-        """Let every client begin, or go on after `stop`."""
+        """Start the clients, or restart them after `stop`."""
         self._is_stopping.clear()
         self._tasks = [
             asyncio.create_task(self._run_client(number)) for number in range(len(self._current))
         ]
 
     async def stop(self) -> None:
-        """Let every client finish what it is at."""
+        """Stop the clients once their current requests complete."""
         self._is_stopping.set()
         await asyncio.gather(*self._tasks)
 
     async def close(self) -> None:
-        """End every client now."""
+        """Cancel all clients immediately."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._client.close()
 
     def fill_logs(self) -> None:
-        """Write so much that every log needs more space than it has reserved."""
+        """Write enough data to exhaust the preallocated space of every log."""
         self._tasks.append(asyncio.create_task(self._fill_logs()))
 
     async def _fill_logs(self) -> None:
-        # Refused at last where a majority, or the leader, has no space.
+        # The writes eventually fail if the leader or a majority is out of space.
         with contextlib.suppress(RequestError):
             for _ in range(_FILLER_TIMES):
                 await self._client.set(_FILLER, "x" * _FILLER_BYTES)
@@ -144,20 +144,20 @@ class LabLoad:
     async def _run_client(self, number: int) -> None:
         client = self._client.within(_DEADLINES_S[number % len(_DEADLINES_S)])
         while not self._is_stopping.is_set():
-            chance = self._source.random()
-            if chance < 0.4:
+            draw = self._source.random()
+            if draw < 0.4:
                 await self._write_key(client)
-            elif chance < 0.6:
+            elif draw < 0.6:
                 await self._write_register(client, number)
-            elif chance < 0.8:
+            elif draw < 0.8:
                 await self._read_register(client, self._source.choice(self._current))
             else:
-                await self._count(client)
-            think_s = self._think_s * (_REST if self.is_resting else 1)
+                await self._increment(client)
+            think_s = self._think_s * (_IDLE_FACTOR if self.is_resting else 1)
             await asyncio.sleep(think_s * self._source.uniform(0.5, 1.5))
 
-    async def _change(self, work: Awaitable[Any]) -> tuple[Outcome, int, int, Any]:
-        """Carry out a write; return its outcome, when it was called and returned, its result."""
+    async def _record_write(self, work: Awaitable[Any]) -> tuple[Outcome, int, int, Any]:
+        """Await a write; return its outcome, call time, return time and result."""
         called_us = now_us()
         result = None
         try:
@@ -175,7 +175,7 @@ class LabLoad:
 
     async def _write_key(self, client: AsyncClient[bytes]) -> None:
         value = next(self._key_numbers)
-        outcome, called_us, returned_us, _ = await self._change(
+        outcome, called_us, returned_us, _ = await self._record_write(
             client.set(f"lab:key:{value}", str(value))
         )
         self._keys.append(Write(value, called_us, returned_us, outcome))
@@ -183,7 +183,7 @@ class LabLoad:
     async def _write_register(self, client: AsyncClient[bytes], number: int) -> None:
         register = self._current[number]
         value = len(register.writes) + 1
-        outcome, called_us, returned_us, _ = await self._change(
+        outcome, called_us, returned_us, _ = await self._record_write(
             client.set(register.key, str(value))
         )
         register.writes.append(Write(value, called_us, returned_us, outcome))
@@ -195,28 +195,28 @@ class LabLoad:
         try:
             value = await client.get(register.key)
         except RequestError:
-            return  # a read without an answer changes nothing and says nothing
+            return  # a failed read has no effect and proves nothing
         register.reads.append(Read(int(value or 0), called_us, now_us()))
         self.read_count += 1
 
-    async def _count(self, client: AsyncClient[bytes]) -> None:
-        outcome, called_us, returned_us, result = await self._change(client.incr(_COUNTER))
+    async def _increment(self, client: AsyncClient[bytes]) -> None:
+        outcome, called_us, returned_us, result = await self._record_write(client.incr(_COUNTER))
         self._increments.append(Increment(result or 0, called_us, returned_us, outcome))
 
-    # ------------------------------------------------------------------ questions
+    # -------------------------------------------------------------------- queries
 
     @property
     def acknowledged(self) -> int:
-        """Writes acknowledged so far."""
+        """Number of writes acknowledged so far."""
         return len(self._acknowledged_us)
 
     @property
     def last_acknowledged_us(self) -> int:
-        """When a write was last acknowledged; 0 if none was."""
+        """Time of the last acknowledged write; 0 if there was none."""
         return self._acknowledged_us[-1] if self._acknowledged_us else 0
 
     def rates(self, slices: int, slice_us: int, end_us: int) -> list[int]:
-        """Return how many writes were acknowledged in each of the last whole slices of time."""
+        """Return the number of acknowledged writes in each of the last complete time slices."""
         end_us = end_us // slice_us * slice_us
         edges = [
             bisect_left(self._acknowledged_us, end_us - number * slice_us)
@@ -225,27 +225,27 @@ class LabLoad:
         return [after - before for before, after in pairwise(edges)]
 
     def longest_gap(self, begin_us: int, end_us: int) -> float:
-        """Return the seconds of the longest time without an acknowledged write.
+        """Return the longest interval without an acknowledged write, in seconds.
 
-        It ended after `begin_us` and before `end_us`, or still lasts then.
+        Considers intervals that end between `begin_us` and `end_us`, or are still open at `end_us`.
         """
         first = max(0, bisect_left(self._acknowledged_us, begin_us) - 1)
         last = bisect_left(self._acknowledged_us, end_us)
         moments = [*self._acknowledged_us[first:last], end_us]
         return max((after - before for before, after in pairwise(moments)), default=0) / 1e6
 
-    # -------------------------------------------------------------------- verdict
+    # --------------------------------------------------------------------- checks
 
     async def judge(self, nodes: dict[str, str]) -> list[Check]:
-        """Read everything once more, and hold what clients were told against it.
+        """Read all data back and check it against the recorded history.
 
-        The clients must have stopped, and every node must have applied everything.
+        The clients must have stopped, and every node must have applied the whole log.
 
         Args:
-            nodes: Client address by name.
+            nodes: Client address by node id.
 
         Raises:
-            RequestError: A node did not answer.
+            RequestError: A node did not reply.
         """
         client = self._client.within(_SETTLE_DEADLINE_S)
         for register in self._registers:
@@ -260,12 +260,12 @@ class LabLoad:
         return [self._check_keys(nodes, on_nodes), *self._check_history(final)]
 
     async def _keys_on(self, client: AsyncClient[bytes], address: str) -> set[int]:
-        """Return which of the new keys a node itself holds, right value and all."""
+        """Return the new keys that the node holds locally with the correct value."""
         present: set[int] = set()
         for first in range(0, len(self._keys), _KEYS_AT_ONCE):
             values = [one.value for one in self._keys[first : first + _KEYS_AT_ONCE]]
             pipeline = client.node(address).pipeline()
-            # The node's own copy, whoever leads.
+            # Read the node's local state, even on a follower.
             pipeline.command("RAFT", "READS", "stale")
             pipeline.mget(*[f"lab:key:{value}" for value in values])
             _, found = await pipeline.execute()
@@ -275,12 +275,12 @@ class LabLoad:
         return present
 
     def _check_keys(self, nodes: dict[str, str], problems: list[str]) -> Check:
-        told = Counter(one.outcome for one in self._keys)
-        refused = told[Outcome.REFUSED]
+        outcomes = Counter(one.outcome for one in self._keys)
+        refused = outcomes[Outcome.REFUSED]
         return Check(
-            f"{told[Outcome.ACKNOWLEDGED]} new keys were acknowledged: all of them are on "
+            f"{outcomes[Outcome.ACKNOWLEDGED]} new keys were acknowledged: all of them are on "
             f"all {len(nodes)} nodes"
-            + (f", and none of the {refused} refused ones" if refused else ""),
+            + (f"; none of the {refused} refused keys exists" if refused else ""),
             tuple(problems),
         )
 
@@ -292,17 +292,17 @@ class LabLoad:
             for register in self._registers
             for problem in register_problems(register.writes, register.reads)
         ]
-        told = Counter(one.outcome for one in self._increments)
+        outcomes = Counter(one.outcome for one in self._increments)
         return [
             Check(
                 f"{reads} reads of {len(self._registers)} registers, written {writes} times: "
-                "no stale value, no step back in time",
+                "no read was stale or went backwards",
                 tuple(stale[:_PROBLEMS_SHOWN]),
             ),
             Check(
-                f"{told[Outcome.ACKNOWLEDGED]} increments were acknowledged and "
-                f"{told[Outcome.UNKNOWN]} are unknown: the counter says {final.value}, "
-                "each number was given once and in order",
+                f"{outcomes[Outcome.ACKNOWLEDGED]} increments were acknowledged and "
+                f"{outcomes[Outcome.UNKNOWN]} are unknown: the counter is {final.value}, "
+                "and each value was returned once and in order",
                 tuple(counter_problems(self._increments, final)[:_PROBLEMS_SHOWN]),
             ),
         ]

@@ -1,9 +1,9 @@
-"""What a visitor of the lab's page breaks by hand, each thing until he takes it back.
+"""Faults that the user injects from the lab's page; each lasts until it is reverted.
 
-Owns the faults that are held, and the sentences about them; how each is done belongs to
-lab.faults. Invariant: whatever is held here is undone by `let_go`, in any order.
+Owns the active faults and their narration; `lab.faults` implements them. Invariant: `revert_all`
+reverts every active fault, in any order.
 
-Not thread-safe: belongs to one event loop. Users: lab.guide.
+Not thread-safe: use it from one event loop.
 """
 
 from __future__ import annotations
@@ -15,213 +15,215 @@ from typing import NamedTuple, Protocol
 from raftkv.errors import RaftKvError
 from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
-from raftkv.lab.explanations import prospects
+from raftkv.lab.explanations import explain_availability
 
 SLOW_S = 0.1
 CLOCK_AHEAD_MS = 3_600_000
 
 
 class RefusedError(RaftKvError):
-    """That cannot be done now; says why."""
+    """The action is not possible now; the message gives the reason."""
 
 
-class Teller(Protocol):
-    """Where the account goes."""
+class EventSink(Protocol):
+    """Receives the narration."""
 
     def tell(self, kind: str, text: str) -> None:
-        """Tell what happened, in a word and a line."""
+        """Report an event with a one-word kind and a one-line text."""
 
     def explain(self, text: str) -> None:
-        """Tell why."""
+        """Explain the last event."""
 
 
 class NodeFault(NamedTuple):
-    """One thing that can be done to a node.
+    """A fault that can be injected into a node, with its narration.
 
     Attributes:
-        hold: Does it, until the context ends.
-        hurt: What happens; `{who}` is the node and that it leads.
-        why: What the cluster makes of it; empty where that depends on who is left.
-        heal: What is taken back; `{node}` is the node.
-        why_leader: The same where the leader is hurt, if that makes a difference.
+        hold: Returns the context manager that injects the fault.
+        inject_text: Text on injection; `{who}` is the node id, marked if it is the leader.
+        why: How the cluster reacts; empty if that depends on the remaining nodes.
+        revert_text: Text on recovery; `{node}` is the node id.
+        why_leader: Replaces `why` if the target is the leader.
     """
 
     hold: Callable[[LabCluster, LabNode], AbstractContextManager[None]]
-    hurt: str
+    inject_text: str
     why: str
-    heal: str
+    revert_text: str
     why_leader: str = ""
 
 
 NODE_FAULTS = {
     "kill": NodeFault(
         lambda _cluster, node: faults.killed([node]),
-        "{who} is killed: it says goodbye to nobody", "",
-        "{node} is started again: it reads its log and asks the leader for the rest",
+        "{who} is killed with SIGKILL", "",
+        "{node} is restarted: it replays its log and catches up from the leader",
     ),
     "freeze": NodeFault(
         lambda _cluster, node: faults.frozen([node]),
-        "{who} is frozen: it keeps its connections and says nothing", "",
-        "{node} wakes up, and does not know how long it slept",
+        "{who} is frozen: its connections stay open, but it does not respond", "",
+        "{node} is resumed",
     ),
     "slow": NodeFault(
         lambda cluster, node: faults.slow_links(cluster.links, cluster.links.of(node.id), SLOW_S),
         f"every message to and from {{who}} now takes {1000 * SLOW_S:.0f} ms longer",
-        "A write waits for the fastest majority. So a slow follower delays nobody, and a slow "
-        "leader delays everybody; but slow is not dead, and nobody needs to be elected.",
-        "the messages of {node} are as fast as before",
+        "A write waits for the fastest majority. A slow follower therefore delays no write, and a "
+        "slow leader delays every write. Heartbeats still arrive, so there is no election.",
+        "messages to and from {node} are no longer delayed",
     ),
     "disk": NodeFault(
         lambda _cluster, node: faults.full_disks([node]),
         "the disk of {who} is full",
-        "When its log has no room left, it refuses new entries instead of forgetting old ones. It "
-        "still votes, the others are a majority without it, and it catches up once there is space.",
-        "there is space on the disk of {node} again",
-        "Every write begins in the leader's log. When that has no room left, each write is refused "
-        "with an error that says so: the client knows that nothing happened. Reads go on.",
+        "Once its log is out of space, it refuses new entries and keeps the old ones. It still "
+        "votes, the others form a majority without it, and it catches up when space is freed.",
+        "{node} has disk space again",
+        "Every write goes to the leader's log first. Once that is out of space, writes fail with "
+        "a definite error, so the client knows that they were not applied. Reads continue.",
     ),
     "clock": NodeFault(
         lambda _cluster, node: faults.wrong_clocks({node: CLOCK_AHEAD_MS}),
         "the clock of {who} is an hour ahead",
-        "No key expires early and no lock is lost: times to live follow the time in the log, "
+        "No key expires early and no lock is lost: TTLs use the time recorded in the log, "
         "which is the same on every node, and a single wrong clock cannot move it.",
-        "the clock of {node} is right again",
+        "the clock of {node} is correct again",
     ),
 }  # fmt: skip
 
 
 class Hands:
-    """Everything that is held broken by hand.
+    """The manual faults that are active.
 
     Args:
-        cluster: Running.
-        story: Is told.
-        fill_logs: Uses up the space that logs have reserved, or a full disk would be felt
-            after minutes only.
+        cluster: A running cluster.
+        narrator: Receives the narration.
+        fill_logs: Uses up the logs' preallocated space; otherwise a full disk would take minutes to
+            have an effect.
     """
 
-    def __init__(self, cluster: LabCluster, story: Teller, fill_logs: Callable[[], None]) -> None:
+    def __init__(
+        self, cluster: LabCluster, narrator: EventSink, fill_logs: Callable[[], None]
+    ) -> None:
         self._cluster = cluster
         self._fill_logs = fill_logs
-        self._story = story
-        # By kind and node, or `cable` and both nodes.
-        self._held: dict[tuple[str, ...], ExitStack] = {}
+        self._narrator = narrator
+        # Keyed by (kind, node) or ("cable", node, node).
+        self._active: dict[tuple[str, ...], ExitStack] = {}
 
     @property
     def held(self) -> list[tuple[str, ...]]:
-        """What is broken: (`kill`, `n1`), (`cable`, `n1`, `n2`), ..."""
-        return list(self._held)
+        """Active faults, such as (`kill`, `n1`) or (`cable`, `n1`, `n2`)."""
+        return list(self._active)
 
-    def hurt(self, kind: str, name: str) -> None:
-        """Do something to a node and tell of it.
+    def inject(self, kind: str, name: str) -> None:
+        """Inject a fault into a node and report it.
 
         Raises:
-            RefusedError: It is done already, or there is nobody to do it to.
+            RefusedError: The fault is already active, or does not apply to the node.
         """
         fault, node = self._fault(kind), self._node(name)
-        if (kind, name) in self._held:
-            raise RefusedError(f"that is done to {name} already")
+        if (kind, name) in self._active:
+            raise RefusedError(f"fault {kind!r} is already active on {name}")
         if kind == "freeze" and not node.is_running:
-            raise RefusedError(f"{name} does not run, so it cannot be frozen")
+            raise RefusedError(f"{name} is not running, so it cannot be frozen")
         leader = self._cluster.leader
         is_leader = leader is not None and leader.id == name
         who = f"{name}, the leader," if is_leader else name
         why = (is_leader and fault.why_leader) or fault.why
-        self._story.tell("hurt", fault.hurt.format(who=who))
+        self._narrator.tell("hurt", fault.inject_text.format(who=who))
         self._hold((kind, name), fault.hold(self._cluster, node))
-        self._story.explain(why or self._prospects())
+        self._narrator.explain(why or self._explain_availability())
         if kind == "disk":
             self._fill_logs()
 
-    def heal(self, kind: str, name: str) -> None:
-        """Take back what was done to a node, and tell of it.
+    def revert(self, kind: str, name: str) -> None:
+        """Revert a node fault and report it.
 
         Raises:
-            RefusedError: Nothing was.
+            RefusedError: The fault is not active.
         """
         fault = self._fault(kind)
         self._release((kind, self._node(name).id))
-        self._story.tell("heal", fault.heal.format(node=name))
+        self._narrator.tell("heal", fault.revert_text.format(node=name))
 
     def cut(self, one: str, other: str) -> None:
-        """Cut the cable between two nodes.
+        """Cut the link between two nodes.
 
         Raises:
-            RefusedError: It is cut already, or there is none.
+            RefusedError: The link is already cut, or does not exist.
         """
-        names = self._cable(one, other)
-        if ("cable", *names) in self._held:
-            raise RefusedError(f"the cable between {one} and {other} is cut already")
-        self._story.tell("hurt", f"the cable between {names[0]} and {names[1]} is cut")
+        names = self._link_ends(one, other)
+        if ("cable", *names) in self._active:
+            raise RefusedError(f"the link between {one} and {other} is already cut")
+        self._narrator.tell("hurt", f"the link between {names[0]} and {names[1]} is cut")
         links = self._cluster.links
         self._hold(("cable", *names), faults.cut(links, links.between([one], [other])))
-        self._story.explain(self._prospects())
+        self._narrator.explain(self._explain_availability())
 
-    def mend(self, one: str, other: str) -> None:
-        """Mend the cable between two nodes.
+    def restore(self, one: str, other: str) -> None:
+        """Restore the link between two nodes.
 
         Raises:
-            RefusedError: It is not cut.
+            RefusedError: The link is not cut.
         """
-        names = self._cable(one, other)
+        names = self._link_ends(one, other)
         self._release(("cable", *names))
-        self._story.tell("heal", f"the cable between {names[0]} and {names[1]} is whole again")
+        self._narrator.tell("heal", f"the link between {names[0]} and {names[1]} is restored")
 
-    def let_go(self) -> None:
-        """Take everything back."""
-        if not self._held:
+    def revert_all(self) -> None:
+        """Revert all faults and report it."""
+        if not self._active:
             return
-        self._story.tell("heal", "everything that was broken by hand is mended")
+        self._narrator.tell("heal", "all manual faults are reverted")
         self.close()
 
     def close(self) -> None:
-        """Take everything back and say nothing."""
-        for key in list(self._held):
+        """Revert all faults without narration."""
+        for key in list(self._active):
             self._release(key)
 
-    # -------------------------------------------------------------------- details
+    # -------------------------------------------------------------------- helpers
 
     def _hold(self, key: tuple[str, ...], fault: AbstractContextManager[None]) -> None:
         stack = ExitStack()
         stack.enter_context(fault)
-        self._held[key] = stack
+        self._active[key] = stack
 
     def _release(self, key: tuple[str, ...]) -> None:
-        stack = self._held.pop(key, None)
+        stack = self._active.pop(key, None)
         if stack is None:
-            raise RefusedError("there is nothing to take back")
+            raise RefusedError("that fault is not active")
         stack.close()
         if key[0] == "slow":
-            # Both ends of a link may have been slowed: what the other one holds stays so.
+            # Both ends of a link may be slowed; reapply the delay of the other end.
             links = self._cluster.links
-            for kind, *names in self._held:
+            for kind, *names in self._active:
                 if kind == "slow":
                     links.slow(links.of(names[0]), SLOW_S)
 
     def _fault(self, kind: str) -> NodeFault:
         fault = NODE_FAULTS.get(kind)
         if fault is None:
-            raise RefusedError(f"nothing is known that is called {kind!r}")
+            raise RefusedError(f"unknown fault {kind!r}")
         return fault
 
     def _node(self, name: str) -> LabNode:
         for node in self._cluster.nodes:
             if node.id == name:
                 return node
-        raise RefusedError(f"there is no node {name!r}")
+        raise RefusedError(f"unknown node {name!r}")
 
-    def _cable(self, one: str, other: str) -> tuple[str, str]:
+    def _link_ends(self, one: str, other: str) -> tuple[str, str]:
         names = sorted({self._node(one).id, self._node(other).id})
         if len(names) != 2:
-            raise RefusedError("a cable has two ends")
+            raise RefusedError(f"a link must join two different nodes, got {one!r} twice")
         return names[0], names[1]
 
-    def _prospects(self) -> str:
+    def _explain_availability(self) -> str:
         cluster = self._cluster
-        working = {node.id for node in cluster.nodes if node.can_answer()}
+        working = {node.id for node in cluster.nodes if node.can_respond()}
         links = cluster.links
         cut = {frozenset(one) for one in links.directions if links.is_cut(one)}
-        return prospects(
+        return explain_availability(
             [node.id for node in cluster.nodes],
             cluster.leader.id if cluster.leader is not None else "",
             working.__contains__,

@@ -1,7 +1,6 @@
-"""The story of a lab as its page tells it: sentences with their time and their reason.
+"""Narration shown on the lab's page: timestamped events with their explanations.
 
-Owns the sentences and which of them are new; hands everything on to the view in the
-terminal, which tells the same. Users: lab.guide, lab.picture, cli.lab.
+Stores the events, tracks which have changed, and forwards each to the terminal view.
 """
 
 from __future__ import annotations
@@ -11,13 +10,13 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftkv.lab.checker import Check
-from raftkv.lab.run import Result, Story
+from raftkv.lab.run import Narrator, Result
 from raftkv.lab.scenarios import Scenario
 
-# Limit: sentences kept.
-_SENTENCES_MAX = 2000
-# What concerns the terminal only.
-_UNTOLD = frozenset(("files", "page", "saved"))
+# Maximum number of events kept.
+_EVENTS_MAX = 2000
+# Event kinds that are shown only in the terminal.
+_TERMINAL_ONLY = frozenset(("files", "page", "saved"))
 
 
 def _wall_ms() -> int:
@@ -25,88 +24,88 @@ def _wall_ms() -> int:
 
 
 class Book:
-    """Keeps the story; implements `lab.run.Story`.
+    """Stores the narration; implements `lab.run.Narrator`.
 
     Args:
-        view: Is told the same.
-        wall_ms: Milliseconds since the Unix epoch.
+        view: Receives every event as well.
+        wall_ms: Returns milliseconds since the Unix epoch.
     """
 
-    def __init__(self, view: Story, wall_ms: Callable[[], int] = _wall_ms) -> None:
+    def __init__(self, view: Narrator, wall_ms: Callable[[], int] = _wall_ms) -> None:
         self._view = view
         self._wall_ms = wall_ms
-        # The oldest first, each with `number`, `at_ms`, `kind`, `text`, `why`.
-        self._sentences: list[dict[str, Any]] = []
+        # Oldest first, each with `number`, `at_ms`, `kind`, `text` and `why`.
+        self._events: list[dict[str, Any]] = []
         self._number = 0
-        # First sentence that has changed since `take_news`.
-        self._news = 1
+        # Number of the first event that changed since `take_changes`.
+        self._first_changed = 1
 
-    def take_news(self) -> dict[str, Any]:
-        """Return where the story has changed since the last call, and what stands there now."""
-        first, self._news = self._news, self._number + 1
-        return {"from": first, "told": [one for one in self._sentences if one["number"] >= first]}
+    def take_changes(self) -> dict[str, Any]:
+        """Return the events from the first one that changed since the last call."""
+        first, self._first_changed = self._first_changed, self._number + 1
+        return {"from": first, "told": [one for one in self._events if one["number"] >= first]}
 
     def everything(self) -> dict[str, Any]:
-        """Return the same for who knows nothing yet."""
-        return {"from": 0, "told": self._sentences}
+        """Return all events in the format of `take_changes`, for a new page."""
+        return {"from": 0, "told": self._events}
 
     def _add(self, kind: str, text: str, why: str = "") -> None:
         self._number += 1
-        sentence = {
+        event = {
             "number": self._number, "at_ms": self._wall_ms(), "kind": kind, "text": text,
             "why": why,
         }  # fmt: skip
-        self._sentences.append(sentence)
-        del self._sentences[:-_SENTENCES_MAX]
+        self._events.append(event)
+        del self._events[:-_EVENTS_MAX]
 
-    # ---------------------------------------------------------------------- story
+    # ------------------------------------------------------------------ narration
 
     def chapter(self, number: int, count: int | None, scenario: Scenario) -> None:
-        """Begin a scenario."""
+        """Record the start of a scenario."""
         self._view.chapter(number, count, scenario)
         self._add("chapter", scenario.title, f"Expect: {scenario.expect}.")
 
     def tell(self, kind: str, text: str) -> None:
-        """Tell what happened, in a word and a line."""
+        """Record an event with a one-word kind and a one-line text."""
         self._view.tell(kind, text)
-        if kind in _UNTOLD:
+        if kind in _TERMINAL_ONLY:
             return
         if kind == "flow":
             self._forget_silence()
         self._add(kind, text)
 
     def _forget_silence(self) -> None:
-        """Leave out that writes had stopped: the sentence that follows says it, and how long."""
-        for place in reversed(range(len(self._sentences))):
-            if self._sentences[place]["kind"] == "silence":
-                self._news = min(self._news, self._sentences.pop(place)["number"])
+        """Drop the last `silence` event; the `flow` event that follows supersedes it."""
+        for index in reversed(range(len(self._events))):
+            if self._events[index]["kind"] == "silence":
+                self._first_changed = min(self._first_changed, self._events.pop(index)["number"])
                 return
 
     def explain(self, text: str) -> None:
-        """Tell why the last thing happened."""
+        """Add an explanation to the last event."""
         self._view.explain(text)
-        last = self._sentences[-1]
-        self._sentences[-1] = {**last, "why": f"{last['why']} {text}".strip()}
-        self._news = min(self._news, last["number"])
+        last = self._events[-1]
+        self._events[-1] = {**last, "why": f"{last['why']} {text}".strip()}
+        self._first_changed = min(self._first_changed, last["number"])
 
     def result(self, result: Result) -> None:
-        """Tell what a scenario cost."""
+        """Record the measurements of a scenario."""
         self._view.result(result)
         self._add(
             "result",
-            f"{result.gap_s:.2f} s at most without an acknowledged write",
-            f"{result.acknowledged} writes were acknowledged, {result.refused} refused, and of "
-            f"{result.unknown} nobody knows whether they were executed.",
+            f"longest write outage: {result.gap_s:.2f} s",
+            f"{result.acknowledged} writes were acknowledged, {result.refused} were refused, and "
+            f"{result.unknown} have an unknown outcome.",
         )
 
     def verdict(self, results: Sequence[Result], checks: Sequence[Check]) -> None:
-        """Tell what came of it all."""
+        """Forward the final results to the terminal."""
         self._view.verdict(results, checks)
 
-    def judged(self, checks: Sequence[Check]) -> None:
-        """Keep a verdict; the terminal gets the last one by `verdict`."""
+    def record_checks(self, checks: Sequence[Check]) -> None:
+        """Record the outcome of the checks; the terminal gets the last one through `verdict`."""
         broken = [check for check in checks if not check.holds]
         if broken:
-            self._add("broken", f"{len(broken)} of {len(checks)} promises were broken")
+            self._add("broken", f"{len(broken)} of {len(checks)} checks failed")
         else:
-            self._add("kept", f"all {len(checks)} promises were kept")
+            self._add("kept", f"all {len(checks)} checks passed")

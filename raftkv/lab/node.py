@@ -1,12 +1,10 @@
-"""`raftkv` with a disk and a clock that do what they are told; the rest is the product.
+"""Run a regular node with a disk and a clock that obey the fault flags.
 
     LAB_WISHES=FILE python -m raftkv.lab.node start --config FILE
 
-Why a disk in Python, and not a patched kernel: it stands at the node's one door to the
-disk, needs no privileges, and the product has no switch that weakens it. Whoever wants
-another disk, as tests/support/chaos/synced_state.py does, puts it in place with `plant`.
-
-Tests: tests/chaos/test_seams.py.
+Faults are injected in Python, at the node's disk seam, rather than in the kernel. This needs no
+privileges and adds no unsafe switch to the product. To use another disk implementation, as
+tests/support/chaos/synced_state.py does, pass it to `plant`.
 """
 
 from __future__ import annotations
@@ -29,23 +27,23 @@ WISHES_VARIABLE = "LAB_WISHES"
 
 
 class FaultyClock(SystemClock):
-    """The clock of this machine, and what is added to it."""
+    """The system clock plus the injected offsets."""
 
     def __init__(self, wishes: Wishes) -> None:
         self._wishes = wishes
 
     def now_ms(self) -> int:
-        """Milliseconds since the machine was started, and ahead of them."""
+        """Return the boot clock plus its offset, in milliseconds."""
         return super().now_ms() + self._wishes.boot_offset_ms
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970, right or wrong."""
+        """Return the wall clock plus its offset, in milliseconds since the Unix epoch."""
         self._wishes.clock_reads += 1
         return super().wall_ms() + self._wishes.wall_offset_ms
 
 
 class FaultyFile:
-    """One open file; implements `seams.DiskFile`."""
+    """An open file with injected faults; implements `seams.DiskFile`."""
 
     def __init__(self, file: RealFile, path: str, wishes: Wishes) -> None:
         self._file = file
@@ -61,7 +59,7 @@ class FaultyFile:
             raise DiskFullError(f"cannot extend {self._path}: a planted lack of space")
 
     def write(self, data: bytes | bytearray | memoryview, position: int) -> None:
-        """Write, or fail as wished."""
+        """Write `data`, unless a write failure or a full disk is injected."""
         if self._wishes.write_fails:
             self._wishes.writes_failed += 1
             raise DiskFailedError(f"cannot write {self._path}: a planted failure")
@@ -69,17 +67,17 @@ class FaultyFile:
         self._file.write(data, position)
 
     def allocate(self, size: int) -> None:
-        """Fill the file with zeros up to a size, if there is space."""
+        """Zero-fill the file up to `size`, unless the disk is full."""
         self._check_space(size)
         self._file.allocate(size)
 
     def take(self, size: int) -> None:
-        """Take space, if there is some."""
+        """Reserve space, unless the disk is full."""
         self._check_space(size)
         self._file.take(size)
 
     def sync(self) -> None:
-        """Sync after the delay that is wished for, or fail."""
+        """Sync after the injected delay, or raise the injected failure."""
         wishes = self._wishes
         wishes.syncs += 1
         if wishes.sync_delay_us:
@@ -91,30 +89,29 @@ class FaultyFile:
 
 
 class FaultyDisk(RealDisk):
-    """A data directory that fails as wished."""
+    """A data directory with injected faults."""
 
     def __init__(self, directory: str, wishes: Wishes) -> None:
         super().__init__(directory)
         self._wishes = wishes
 
     def open(self, name: str, *, create: bool = False) -> FaultyFile:  # type: ignore[override]
-        """Open a file that fails as wished."""
         return FaultyFile(super().open(name, create=create), self.path(name), self._wishes)
 
     def sync_directory(self, directory: str) -> None:
-        """Make names durable, or fail."""
+        """Sync a directory, or raise the injected failure."""
         if self._wishes.sync_fails:
             self._wishes.syncs_failed += 1
             raise DiskFailedError(f"cannot sync {self.path(directory)}: a planted failure")
         super().sync_directory(directory)
 
     def free_bytes(self) -> int:
-        """Space that is left."""
+        """Return the free space; 0 while a full disk is injected."""
         return 0 if self._wishes.disk_full else super().free_bytes()
 
 
 def plant(wishes: Wishes, make_disk: Callable[[str], RealDisk] | None = None) -> None:
-    """Let the node that this process will run use a faulty disk and clock."""
+    """Make the node in this process use the faulty disk and clock."""
 
     def disk(directory: str) -> RealDisk:
         return FaultyDisk(directory, wishes) if make_disk is None else make_disk(directory)
@@ -126,7 +123,7 @@ def plant(wishes: Wishes, make_disk: Callable[[str], RealDisk] | None = None) ->
 
 
 def main() -> int:
-    """Run a node as `raftkv start` does; returns its exit code."""
+    """Run a node as `raftkv start` does, and return its exit code."""
     parser = argparse.ArgumentParser(prog="python -m raftkv.lab.node", description=__doc__)
     parser.add_argument("command", choices=["start"])
     parser.add_argument("--config", required=True, metavar="FILE")

@@ -1,8 +1,7 @@
-"""One node that is made to be hurt, and its process.
+"""Base class for a node whose process can be killed and frozen.
 
-Owns the process: whoever started it here may end and freeze it, and nobody else's is
-touched. Nothing here waits for more than the end of a process that was killed, so an
-event loop may call all of it. What runs, and where, is up to the subclasses.
+Only signals the process that it started. No method blocks longer than it takes a killed process to
+exit, so all can be called from an event loop. Subclasses decide what runs and where.
 """
 
 from __future__ import annotations
@@ -20,34 +19,34 @@ from raftkv.lab.fault_flags import Wishes
 
 
 class Process(Protocol):
-    """The part of `subprocess.Popen` that is needed of a process."""
+    """The subset of `subprocess.Popen` that `Node` uses."""
 
     pid: int
     returncode: int | None
 
     def poll(self) -> int | None:
-        """Return the exit code; None while it runs."""
+        """Return the exit code, or None while the process is running."""
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait for its end and return the exit code."""
+        """Wait for the process to exit and return its exit code."""
 
     def send_signal(self, sig: int) -> None:
-        """Send a signal, if it still runs."""
+        """Send a signal if the process is still running."""
 
 
 class Node(ABC):
-    """One member.
+    """A cluster member and its process.
 
     Args:
         node_id: `n1`, `n2`, ...
-        directory: Of its cluster.
-        config: Its config file.
+        directory: The cluster's directory.
+        config: The node's config file.
 
     Attributes:
-        id: Its node id.
-        data_dir: What may be damaged or deleted while it is down.
-        log: File with everything that its processes wrote.
-        process: The newest; None before the first.
+        id: The node id.
+        data_dir: Data directory; may be damaged or deleted while the node is down.
+        log: File with the output of all its processes.
+        process: The latest process; None before the first start.
     """
 
     def __init__(self, node_id: str, directory: Path, config: Path) -> None:
@@ -68,37 +67,37 @@ class Node(ABC):
 
     @property
     def wishes_path(self) -> Path:
-        """File of the wishes, for its process."""
+        """Path of the node's fault flags file."""
         return self.directory / "wishes" / self.id
 
     @cached_property
     def wishes(self) -> Wishes:
-        """What its disk and its clock shall do, if it runs as `raftkv.lab.node`."""
+        """Disk and clock fault flags; effective only if it runs as `raftkv.lab.node`."""
         return Wishes(self.wishes_path)
 
     # ------------------------------------------------------------------- process
 
     @property
     def is_running(self) -> bool:
-        """Whether its process exists, frozen or not."""
+        """Whether the process exists, frozen or not."""
         return self.process is not None and self.process.poll() is None
 
     @property
     def is_paused(self) -> bool:
-        """Whether its process is frozen."""
+        """Whether the process is frozen."""
         return self.is_running and self._is_paused
 
     @property
     def pid(self) -> int:
-        """Number of its process."""
+        """Process id."""
         assert self.process is not None
         return self.process.pid
 
     def spawn(self, *overrides: str) -> None:
-        """Start its process and return at once.
+        """Start the process without waiting for it.
 
         Args:
-            overrides: `section.key=value`, for `--set`.
+            overrides: `section.key=value` arguments for `--set`.
         """
         assert not self.is_running
         arguments = ["start", "--config", str(self.config)]
@@ -108,24 +107,24 @@ class Node(ABC):
         self._is_paused = False
 
     def signal(self, number: int) -> None:
-        """Send a signal to its process, if that still runs."""
+        """Send a signal to the process if it is still running."""
         assert self.process is not None
         self.process.send_signal(number)
 
     def kill(self) -> None:
-        """End its process as a crash does (SIGKILL); returns when it is gone."""
+        """Kill the process with SIGKILL and wait until it has exited."""
         if self.process is not None:
             self.process.send_signal(signal.SIGKILL)
             self.process.wait()
         self._is_paused = False
 
     def pause(self) -> None:
-        """Freeze its process (SIGSTOP): it keeps its sockets and says nothing."""
+        """Freeze the process with SIGSTOP; its sockets stay open."""
         self.signal(signal.SIGSTOP)
         self._is_paused = True
 
     def resume(self) -> None:
-        """Let a frozen process go on (SIGCONT)."""
+        """Resume a frozen process with SIGCONT."""
         if self.is_paused:
             self.signal(signal.SIGCONT)
         self._is_paused = False
@@ -133,7 +132,7 @@ class Node(ABC):
     # ---------------------------------------------------------------------- disk
 
     def wipe(self) -> None:
-        """Give it an empty disk; it must not run."""
+        """Empty the data directory. The node must be stopped."""
         assert not self.is_running
         # The directory itself may be a mount point.
         with contextlib.suppress(FileNotFoundError):
@@ -144,9 +143,9 @@ class Node(ABC):
                     path.unlink()
 
     def fill_disk(self) -> None:
-        """Leave no space on its disk."""
+        """Make the disk report that it is full."""
         self.wishes.disk_full = 1
 
     def free_disk(self) -> None:
-        """Give the space back."""
+        """Revert `fill_disk`."""
         self.wishes.disk_full = 0

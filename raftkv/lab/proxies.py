@@ -1,14 +1,13 @@
-"""Links that run through this process, so that it can cut and slow them.
+"""TCP proxies between the nodes, used to cut and delay links without privileges.
 
-Every node is dialed at an address that belongs to this module. What arrives there is
-carried to the node itself and back, each direction by a pump of its own. Who dials is
-read from the hello of the handshake, so each pair of nodes has its own link.
+Peers dial each node through a proxy in this process, which forwards each direction with a separate
+task. The proxy reads the dialer's id from the handshake, so each pair of nodes has its own link.
 
-A cut holds the bytes of a direction back and says nothing to either side, as a network
-does that drops packets; after the cut they arrive, as sent again. A link that is slow
-hands every piece on later by the same time. No privileges are needed.
+A cut holds back the bytes of one direction without notifying either side, like a network that drops
+packets. They are delivered when the cut ends, as if retransmitted. A slow link delays every chunk
+by the same time.
 
-Not thread-safe: belongs to one event loop. Users: lab.cluster.
+Not thread-safe: use it from one event loop.
 """
 
 from __future__ import annotations
@@ -27,15 +26,15 @@ from raftkv.transport.handshake import (
     claimed_sender,
 )
 
-# A node that is down or cannot accept is dialed again by its peer.
+# If a node is down or does not accept in time, its peer dials again.
 _CONNECT_S_MAX = 2.0
 _READ_BYTES_MAX = 1 << 16
-# Limit: pieces under way in one direction of a slow link; then it is not read.
-_PIECES_MAX = 1024
+# Maximum chunks in flight in one direction of a slow link; reading pauses at this limit.
+_CHUNKS_MAX = 1024
 
 
 class _Path:
-    """One direction between two nodes, whatever connections use it."""
+    """State of one direction between two nodes, shared by all its connections."""
 
     def __init__(self) -> None:
         self.is_open = asyncio.Event()
@@ -43,41 +42,41 @@ class _Path:
         self.delay_s = 0.0
 
 
-class Doorway(NamedTuple):
-    """Where a node is dialed, and where it listens."""
+class ProxyAddresses(NamedTuple):
+    """A node's proxy address (`dialed`) and its real peer address (`listens`)."""
 
     dialed: str
     listens: str
 
 
 class ProxiedLinks(Links):
-    """All links of one cluster.
+    """Links of one cluster, implemented by proxies.
 
     Args:
-        doorways: By node id.
+        addresses: Addresses by node id.
     """
 
-    def __init__(self, doorways: Mapping[str, Doorway]) -> None:
-        super().__init__(doorways)
-        self._doorways = dict(doorways)
+    def __init__(self, addresses: Mapping[str, ProxyAddresses]) -> None:
+        super().__init__(addresses)
+        self._addresses = dict(addresses)
         self._paths = {direction: _Path() for direction in self.directions}
         self._servers: list[asyncio.Server] = []
         self._connections: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
-        """Listen.
+        """Start listening on all proxy addresses.
 
         Raises:
-            OSError: An address cannot be had.
+            OSError: An address cannot be bound.
         """
-        for target, doorway in self._doorways.items():
-            host, port = split_address(doorway.dialed)
+        for target, proxy in self._addresses.items():
+            host, port = split_address(proxy.dialed)
             self._servers.append(
                 await asyncio.start_server(self._acceptor(target), host, port, backlog=64)
             )
 
     async def close(self) -> None:
-        """End every connection."""
+        """Close all listeners and connections."""
         for server in self._servers:
             server.close()
         for task in self._connections:
@@ -87,26 +86,22 @@ class ProxiedLinks(Links):
     # --------------------------------------------------------------------- faults
 
     def cut(self, directions: Iterable[Direction]) -> None:
-        """Let nothing through in these directions."""
         for direction in directions:
             self._paths[direction].is_open.clear()
 
     def mend(self, directions: Iterable[Direction] | None = None) -> None:
-        """Let everything through again; without an argument, everywhere."""
         for direction in self.directions if directions is None else directions:
             self._paths[direction].is_open.set()
 
     def slow(self, directions: Iterable[Direction], delay_s: float) -> None:
-        """Let everything in these directions arrive so much later; 0: no later than usual."""
         for direction in directions:
             self._paths[direction].delay_s = delay_s
 
     def is_cut(self, direction: Direction) -> bool:
-        """Whether nothing gets through in a direction."""
         return not self._paths[direction].is_open.is_set()
 
     def is_slow(self, direction: Direction) -> bool:
-        """Whether everything in a direction arrives later than usual."""
+        """Whether the direction has an injected delay."""
         return self._paths[direction].delay_s > 0
 
     # ---------------------------------------------------------------- connections
@@ -117,10 +112,10 @@ class ProxiedLinks(Links):
             assert task is not None
             self._connections.add(task)
             try:
-                await self._carry(target, reader, writer)
+                await self._forward(target, reader, writer)
             except (OSError, EOFError, TimeoutError, asyncio.CancelledError):
-                # A node that ends, or is not there, is what the lab is for. Why not
-                # let the cancellation by `close` pass: asyncio would print it.
+                # Nodes are expected to die or be absent. Cancellation by `close` is swallowed
+                # because asyncio would log it.
                 pass
             finally:
                 self._connections.discard(task)
@@ -128,15 +123,15 @@ class ProxiedLinks(Links):
 
         return accept
 
-    async def _carry(
+    async def _forward(
         self, target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Carry one connection of a dialer until one of its ends is gone."""
-        host, port = split_address(self._doorways[target].listens)
+        """Forward one connection until either end closes it."""
+        host, port = split_address(self._addresses[target].listens)
         async with asyncio.timeout(_CONNECT_S_MAX):
             node_reader, node_writer = await asyncio.open_connection(host, port)
         try:
-            source, hello = await self._introduce(reader, writer, node_reader, node_writer)
+            source, hello = await self._relay_handshake(reader, writer, node_reader, node_writer)
             there = self._paths.get((source, target))
             back = self._paths.get((target, source))
             if there is None or back is None:
@@ -150,57 +145,57 @@ class ProxiedLinks(Links):
             node_writer.close()
 
     @staticmethod
-    async def _introduce(
+    async def _relay_handshake(
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         node_reader: asyncio.StreamReader,
         node_writer: asyncio.StreamWriter,
     ) -> tuple[str, bytes]:
-        """Exchange the challenges, which say nothing; return who dials and its hello."""
+        """Relay the challenges, which name no node; return the dialer's id and its hello."""
         node_writer.write(await _read_frame(reader))
         writer.write(await _read_frame(node_reader))
         hello = await _read_frame(reader)
         header = decode_frame_header(hello)
         sender = claimed_sender(hello[HEADER_SIZE:])
         if header is None or header.kind != KIND_HELLO or sender is None:
-            raise ConnectionError("no handshake of a node")
+            raise ConnectionError("invalid peer hello")
         return sender, hello
 
 
 async def _read_frame(reader: asyncio.StreamReader) -> bytes:
-    """Read one whole frame of a handshake."""
+    """Read one complete handshake frame."""
     head = await reader.readexactly(HEADER_SIZE)
     header = decode_frame_header(head)
     if header is None or header.length > HANDSHAKE_BODY_BYTES_MAX:
-        raise ConnectionError("no handshake of a node")
+        raise ConnectionError("invalid handshake frame")
     return head + await reader.readexactly(header.length)
 
 
 async def _pump(
     path: _Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, first: bytes
 ) -> None:
-    """Carry one direction, `first` before anything else; raises when the sender has ended."""
+    """Forward one direction, starting with `first`; raise when the sender closes."""
     loop = asyncio.get_running_loop()
-    pieces: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_PIECES_MAX)
+    chunks: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS_MAX)
     if first:
-        pieces.put_nowait((loop.time() + path.delay_s, first))
+        chunks.put_nowait((loop.time() + path.delay_s, first))
 
     async def take() -> None:
         data = b"first"
         while data:
             data = await reader.read(_READ_BYTES_MAX)
-            await pieces.put((loop.time() + path.delay_s, data))
-            # Not read on while it is cut: the sender must notice, as with a real cut.
+            await chunks.put((loop.time() + path.delay_s, data))
+            # Stop reading during a cut, so that the sender sees backpressure as in a real one.
             await path.is_open.wait()
 
     taking = asyncio.create_task(take())
     try:
         while True:
-            due_s, data = await pieces.get()
+            due_s, data = await chunks.get()
             await asyncio.sleep(max(0.0, due_s - loop.time()))
             await path.is_open.wait()
             if not data:
-                # Also ends the other direction: a node never closes one side only.
+                # This also ends the other direction: nodes never half-close a connection.
                 raise ConnectionResetError("closed")
             writer.write(data)
             await writer.drain()

@@ -1,10 +1,7 @@
-"""A run of the lab as one HTML file, which replays it without a server.
+"""Save a lab run as one HTML file that replays it without a server.
 
-Owns the recording and the form of the file: the scripts of the page, its style, and every
-message that it was sent, packed. The file loads nothing from anywhere, and its own policy
-forbids it to. Users: lab.picture records, lab.site hands the file out.
-
-Tests: tests/unit/lab/test_replay_file.py, tests/integration/page/test_lab_page.py.
+The file contains the page's scripts and styles and all messages, compressed. It loads no external
+resources, and its Content-Security-Policy enforces that.
 """
 
 from __future__ import annotations
@@ -15,7 +12,7 @@ import zlib
 from importlib import resources
 from typing import Final
 
-# Limit: packed bytes of a recording; several hours.
+# Maximum compressed size of a recording; enough for several hours.
 PACKED_BYTES_MAX: Final = 32_000_000
 _GZIP: Final = 16 + zlib.MAX_WBITS
 
@@ -30,7 +27,7 @@ _FILE: Final = """\
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <meta name="color-scheme" content="light dark">
 <meta http-equiv="Content-Security-Policy" content="{policy}">
-<title>A run of raftkv lab</title>
+<title>raftkv lab replay</title>
 <style>{style}</style>
 <script type="importmap">{modules}</script>
 </head>
@@ -45,10 +42,10 @@ _FILE: Final = """\
 
 
 class Recording:
-    """Every message of a run, packed as it comes.
+    """All messages of a run, compressed as they arrive.
 
     Attributes:
-        is_open: Whether there is room for more.
+        is_open: Whether the recording has room for more messages.
     """
 
     def __init__(self, packed_bytes_max: int = PACKED_BYTES_MAX) -> None:
@@ -58,18 +55,18 @@ class Recording:
         self._packed = bytearray()
 
     def take(self, message: bytes) -> None:
-        """Keep one message, as long as there is room."""
+        """Append a message, unless the recording is full."""
         if self.is_open:
             self._packed += self._packer.compress(message + b"\n")
             self.is_open = len(self._packed) < self._packed_bytes_max
 
     def packed(self) -> bytes:
-        """Return all messages, one a line, as gzip; more may follow."""
+        """Return the messages so far, one per line, as gzip. Recording can continue."""
         return bytes(self._packed) + self._packer.copy().flush()
 
 
 def saved_run(packed: bytes) -> bytes:
-    """Return the file that replays a recording. Takes a moment: call it on a thread."""
+    """Return the HTML file for a recording. Slow: call it on a worker thread."""
     bundle = resources.files("raftkv.observe").joinpath("bundle")
 
     def text(name: str) -> str:
@@ -79,9 +76,9 @@ def saved_run(packed: bytes) -> bytes:
     return _FILE.format(
         policy=_POLICY,
         style=text("page.css") + text("lab.css"),
-        # What the script of the lab imports, without a server to ask for it.
+        # Inline the module that lab.js imports, since there is no server to load it from.
         modules=json.dumps({"imports": {"./page.js": f"data:text/javascript;base64,{page}"}}),
         run=base64.b64encode(packed).decode(),
-        # The same string for JavaScript, and no end of the script for HTML.
+        # Equivalent in JavaScript, but does not close the HTML script element.
         lab=text("lab.js").replace("</script", "<\\/script"),
     ).encode()

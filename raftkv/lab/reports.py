@@ -1,11 +1,11 @@
-"""What the nodes of a lab say of themselves, gathered for its page.
+"""Collects each node's report about itself for the lab's page.
 
-Each node tells the page that it serves itself about everybody, as far as it hears of them.
-Here every node is asked directly, past the links of the cluster, and only what it says of
-itself counts: so both sides of a cut are seen at once.
+A node's live feed covers only the peers that it can reach. The lab connects to every node directly,
+bypassing the cluster's links, and keeps only what each reports about itself, so the page shows both
+sides of a partition.
 
-Owns the newest report of each node, and the events that nobody has taken yet. Not
-thread-safe: belongs to one event loop. Users: lab.picture.
+Owns the latest report of each node and the events not yet taken. Not thread-safe: use it from one
+event loop.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ _MESSAGE_BYTES_MAX = 1 << 22
 _DECODER = msgspec.json.Decoder()
 
 
-class Told:
-    """What one node has said.
+class LatestReport:
+    """The latest report of one node.
 
     Attributes:
-        report: As `observe.reports.NodeReport`, as plain values; empty before the first.
-        heard_s: When it last said something, on the monotonic clock.
-        is_linked: Whether it is being listened to.
+        report: The fields of `observe.reports.NodeReport`; empty before the first message.
+        heard_s: Monotonic time of the last message.
+        is_linked: Whether the node's feed is connected.
     """
 
     def __init__(self) -> None:
@@ -43,29 +43,29 @@ class Told:
 
     @property
     def reach(self) -> str:
-        """Whether it answers, as `observe.feed` names that."""
+        """Reachability of the node, as named by `observe.feed`."""
         if not self.is_linked:
             return "down"
         return "answers" if time.monotonic() - self.heard_s < SILENT_S else "silent"
 
 
 class Reports:
-    """Listens to every node.
+    """Subscribes to the live feed of every node.
 
     Args:
-        nodes: Of the lab.
+        nodes: The lab's nodes.
 
     Attributes:
-        told: By node id.
-        heard: Called after each message with the node and its report.
+        latest: Latest report by node id.
+        heard: Called with the node id and its report after each message.
     """
 
     def __init__(self, nodes: Sequence[LabNode]) -> None:
-        self.told = {node.id: Told() for node in nodes}
+        self.latest = {node.id: LatestReport() for node in nodes}
         self.heard: Callable[[str, dict[str, Any]], None] = lambda _node, _report: None
         self._nodes = nodes
         self._events: list[dict[str, Any]] = []
-        # Number of the last event of each process: a new connection tells all of them again.
+        # Last event number by process, because a new connection resends all events.
         self._last_events: dict[str, int] = {}
 
     def take_events(self) -> list[dict[str, Any]]:
@@ -80,29 +80,29 @@ class Reports:
                 group.create_task(self._listen_to(node, session))
 
     async def _listen_to(self, node: LabNode, session: aiohttp.ClientSession) -> None:
-        told = self.told[node.id]
+        latest = self.latest[node.id]
         while True:
-            # A node that is down, or ends, is what the lab is for.
+            # Nodes are expected to be down at times.
             with contextlib.suppress(aiohttp.ClientError, OSError, TimeoutError):
                 async with session.ws_connect(
                     f"http://{node.admin}/api/live", max_msg_size=_MESSAGE_BYTES_MAX
                 ) as socket:
                     async for message in socket:
                         if message.type is aiohttp.WSMsgType.TEXT:
-                            self._take(node.id, told, _DECODER.decode(message.data))
-            told.is_linked = False
+                            self._take(node.id, latest, _DECODER.decode(message.data))
+            latest.is_linked = False
             await asyncio.sleep(_RETRY_S)
 
-    def _take(self, name: str, told: Told, message: dict[str, Any]) -> None:
-        # A node whose user `default` got a password wants a login first.
+    def _take(self, name: str, latest: LatestReport, message: dict[str, Any]) -> None:
+        # If the `default` user has a password, the node sends a login request instead.
         if message.get("format") != FORMAT or message["node"] != name:
             return
-        told.is_linked = True
-        told.heard_s = time.monotonic()
-        told.report = {**told.report, **message["nodes"].get(name, {})}
+        latest.is_linked = True
+        latest.heard_s = time.monotonic()
+        latest.report = {**latest.report, **message["nodes"].get(name, {})}
         for event in message["events"]:
             process, _, number = event["id"].rpartition("/")
             if event["node"] == name and int(number) > self._last_events.get(process, 0):
                 self._last_events[process] = int(number)
                 self._events.append(event)
-        self.heard(name, told.report)
+        self.heard(name, latest.report)

@@ -1,11 +1,9 @@
-"""What `raftkv lab` does to its cluster, and what it says about it, one function each.
+"""The fault scenarios of `raftkv lab`, one function each, with their narration.
 
-A scenario hurts, explains, holds, heals. It returns when everything it did is undone;
-the run then waits until the cluster is whole. Each says in one line what happens and
-in one why the cluster answers as it does, for people who see this for the first time.
+A scenario injects a fault, explains it, waits and reverts it. The run then waits for the cluster to
+recover. The narration is written for readers who are new to Raft.
 
-Nothing here needs privileges, and nothing reaches beyond the lab's own processes and
-links. Users: cli.lab, which lists them, and lab.run, which carries them out.
+Scenarios need no privileges and affect only the lab's own processes and links.
 """
 
 from __future__ import annotations
@@ -19,51 +17,51 @@ from typing import NamedTuple, Protocol
 from raftkv.client.protocol import split_address
 from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
-from raftkv.lab.explanations import words
+from raftkv.lab.explanations import join_names
 
 _SLOW_S = 0.1
 _FLOOD_CONNECTIONS = 200
 
 
-class Stage(Protocol):
-    """What a scenario may use."""
+class ScenarioContext(Protocol):
+    """The interface of the run that a scenario uses."""
 
     cluster: LabCluster
     source: random.Random
 
-    def hurt(self, text: str) -> None:
-        """Tell what is done to the cluster; the next statement does it."""
+    def announce_fault(self, text: str) -> None:
+        """Report the fault that is about to be injected."""
 
     def explain(self, text: str) -> None:
-        """Tell why."""
+        """Explain the last event."""
 
-    def heal(self, text: str) -> None:
-        """Tell what is mended; the next statement does it."""
+    def announce_recovery(self, text: str) -> None:
+        """Report the recovery that is about to start."""
 
     async def hold(self) -> None:
-        """Let it hurt for a while."""
+        """Wait while the fault is active."""
 
     async def hold_until_elected(self) -> None:
-        """Let it hurt for a while, and on until somebody leads in a newer term."""
+        """Call `hold`, then wait for a leader with a higher term."""
 
-    async def wait_until_whole(self) -> None:
-        """Wait until every node follows one leader."""
+    async def wait_until_healthy(self) -> None:
+        """Wait until all nodes follow one leader."""
 
     def leader(self) -> LabNode:
-        """Who leads."""
+        """Return the current leader."""
 
 
-Perform = Callable[[Stage], Awaitable[None]]
+Perform = Callable[[ScenarioContext], Awaitable[None]]
 
 
 class Scenario(NamedTuple):
-    """One entry of the list.
+    """A registered scenario.
 
     Attributes:
-        name: As on the command line.
-        title: What happens, in a few words.
-        expect: What to look at.
-        perform: Does it.
+        name: Name on the command line.
+        title: Short description of the fault.
+        expect: The expected behavior.
+        perform: Runs the scenario.
     """
 
     name: str
@@ -76,7 +74,7 @@ SCENARIOS: dict[str, Scenario] = {}
 
 
 def _scenario(title: str, expect: str) -> Callable[[Perform], Perform]:
-    """Put a function on the list under its own name."""
+    """Register a scenario under its function's name, with dashes for underscores."""
 
     def register(perform: Perform) -> Perform:
         name = getattr(perform, "__name__", "").replace("_", "-")
@@ -86,183 +84,189 @@ def _scenario(title: str, expect: str) -> Callable[[Perform], Perform]:
     return register
 
 
-@_scenario("kill -9 of the leader", "a new leader, after well under a second without writes")
-async def kill_leader(stage: Stage) -> None:
-    """End the leader's process and start it again."""
-    leader = stage.leader()
-    stage.hurt(f"{leader.id}, the leader, is killed: it says goodbye to nobody")
-    stage.explain(
-        "The others miss its heartbeats (one every 50 ms). Whoever's patience ends first, after "
-        "300 to 600 ms, asks for votes, and gets them if its log holds all that was acknowledged."
+@_scenario("kill -9 of the leader", "a new leader; writes pause for well under a second")
+async def kill_leader(lab: ScenarioContext) -> None:
+    """Kill the leader and restart it."""
+    leader = lab.leader()
+    lab.announce_fault(f"{leader.id}, the leader, is killed with SIGKILL")
+    lab.explain(
+        "Its heartbeats (one every 50 ms) stop. The first follower to time out, after 300 to "
+        "600 ms, requests votes, and wins only if its log has every acknowledged write."
     )
     with faults.killed([leader]):
-        await stage.hold_until_elected()
-        stage.heal(
-            f"{leader.id} is started again: it reads its log and asks the leader for the rest"
+        await lab.hold_until_elected()
+        lab.announce_recovery(
+            f"{leader.id} is restarted: it replays its log and catches up from the leader"
         )
 
 
-@_scenario("the leader freezes and wakes (SIGSTOP, SIGCONT)",
-           "a new leader, and no stale answer from the old one")  # fmt: skip
-async def pause_leader(stage: Stage) -> None:
-    """Freeze the leader for longer than the others wait."""
-    leader = stage.leader()
-    stage.hurt(f"{leader.id}, the leader, is frozen: it is alive and does not know")
-    stage.explain(
-        "As a machine that stalls. Requests wait in its sockets meanwhile. The others cannot tell "
-        "slow from dead, and elect; the frozen one still believes that it leads."
+@_scenario("the leader is frozen and resumed (SIGSTOP, SIGCONT)",
+           "a new leader, and no stale reply from the old one")  # fmt: skip
+async def pause_leader(lab: ScenarioContext) -> None:
+    """Freeze the leader for longer than the election timeout."""
+    leader = lab.leader()
+    lab.announce_fault(f"{leader.id}, the leader, is frozen with SIGSTOP")
+    lab.explain(
+        "This simulates a stalled machine: requests queue up in its sockets. The others cannot "
+        "tell a stall from a crash and elect a new leader. The frozen node does not know that."
     )
     with faults.frozen([leader]):
-        await stage.hold_until_elected()
-        stage.heal(f"{leader.id} wakes")
-        stage.explain(
-            "It must not answer from its old state. It sees how long it slept, steps down before "
-            "it serves anything, and hears of the newer term."
+        await lab.hold_until_elected()
+        lab.announce_recovery(f"{leader.id} is resumed")
+        lab.explain(
+            "It must not reply from its stale state. It detects the pause, steps down before "
+            "serving any request, and learns the new term."
         )
 
 
-@_scenario("the network splits; the leader is with the smaller part",
-           "the larger part elects; nothing that the smaller takes is acknowledged")  # fmt: skip
-async def partition(stage: Stage) -> None:
-    """Cut the leader, with as many as make no majority, off the others."""
-    cluster = stage.cluster
-    leader = stage.leader()
-    others = stage.source.sample(cluster.followers(), cluster.majority - 2)
-    minor = [node.id for node in (leader, *others)]
-    major = [node.id for node in cluster.nodes if node.id not in minor]
-    stage.hurt(
-        f"{words(minor)} on one side, {words(major)} on the other: no message passes; "
-        "clients reach all"
+@_scenario("a network partition leaves the leader in the minority",
+           "the majority elects a leader; the minority acknowledges no writes")  # fmt: skip
+async def partition(lab: ScenarioContext) -> None:
+    """Isolate the leader in the largest possible minority."""
+    cluster = lab.cluster
+    leader = lab.leader()
+    others = lab.source.sample(cluster.followers(), cluster.majority - 2)
+    minority = [node.id for node in (leader, *others)]
+    majority = [node.id for node in cluster.nodes if node.id not in minority]
+    lab.announce_fault(
+        f"a partition separates {join_names(minority)} from {join_names(majority)}; "
+        "clients still reach all nodes"
     )
-    stage.explain(
-        f"{leader.id} still takes writes, but needs {cluster.majority} of {len(cluster.nodes)} "
-        "nodes to have one on disk before it says OK. It steps down when no majority answers. "
-        f"{words(major)} {'is' if len(major) == 1 else 'are'} a majority, and "
-        f"elect{'s' if len(major) == 1 else ''}."
+    lab.explain(
+        f"{leader.id} still accepts writes, but acknowledges one only when {cluster.majority} of "
+        f"{len(cluster.nodes)} nodes have it on disk. It steps down when no majority responds. "
+        f"{join_names(majority)} {'is' if len(majority) == 1 else 'are'} a majority and will elect "
+        "a new leader."
     )
-    with faults.cut(cluster.links, cluster.links.between(minor, major)):
-        await stage.hold_until_elected()
-        stage.heal("the network is whole again")
-        stage.explain(
-            "Whatever the smaller part wrote down and never acknowledged gives way to the log of "
-            "the new leader."
+    with faults.cut(cluster.links, cluster.links.between(minority, majority)):
+        await lab.hold_until_elected()
+        lab.announce_recovery("the partition ends")
+        lab.explain(
+            "The new leader's log overwrites the minority's uncommitted entries, none of which "
+            "were acknowledged."
         )
 
 
-@_scenario("the leader hears the others but is not heard",
-           "the deaf part elects, and the old leader gives up by itself")  # fmt: skip
-async def one_way(stage: Stage) -> None:
-    """Cut only what the leader sends."""
-    leader = stage.leader()
-    stage.hurt(f"nothing that {leader.id}, the leader, sends arrives; it still hears the others")
-    stage.explain(
-        "Half-broken links are worse than broken ones: a leader could rule for ever over nodes "
-        "that it no longer reaches. So it counts who answers it, and steps down without a majority."
+@_scenario("the leader can receive messages but not send them",
+           "the followers elect a new leader, and the old one steps down")  # fmt: skip
+async def one_way(lab: ScenarioContext) -> None:
+    """Block only the leader's outgoing messages."""
+    leader = lab.leader()
+    lab.announce_fault(f"messages from {leader.id}, the leader, are blocked; it still receives")
+    lab.explain(
+        "With a one-way failure, a leader could keep its role although it reaches no follower. "
+        "It therefore counts responses, and steps down without a majority (check-quorum)."
     )
-    links = stage.cluster.links
+    links = lab.cluster.links
     with faults.cut(links, [one for one in links.of(leader.id) if one[0] == leader.id]):
-        await stage.hold_until_elected()
-        stage.heal("the link is whole again")
+        await lab.hold_until_elected()
+        lab.announce_recovery("the links are restored")
 
 
 @_scenario("every message between nodes takes 100 ms longer",
-           "writes go on, each a round trip slower; nobody needs to be elected")  # fmt: skip
-async def slow_links(stage: Stage) -> None:
-    """Slow every link."""
-    links = stage.cluster.links
-    stage.hurt(f"every message between nodes now takes {1000 * _SLOW_S:.0f} ms longer")
-    stage.explain(
-        "A write waits for one round trip to the fastest majority. Heartbeats are late all alike, "
-        "so the followers stay calm: slow is not dead."
+           "writes continue, slower by one round trip; no election")  # fmt: skip
+async def slow_links(lab: ScenarioContext) -> None:
+    """Delay every link."""
+    links = lab.cluster.links
+    lab.announce_fault(f"every message between nodes now takes {1000 * _SLOW_S:.0f} ms longer")
+    lab.explain(
+        "A write waits for one round trip to the fastest majority. All heartbeats are delayed "
+        "equally, so no follower times out."
     )
     with faults.slow_links(links, links.directions, _SLOW_S):
-        await stage.hold()
-        stage.heal("the links are fast again")
+        await lab.hold()
+        lab.announce_recovery("the delay is removed")
 
 
-@_scenario("kill -9 of a majority", "no writes at all, and none lost, until they are back")
-async def kill_majority(stage: Stage) -> None:
-    """End a majority, the leader among them."""
-    cluster = stage.cluster
-    leader = stage.leader()
-    victims = [leader, *stage.source.sample(cluster.followers(), cluster.majority - 1)]
-    stage.hurt(f"{words([node.id for node in victims])} are killed, the leader among them")
-    stage.explain(
-        "Who is left holds every key, but cannot know what the others might have agreed on. "
-        "It acknowledges nothing and answers no linearizable read, instead of guessing."
+@_scenario("kill -9 of a majority", "writes stop until the nodes are back; none is lost")
+async def kill_majority(lab: ScenarioContext) -> None:
+    """Kill a majority that includes the leader."""
+    cluster = lab.cluster
+    leader = lab.leader()
+    victims = [leader, *lab.source.sample(cluster.followers(), cluster.majority - 1)]
+    lab.announce_fault(
+        f"{join_names([node.id for node in victims])} are killed, including the leader"
+    )
+    lab.explain(
+        "The remaining minority has the data, but cannot know what the others have committed. "
+        "It therefore acknowledges no writes and serves no linearizable reads."
     )
     with faults.killed(victims):
-        await stage.hold()
-        stage.heal(f"{words([node.id for node in victims])} are started again")
+        await lab.hold()
+        lab.announce_recovery(f"{join_names([node.id for node in victims])} are restarted")
 
 
-@_scenario("kill -9 of every node at once", "everything acknowledged is still there")
-async def kill_all(stage: Stage) -> None:
-    """End every process and start all of them again."""
-    nodes = stage.cluster.nodes
-    stage.hurt("every node is killed at the same moment")
-    stage.explain(
-        "Each acknowledged write was on the disks of a majority before its OK (fsync). So what "
-        "one of them reads back, together they have all of it."
+@_scenario("kill -9 of every node at once", "every acknowledged write survives")
+async def kill_all(lab: ScenarioContext) -> None:
+    """Kill all nodes and restart them."""
+    nodes = lab.cluster.nodes
+    lab.announce_fault("every node is killed at the same moment")
+    lab.explain(
+        "A majority synced each write to disk (fsync) before it was acknowledged, so the nodes' "
+        "logs together contain every acknowledged write."
     )
     with faults.killed(nodes):
-        stage.heal("every node is started again, with nothing but its disk")
-    await stage.hold()
+        lab.announce_recovery("every node is restarted and recovers from its disk")
+    await lab.hold()
 
 
-@_scenario("a follower loses its disk", "it is filled again, and votes only when it is let in")
-async def wipe_follower(stage: Stage) -> None:
+@_scenario("a follower loses its disk", "it catches up, and votes only after it is readmitted")
+async def wipe_follower(lab: ScenarioContext) -> None:
     """Delete the data directory of a follower."""
-    follower = stage.source.choice(stage.cluster.followers())
-    stage.hurt(f"{follower.id} is killed, its data directory is deleted, and it is started again")
-    stage.explain(
-        "It has forgotten what it promised and whom it voted for, so it may not vote or be counted "
-        "until the cluster has committed that its disk is a new one. Then the leader fills it."
+    follower = lab.source.choice(lab.cluster.followers())
+    lab.announce_fault(
+        f"{follower.id} is killed, its data directory is deleted, and it is restarted"
+    )
+    lab.explain(
+        "It has lost its log and its vote, so it must not vote or count toward a quorum until "
+        "the cluster has committed its new disk id. The leader sends it the data again."
     )
     with faults.killed([follower]):
         follower.wipe()
-    await stage.hold()
+    await lab.hold()
 
 
 @_scenario("every node is restarted in turn (SIGTERM), as for an upgrade",
-           "leadership is handed over; hardly a pause")  # fmt: skip
-async def rolling_restart(stage: Stage) -> None:
-    """Stop and start every node, the leader last."""
-    nodes = [*stage.cluster.followers(), stage.leader()]
-    stage.hurt(f"{words([node.id for node in nodes])} are stopped and started, one by one")
-    stage.explain(
-        "A node that is asked to stop finishes what it has begun. A leader first hands over to the "
-        "follower that has the most, which is elected at once: nobody waits for a timeout."
+           "leadership is transferred; writes barely pause")  # fmt: skip
+async def rolling_restart(lab: ScenarioContext) -> None:
+    """Restart every node in turn, the leader last."""
+    nodes = [*lab.cluster.followers(), lab.leader()]
+    lab.announce_fault(
+        f"{join_names([node.id for node in nodes])} are stopped and started, one by one"
+    )
+    lab.explain(
+        "On SIGTERM, a node finishes its pending requests. A leader first transfers leadership "
+        "to the most up-to-date follower, which is elected without waiting for a timeout."
     )
     for node in nodes:
         await node.stop()
         node.spawn()
-        await stage.wait_until_whole()
+        await lab.wait_until_healthy()
 
 
-@_scenario("strangers open 200 connections and send junk", "clients notice nothing")
-async def flood(stage: Stage) -> None:
-    """Fill the leader's ports with connections that do not speak its protocols."""
-    leader = stage.leader()
-    stage.hurt(
-        f"{_FLOOD_CONNECTIONS} strangers connect to the ports of {leader.id}, the leader: silent, "
-        "or talking junk"
+@_scenario("200 connections stay idle or send junk", "clients are not affected")
+async def flood(lab: ScenarioContext) -> None:
+    """Open many idle or malformed connections to the leader's ports."""
+    leader = lab.leader()
+    lab.announce_fault(
+        f"{_FLOOD_CONNECTIONS} connections are opened to {leader.id}, the leader; they stay idle "
+        "or send junk"
     )
-    stage.explain(
-        "Connections, sizes and queues have limits. A peer has to prove that it knows the "
-        "cluster's secret before a word of it counts, and no input is ever unpickled."
+    lab.explain(
+        "Connections, sizes and queues have limits. A peer must prove that it knows the "
+        "peer secret before its messages are accepted, and no input is ever unpickled."
     )
-    pieces = (b"", b"*3\r\n$3\r\nSET\r\n$5\r\nhal", b"\x80\x04cos\nsystem\n", bytes(range(256)))
+    payloads = (b"", b"*3\r\n$3\r\nSET\r\n$5\r\nhal", b"\x80\x04cos\nsystem\n", bytes(range(256)))
     opened: list[asyncio.StreamWriter] = []
     try:
         for number in range(_FLOOD_CONNECTIONS):
             host, port = split_address(leader.peer if number % 4 == 3 else leader.client)
             with contextlib.suppress(OSError):
                 _, writer = await asyncio.open_connection(host, port)
-                writer.write(stage.source.choice(pieces))
+                writer.write(lab.source.choice(payloads))
                 opened.append(writer)
-        await stage.hold()
-        stage.heal("the strangers leave")
+        await lab.hold()
+        lab.announce_recovery("the connections are closed")
     finally:
         for writer in opened:
             writer.close()

@@ -1,11 +1,11 @@
-"""A run of the lab that is led by whoever looks at its page.
+"""A lab run controlled from the web page.
 
-Owns the order of things: hands break what they like while no scenario runs; a scenario
-mends that first, and goes on when it is told to; the verdict may be asked for at any time,
-and always comes at the end. What a visitor wishes is taken at once or refused with a
-reason, and carried out by `lead`.
+The user can inject faults while no scenario is running. A scenario first reverts those faults, and
+pauses at each step until the user continues. The checks can be requested between scenarios and
+always run at the end. An action is accepted or refused with a reason immediately; `lead` then runs
+the accepted scenarios and checks.
 
-Not thread-safe: belongs to one event loop. Users: cli.lab, lab.site.
+Not thread-safe: use it from one event loop.
 """
 
 from __future__ import annotations
@@ -27,43 +27,43 @@ _POLL_S = 0.05
 
 
 class Mode(enum.Enum):
-    """What goes on."""
+    """What the lab is currently doing."""
 
     STARTING = "starting"
-    FREE = "free"  # hands may break things
-    SCENARIO = "scenario"  # the cluster does something, or is waited for
-    HELD = "held"  # a scenario hurts until somebody goes on
+    FREE = "free"  # manual faults are allowed
+    SCENARIO = "scenario"  # a scenario is running
+    HELD = "held"  # a scenario's fault is active until the user continues
     JUDGING = "judging"
     FAILED = "failed"
     ENDED = "ended"
 
 
 class GuidedRun(LabRun):
-    """A run in which something hurts until somebody goes on.
+    """A run in which each fault lasts until the user continues.
 
     Attributes:
-        is_held: Whether that is waited for.
+        is_held: Whether the run is waiting for the user.
     """
 
     is_held = False
-    # Fewer writes than in the terminal, and perhaps over a slow leader.
+    # Higher than in the terminal: there are fewer writes, and the leader may be slowed.
     silence_us = 350_000
 
     @property
-    def is_whole(self) -> bool:
-        """Whether every node has the log of one leader, and writes are acknowledged."""
+    def is_healthy(self) -> bool:
+        """Whether all nodes have caught up with one leader and writes are acknowledged."""
         silent_us = now_us() - self.load.last_acknowledged_us
-        return self.cluster.is_whole and silent_us < self.silence_us
+        return self.cluster.is_healthy and silent_us < self.silence_us
 
-    def go_on(self) -> None:
-        """Let it hurt no longer."""
+    def advance(self) -> None:
+        """End the current `hold`."""
         self.is_held = False
 
     async def hold(self) -> None:
-        """Let it hurt until somebody goes on, or the run is to end.
+        """Wait until the user continues or the run is ending.
 
         Raises:
-            LabFailedError: A node ended by itself.
+            LabFailedError: A node exited unexpectedly.
         """
         self.is_held = True
         while self.is_held and not self.is_ending:
@@ -74,114 +74,114 @@ class GuidedRun(LabRun):
 
 
 class Guide:
-    """What visitors may do, and when.
+    """Decides which user actions are allowed, and executes them in order.
 
     Args:
-        run: Not begun.
-        hands: Break things.
-        book: The story.
-        scenarios: Those that `go_on` leads through.
+        run: A run that has not started.
+        manual_faults: The manual faults.
+        narration: The narration.
+        scenarios: The scenarios that `advance` steps through.
 
     Attributes:
-        hands: As above.
-        failure: Why the run cannot go on; empty while it can.
-        checks: Of the last verdict; empty before it.
-        scenario: The newest one; None before the first.
+        manual_faults: The manual faults.
+        failure: Why the run cannot continue; empty while it can.
+        checks: Results of the latest checks; empty before the first.
+        scenario: The latest scenario; None before the first.
     """
 
     def __init__(
-        self, run: GuidedRun, hands: Hands, book: Book, scenarios: Sequence[Scenario]
+        self, run: GuidedRun, manual_faults: Hands, narration: Book, scenarios: Sequence[Scenario]
     ) -> None:
-        self.hands = hands
+        self.manual_faults = manual_faults
         self.scenarios = list(scenarios)
         self.failure = ""
         self.checks: list[Check] = []
         self.scenario: Scenario | None = None
         self._run = run
-        self._book = book
+        self._narration = narration
         self._mode = Mode.STARTING
-        self._wished: Scenario | None = None
-        self._is_verdict_wished = False
-        self._is_hurt = False
+        self._requested: Scenario | None = None
+        self._is_check_requested = False
+        self._has_faults = False
 
     @property
     def mode(self) -> Mode:
-        """What goes on."""
+        """What the lab is currently doing."""
         return Mode.HELD if self._run.is_held else self._mode
 
     @property
     def following(self) -> Scenario | None:
-        """The scenario that comes next; None after the last."""
-        place = 0 if self.scenario is None else self.scenarios.index(self.scenario) + 1
-        return self.scenarios[place] if place < len(self.scenarios) else None
+        """The next scenario; None after the last."""
+        index = 0 if self.scenario is None else self.scenarios.index(self.scenario) + 1
+        return self.scenarios[index] if index < len(self.scenarios) else None
 
-    # --------------------------------------------------------------------- wishes
+    # -------------------------------------------------------------------- actions
 
-    def check_hands(self) -> Hands:
-        """Return the hands, if they may break and mend something now.
+    def require_manual_faults(self) -> Hands:
+        """Return the manual faults if the user may change them now.
 
         Raises:
-            RefusedError: They may not.
+            RefusedError: The lab is busy.
         """
         self._check_free()
-        return self.hands
+        return self.manual_faults
 
-    def go_on(self, name: str = "") -> None:
-        """Let the scenario that hurts go on, or begin one.
+    def advance(self, name: str = "") -> None:
+        """Continue the paused scenario, or start one.
 
         Args:
-            name: Of the one to begin; else the next in order.
+            name: Scenario to start; by default, the next in order.
 
         Raises:
-            RefusedError: The lab is at something, or there is no such scenario.
+            RefusedError: The lab is busy, or the scenario does not exist.
         """
         if self._run.is_held and not name:
-            self._run.go_on()
+            self._run.advance()
             return
         self._check_free()
-        wished = self.following
+        requested = self.following
         if name:
-            wished = next((one for one in self.scenarios if one.name == name), None)
-        if wished is None:
-            raise RefusedError("there is no such scenario" if name else "that was the last one")
-        self._wished = wished
+            requested = next((one for one in self.scenarios if one.name == name), None)
+        if requested is None:
+            raise RefusedError(f"unknown scenario {name!r}" if name else "no scenarios are left")
+        self._requested = requested
 
     def judge(self) -> None:
-        """Ask for the verdict.
+        """Request the consistency checks.
 
         Raises:
-            RefusedError: The lab is at something.
+            RefusedError: The lab is busy.
         """
         self._check_free()
-        self._is_verdict_wished = True
+        self._is_check_requested = True
 
     def _check_free(self) -> None:
-        if self._mode is not Mode.FREE or self._wished or self._is_verdict_wished:
-            raise RefusedError(_REASONS.get(self.mode, "wait until that is done"))
+        if self._mode is not Mode.FREE or self._requested or self._is_check_requested:
+            raise RefusedError(_REASONS.get(self.mode, "the previous action is still running"))
 
     # ------------------------------------------------------------------------ run
 
     async def lead(self, clients: int) -> list[Check]:
-        """Do what visitors wish until the run is to end; return the last verdict.
+        """Execute the user's requests until the run ends; return the final checks.
 
         Raises:
-            LabFailedError: The cluster did not do what it must.
-            RequestError: A node did not answer in the end.
+            LabFailedError: The cluster misbehaved.
+            RequestError: A node did not reply during the checks.
         """
         try:
             await self._run.begin(clients)
             while not (self._run.is_ending or self._is_broken):
                 self._mode = Mode.FREE
-                await self._wait_for_wish()
-                await self._carry_out()
+                await self._wait_for_request()
+                await self._execute_request()
             if not self._is_broken:
-                self._mend()
-                await self._judge()
+                self._revert_faults()
+                await self._run_checks()
         except RaftKvError as error:
             await self._fail(f"the cluster failed: {error}", str(error))
             raise
         if self._is_broken:
-            await self._fail("nothing more is done to a cluster that broke a promise", "")
+            await self._fail("a check failed, so no more faults are injected", "")
         else:
             self._mode = Mode.ENDED
         return self.checks
@@ -191,66 +191,66 @@ class Guide:
         return not all(check.holds for check in self.checks)
 
     async def _fail(self, text: str, failure: str) -> None:
-        """Change nothing more; whoever looks may read, and save the run, until it is to end."""
+        """Refuse further actions, but keep the page and the recording available until the end."""
         self.failure = failure
         self._mode = Mode.FAILED
-        self._book.tell("stop", text)
-        self.hands.let_go()
+        self._narration.tell("stop", text)
+        self.manual_faults.revert_all()
         while not self._run.is_ending:
             await asyncio.sleep(_POLL_S)
 
-    async def _carry_out(self) -> None:
-        """Do what was wished for, with a cluster that is whole."""
+    async def _execute_request(self) -> None:
+        """Revert manual faults, then run the requested scenario or checks."""
         self._mode = Mode.SCENARIO
-        self._mend()
-        if self._wished is not None:
-            await self._perform(self._wished)
-        elif self._is_verdict_wished:
-            await self._judge()
+        self._revert_faults()
+        if self._requested is not None:
+            await self._perform(self._requested)
+        elif self._is_check_requested:
+            await self._run_checks()
             self._run.load.start()
-        self._wished, self._is_verdict_wished = None, False
+        self._requested, self._is_check_requested = None, False
 
-    async def _wait_for_wish(self) -> None:
-        """Wait for one. While something is broken by hand, tell what the clients feel of it."""
+    async def _wait_for_request(self) -> None:
+        """Wait for a request, reporting write outages while manual faults are active."""
         async with contextlib.AsyncExitStack() as watched:
             is_watched = False
-            while not (self._run.is_ending or self._wished or self._is_verdict_wished):
+            while not (self._run.is_ending or self._requested or self._is_check_requested):
                 if self._run.cluster.failure:
                     raise LabFailedError(self._run.cluster.failure)
-                self._is_hurt = self._is_hurt or bool(self.hands.held)
-                if self._is_hurt and not is_watched:
+                self._has_faults = self._has_faults or bool(self.manual_faults.held)
+                if self._has_faults and not is_watched:
                     is_watched = True
-                    await watched.enter_async_context(self._run.flow_watched())
-                if self._is_hurt and not self.hands.held and self._run.is_whole:
-                    self._is_hurt = is_watched = False
-                    # Whoever watches tells first that writes go on.
+                    await watched.enter_async_context(self._run.watch_outages())
+                if self._has_faults and not self.manual_faults.held and self._run.is_healthy:
+                    self._has_faults = is_watched = False
+                    # Let the outage watcher report first that writes have resumed.
                     await asyncio.sleep(_POLL_S)
                     await watched.aclose()
-                    self._run.tell_whole()
+                    self._run.report_healthy()
                 await asyncio.sleep(_POLL_S)
 
-    def _mend(self) -> None:
-        self.hands.let_go()
-        self._is_hurt = False
+    def _revert_faults(self) -> None:
+        self.manual_faults.revert_all()
+        self._has_faults = False
 
     async def _perform(self, scenario: Scenario) -> None:
         self.scenario = scenario
-        await self._run.wait_until_whole()
+        await self._run.wait_until_healthy()
         number = self.scenarios.index(scenario) + 1
         await self._run.perform(number, len(self.scenarios), scenario)
 
-    async def _judge(self) -> None:
+    async def _run_checks(self) -> None:
         self._mode = Mode.JUDGING
-        await self._run.wait_until_whole()
+        await self._run.wait_until_healthy()
         self.checks = await self._run.judge()
-        self._book.judged(self.checks)
+        self._narration.record_checks(self.checks)
 
 
 _REASONS = {
     Mode.STARTING: "the cluster is still starting",
-    Mode.SCENARIO: "a scenario runs: wait until it is done",
-    Mode.HELD: "a scenario runs: go on with it first",
-    Mode.JUDGING: "everything is being compared: wait for the verdict",
-    Mode.FAILED: "the cluster failed, so nothing more can be done to it",
+    Mode.SCENARIO: "a scenario is running: wait until it finishes",
+    Mode.HELD: "a scenario is running: press Next to continue it",
+    Mode.JUDGING: "the checks are running: wait for the result",
+    Mode.FAILED: "the cluster failed, so no more faults can be injected",
     Mode.ENDED: "the lab has ended",
 }

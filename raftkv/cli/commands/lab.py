@@ -70,7 +70,7 @@ def lab(
     """Inject faults into a temporary cluster on this machine and watch it recover.
 
     Starts real nodes, injects one fault after another while clients write and read, and explains
-    what happens. At the end it checks the promises: every acknowledged write is on every node, no
+    what happens. At the end it checks that every acknowledged write is on every node, no
     rejected write was applied, no read was stale, and every increment counted once.
 
     Needs no privileges. The cluster uses a temporary directory and its own ports, so it cannot
@@ -82,7 +82,7 @@ def lab(
     raftkv lab --nodes 5 --duration 600   random scenarios for ten minutes
     raftkv lab --web                      cut links and kill nodes in the browser
 
-    The exit code is 0 if every promise was kept. It is 1 if one was broken or the cluster did not
+    The exit code is 0 if all checks pass. It is 1 if a check fails or the cluster did not
     recover; the data and logs are then kept, and their directory is printed.
     """
     if saved is not None and not saved.absolute().parent.is_dir():
@@ -175,9 +175,9 @@ async def _run(view: View, run: LabRun, act: Callable[[], Awaitable[list[Check]]
         view.verdict(run.results, checks)
     kept = f" Data and logs: {cluster.directory}" if cluster.keep else ""
     if is_kept:
-        view.end(f"Every promise was kept.{kept}", good=True)
+        view.end(f"All checks passed.{kept}", good=True)
     else:
-        what = f"The cluster failed: {failure}." if failure else "A promise was broken."
+        what = f"The cluster failed: {failure}." if failure else "A check failed."
         view.end(what + kept, good=False)
     return is_kept
 

@@ -104,7 +104,7 @@ class LinesView:
             self._table(RESULT_COLUMNS, [_result_row(one) for one in results])
             self.write("")
         for check in checks:
-            word, colour = ("kept", "green") if check.holds else ("BROKEN", "red")
+            word, colour = ("passed", "green") if check.holds else ("FAILED", "red")
             self._wrapped_verdict(f"{word:<7}", check.promise, colour)
             for problem in check.problems:
                 self._wrapped(f"         {problem}", " " * 9)

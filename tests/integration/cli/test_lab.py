@@ -53,7 +53,7 @@ def test_a_node_that_ends_by_itself_fails_the_lab_and_keeps_its_data(tmp_path: P
         record.kill()
         code, events = lab.end()
         assert code == 1
-        assert "ended by itself with exit code -9" in events[-1]["text"]
+        assert "exited unexpectedly with code -9" in events[-1]["text"]
         assert str(lab.directories[0]) in events[-1]["text"]
         assert all(not load_record(path).is_alive() for path in lab.records())  # type: ignore[union-attr]
 
@@ -152,14 +152,14 @@ def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPa
                 await asyncio.sleep(0.05)
 
     async def told(node: LabNode, name: str) -> int:
-        (status,) = [one for one in await cluster.ask_everybody() if one.address == node.client]
+        (status,) = [one for one in await cluster.fetch_statuses() if one.address == node.client]
         return int(status.fields.get(name) or 0)
 
     cluster = LabCluster(3)
 
     async def body() -> None:
         async with cluster:
-            await until(lambda: cluster.is_whole)
+            await until(lambda: cluster.is_healthy)
             leader = cluster.leader
             assert leader is not None
             with faults.wrong_clocks({leader: 3_600_000}):
@@ -174,7 +174,7 @@ def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPa
                             await client.set("large", "x" * 1_000_000)
             with faults.cut(cluster.links, cluster.links.of(leader.id)):
                 await until(lambda: cluster.leader not in (None, leader))
-            await until(lambda: cluster.is_whole)
+            await until(lambda: cluster.is_healthy)
             await client.close()
             async with AsyncClient(cluster.clients, deadline_s=LIMIT_S) as patient:
                 assert await patient.set("key", "value")

@@ -63,5 +63,5 @@ class FakeLinks(Links):
 
 
 class FaultyNode(FakeNode):
-    def can_answer(self) -> bool:
+    def can_respond(self) -> bool:
         return self.is_running and not self.is_paused

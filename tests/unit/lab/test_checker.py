@@ -105,10 +105,10 @@ def test_counters_are_judged_as_by_trying_every_order() -> None:
 @pytest.mark.parametrize(
     ("reads", "problem"),
     [
-        ([Read(0, 30, 40)], "a read gave 0 after 1 had been acknowledged"),
-        ([Read(2, 1, 15)], "a read gave 2 before it was written"),
-        ([Read(3, 60, 70)], "a read gave 3, which was refused or never written"),
-        ([Read(2, 35, 36), Read(1, 37, 38)], "a read gave 1 after 2 had been read"),
+        ([Read(0, 30, 40)], "a read returned 0 after 1 was acknowledged"),
+        ([Read(2, 1, 15)], "a read returned 2 before it was written"),
+        ([Read(3, 60, 70)], "a read returned 3, which was refused or never written"),
+        ([Read(2, 35, 36), Read(1, 37, 38)], "a read returned 1 after 2 had been read"),
     ],
 )
 def test_what_is_wrong_with_a_register_is_said(reads: list[Read], problem: str) -> None:
@@ -119,10 +119,10 @@ def test_what_is_wrong_with_a_register_is_said(reads: list[Read], problem: str) 
 def test_what_is_wrong_with_a_counter_is_said() -> None:
     one = Increment(1, 0, 10, ACKNOWLEDGED)
     assert counter_problems([one], Read(0, 20, 21)) == [
-        "an increment was answered with 1, and the counter says 0"
+        "an increment returned 1, but the final counter is 0"
     ]
     assert "counted twice" in counter_problems([one], Read(2, 20, 21))[0]
-    assert "two increments were answered with 1" in counter_problems([one, one], Read(2, 20, 21))
+    assert "two increments returned 1" in counter_problems([one, one], Read(2, 20, 21))
     assert counter_problems([one, Increment(0, 5, 9, UNKNOWN)], Read(2, 20, 21)) == []
 
 
@@ -131,6 +131,6 @@ def test_a_missing_key_and_a_refused_one_are_found() -> None:
     assert key_problems(writes, {1}, "n1") == []
     assert key_problems(writes, {1, 3}, "n1") == []
     assert key_problems(writes, {2}, "n2") == [
-        "n2 lacks 1 acknowledged writes, 1 first",
-        "n2 holds 1 refused writes, 2 first",
+        "n2 lacks 1 acknowledged writes (first: 1)",
+        "n2 holds 1 refused writes (first: 2)",
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.client.status import NodeStatus
-from raftkv.lab.explanations import Witness, elected, prospects, words
+from raftkv.lab.explanations import Witness, explain_availability, explain_election, join_names
 
 NAMES = ["n1", "n2", "n3"]
 
@@ -17,7 +17,11 @@ def status(role: str, term: int, last_index: int, commit_index: int) -> NodeStat
 
 
 def test_names_become_words() -> None:
-    assert [words(NAMES[:count]) for count in (1, 2, 3)] == ["n1", "n1 and n2", "n1, n2 and n3"]
+    assert [join_names(NAMES[:count]) for count in (1, 2, 3)] == [
+        "n1",
+        "n1 and n2",
+        "n1, n2 and n3",
+    ]
 
 
 def test_an_election_is_explained_with_the_logs_of_both_leaders() -> None:
@@ -26,24 +30,26 @@ def test_an_election_is_explained_with_the_logs_of_both_leaders() -> None:
         "n2": status("follower", 5, 1235, 1234),
         "n3": status("leader", 5, 1236, 1234),
     }
-    text = elected("n3", statuses, "n1")
-    assert text.startswith("Its log reaches entry 1,236. What was acknowledged is on 2 of 3 disks")
+    text = explain_election("n3", statuses, "n1")
+    assert text.startswith(
+        "Its log ends at entry 1,236. Every acknowledged write is on 2 of 3 disks"
+    )
     assert text.endswith(
-        "n1 led term 4 and is cut off: it has entries up to 1,237, and those behind 1,234 were "
-        "acknowledged to nobody."
+        "n1 led term 4 and is cut off: it has entries up to 1,237, and those after 1,234 were "
+        "never acknowledged."
     )
     statuses["n1"] = status("follower", 4, 1234, 1234)
-    assert elected("n3", statuses, "n1").endswith("and all of them are on a majority.")
+    assert explain_election("n3", statuses, "n1").endswith("and all of them are committed.")
 
 
 def test_nothing_is_said_of_an_old_leader_that_is_gone() -> None:
     statuses = {"n1": None, "n2": status("leader", 5, 9, 9), "n3": None}
-    assert elected("n2", statuses) == elected("n2", statuses, "n1")
-    assert "cut off" not in elected("n2", statuses)
+    assert explain_election("n2", statuses) == explain_election("n2", statuses, "n1")
+    assert "cut off" not in explain_election("n2", statuses)
 
 
 def outlook(leader: str, *, down: str = "", cut: tuple[str, ...] = ()) -> str:
-    return prospects(
+    return explain_availability(
         NAMES,
         leader,
         lambda name: name not in down,
@@ -52,11 +58,11 @@ def outlook(leader: str, *, down: str = "", cut: tuple[str, ...] = ()) -> str:
 
 
 def test_what_is_left_decides_whether_writes_go_on() -> None:
-    assert outlook("n1") == "n1 leads and reaches everybody."
-    assert outlook("n1", cut=("n1n2",)).startswith("n1 leads and still reaches n3: 2 of 3")
+    assert outlook("n1") == "n1 is the leader and reaches all nodes."
+    assert outlook("n1", cut=("n1n2",)).startswith("n1 is the leader and still reaches n3: 2 of 3")
     assert outlook("n1", cut=("n1n2", "n1n3")).startswith("n2 and n3 still reach each other")
     assert outlook("", down="n1").startswith("n2 and n3 still reach each other")
-    assert outlook("n1", down="n2 n3").startswith("No node reaches a majority, 2 of 3")
+    assert outlook("n1", down="n2 n3").startswith("No node reaches a majority (2 of 3)")
     assert outlook("n1", cut=("n1n2", "n1n3", "n2n3")).startswith("No node reaches a majority")
 
 
@@ -70,8 +76,8 @@ def test_entries_that_a_deposed_leader_gives_up_are_counted() -> None:
     assert not witness.see("n1", log(1, [1, 1, 1, 1, 1], 2))
     assert not witness.see("n2", log(1, [1, 1, 1, 2, 2, 2], 6))
     assert witness.see("n1", log(1, [1, 1, 1, 2, 2, 2], 6)) == (
-        "n1 gave up 2 entries, 4 to 5, of term 1: they were on no majority, so nobody had been "
-        "told that they were saved"
+        "n1 discarded 2 entries, 4 to 5, of term 1: they were never committed, so they were "
+        "never acknowledged"
     )
     assert not witness.see("n1", log(1, [1, 1, 1, 2, 2, 2, 2], 7))
 
@@ -95,14 +101,14 @@ def test_entries_are_remembered_while_a_node_tells_of_later_ones() -> None:
     witness.see("n1", log(1, [1, 1], 1))
     witness.see("n2", log(2, [2], 2))
     assert not witness.see("n1", log(50, [2, 2], 1))
-    assert witness.see("n1", log(50, [2, 2], 51)).startswith("n1 gave up entry 2 of term 1")
+    assert witness.see("n1", log(50, [2, 2], 51)).startswith("n1 discarded entry 2 of term 1")
 
 
 def test_entries_are_given_up_as_soon_as_others_stand_there() -> None:
     """All at once, also those behind the end of the shorter log."""
     witness = Witness()
     witness.see("n1", log(1, [1, 1, 1, 1, 1], 1))
-    assert "gave up 3 entries, 3 to 5, of term 1" in witness.see("n1", log(1, [1, 1, 2], 1))
+    assert "discarded 3 entries, 3 to 5, of term 1" in witness.see("n1", log(1, [1, 1, 2], 1))
     assert not witness.see("n1", log(1, [1, 1, 2, 2, 2], 5))
 
 

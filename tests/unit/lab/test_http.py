@@ -36,12 +36,12 @@ class FakePicture:
 
 
 class FakeGuide:
-    """Its own hands, too."""
+    """Also stands in for the manual faults."""
 
     def __init__(self) -> None:
         self.done: list[tuple[object, ...]] = []
 
-    def check_hands(self) -> FakeGuide:
+    def require_manual_faults(self) -> FakeGuide:
         return self
 
     def __getattr__(self, name: str) -> Callable[..., None]:
@@ -90,8 +90,8 @@ def test_wishes_reach_the_guide() -> None:
         ):
             assert (await served.wish(wish))[0] == 204
         assert served.done == [
-            ("cut", "n1", "n2"), ("mend", "n1", "n2"), ("hurt", "kill", "n1"),
-            ("heal", "kill", "n1"), ("let_go",), ("go_on", "partition"),
+            ("cut", "n1", "n2"), ("restore", "n1", "n2"), ("inject", "kill", "n1"),
+            ("revert", "kill", "n1"), ("revert_all",), ("advance", "partition"),
         ]  # fmt: skip
         assert await served.wish(b'{"wish": "judge"}') == (409, '{"error": "wait"}')
 
@@ -127,7 +127,7 @@ def test_a_foreign_page_breaks_nothing() -> None:
             {"Host": "evil.example", "Origin": "http://evil.example"},
         ):
             assert (await served.wish(wish, **headers))[0] == 403, headers
-        assert served.done == [("let_go",)]
+        assert served.done == [("revert_all",)]
 
     serve(body)
 

@@ -36,67 +36,71 @@ def told() -> Told:
 
 
 @pytest.fixture
-def hands(cluster: Any, told: Told) -> Hands:
+def manual_faults(cluster: Any, told: Told) -> Hands:
     return Hands(cluster, told, lambda: told.lines.append("filled"))
 
 
 def test_a_cable_is_cut_in_both_directions_and_mended(
-    cluster: Any, hands: Hands, told: Told
+    cluster: Any, manual_faults: Hands, told: Told
 ) -> None:
-    hands.cut("n2", "n1")
+    manual_faults.cut("n2", "n1")
     assert cluster.links.closed == {("n1", "n2"), ("n2", "n1")}
-    assert told.lines[0] == "hurt: the cable between n1 and n2 is cut"
-    assert told.lines[1].startswith("n1 leads and still reaches n3")
-    with pytest.raises(RefusedError, match="cut already"):
-        hands.cut("n1", "n2")
-    hands.mend("n1", "n2")
+    assert told.lines[0] == "hurt: the link between n1 and n2 is cut"
+    assert told.lines[1].startswith("n1 is the leader and still reaches n3")
+    with pytest.raises(RefusedError, match="already cut"):
+        manual_faults.cut("n1", "n2")
+    manual_faults.restore("n1", "n2")
     assert not cluster.links.closed
     with pytest.raises(RefusedError):
-        hands.mend("n1", "n2")
+        manual_faults.restore("n1", "n2")
 
 
-def test_who_is_killed_is_named_as_what_it_was(cluster: Any, hands: Hands, told: Told) -> None:
-    hands.hurt("kill", "n1")
+def test_who_is_killed_is_named_as_what_it_was(
+    cluster: Any, manual_faults: Hands, told: Told
+) -> None:
+    manual_faults.inject("kill", "n1")
     assert not cluster.nodes[0].is_running
-    assert told.lines[0] == "hurt: n1, the leader, is killed: it says goodbye to nobody"
+    assert told.lines[0] == "hurt: n1, the leader, is killed with SIGKILL"
     assert told.lines[1].startswith("n2 and n3 still reach each other")
-    with pytest.raises(RefusedError, match="does not run"):
-        hands.hurt("freeze", "n1")
-    hands.heal("kill", "n1")
+    with pytest.raises(RefusedError, match="is not running"):
+        manual_faults.inject("freeze", "n1")
+    manual_faults.revert("kill", "n1")
     assert cluster.nodes[0].is_running
 
 
-def test_of_two_slow_nodes_the_other_stays_slow(cluster: Any, hands: Hands) -> None:
-    hands.hurt("slow", "n1")
-    hands.hurt("slow", "n2")
-    hands.heal("slow", "n1")
+def test_of_two_slow_nodes_the_other_stays_slow(cluster: Any, manual_faults: Hands) -> None:
+    manual_faults.inject("slow", "n1")
+    manual_faults.inject("slow", "n2")
+    manual_faults.revert("slow", "n1")
     delays = cluster.links.delays_s
     assert (delays["n1", "n2"], delays["n2", "n3"], delays["n1", "n3"]) == (SLOW_S, SLOW_S, 0)
 
 
-def test_everything_is_let_go_of_in_any_order(cluster: Any, hands: Hands, told: Told) -> None:
-    hands.let_go()
+def test_everything_is_let_go_of_in_any_order(
+    cluster: Any, manual_faults: Hands, told: Told
+) -> None:
+    manual_faults.revert_all()
     assert not told.lines
     process = cluster.nodes[1].process
     assert isinstance(process, FakeProcess)
-    hands.hurt("freeze", "n2")
-    hands.hurt("disk", "n2")
+    manual_faults.inject("freeze", "n2")
+    manual_faults.inject("disk", "n2")
     assert told.lines[-1] == "filled"
-    hands.hurt("clock", "n3")
-    hands.cut("n1", "n3")
-    hands.let_go()
+    manual_faults.inject("clock", "n3")
+    manual_faults.cut("n1", "n3")
+    manual_faults.revert_all()
     assert process.signals == [signal.SIGSTOP, signal.SIGCONT]
     assert not cluster.nodes[1].wishes.disk_full
     assert not cluster.nodes[2].wishes.wall_offset_ms
     assert not cluster.links.closed
-    assert not hands.held
+    assert not manual_faults.held
 
 
 @pytest.mark.parametrize(
     ("kind", "node"), [("drop", "n1"), ("kill", "n4"), ("kill", "../n1"), ("", "")]
 )
-def test_what_is_unknown_is_refused(hands: Hands, kind: str, node: str) -> None:
+def test_what_is_unknown_is_refused(manual_faults: Hands, kind: str, node: str) -> None:
     with pytest.raises(RefusedError):
-        hands.hurt(kind, node)
+        manual_faults.inject(kind, node)
     with pytest.raises(RefusedError):
-        hands.cut("n1", "n1" if node in ("n1", "") else node)
+        manual_faults.cut("n1", "n1" if node in ("n1", "") else node)

@@ -36,17 +36,19 @@ class Watched:
         self.nodes: Any = [FaultyNode(directory, f"n{number}") for number in (1, 2, 3)]
         cluster: Any = SimpleNamespace(nodes=self.nodes, links=SlowLinks(), leader=self.nodes[0])
         self.reports = Reports(self.nodes)
-        book = Book(JsonView())
-        self.hands = Hands(cluster, book, lambda: None)
+        narration = Book(JsonView())
+        self.manual_faults = Hands(cluster, narration, lambda: None)
         run: Any = SimpleNamespace(is_held=False)
-        guide = Guide(run, self.hands, book, [SCENARIOS["partition"]])
+        session = Guide(run, self.manual_faults, narration, [SCENARIOS["partition"]])
         self.load = LabLoad(["127.0.0.1:1"], clients=1, source=random.Random(1), think_s=0.0)
         self.recording = Recording()
-        self.picture = LabPicture(cluster, self.load, self.reports, book, guide, self.recording)
+        self.picture = LabPicture(
+            cluster, self.load, self.reports, narration, session, self.recording
+        )
 
     def say(self, node: str, events: Any = (), **fields: object) -> None:
         message = {"format": 1, "node": node, "nodes": {node: fields}, "events": list(events)}
-        self.reports._take(node, self.reports.told[node], message)
+        self.reports._take(node, self.reports.latest[node], message)
 
     def changed(self) -> dict[str, Any]:
         self.picture.advance()
@@ -61,14 +63,14 @@ def lab(tmp_path: Path) -> Watched:
 def test_changes_add_up_to_the_snapshot(lab: Watched) -> None:
     nodes: dict[str, Any] = {}
     state: dict[str, Any] = {}
-    story: list[Any] = []
+    narrator: list[Any] = []
     steps = [
         lambda: None,
         lambda: lab.say("n1", term=1, role="leader"),
-        lambda: lab.hands.cut("n1", "n2"),
+        lambda: lab.manual_faults.cut("n1", "n2"),
         lambda: lab.say("n1", term=2),
-        lambda: lab.hands.hurt("freeze", "n3"),
-        lab.hands.let_go,
+        lambda: lab.manual_faults.inject("freeze", "n3"),
+        lab.manual_faults.revert_all,
     ]
     for step in steps:
         step()
@@ -77,9 +79,9 @@ def test_changes_add_up_to_the_snapshot(lab: Watched) -> None:
             nodes.setdefault(name, {}).update(change)
         news = message["lab"].pop("story")
         state.update(message["lab"])
-        story = [one for one in story if one["number"] < news["from"]] + news["told"]
+        narrator = [one for one in narrator if one["number"] < news["from"]] + news["told"]
         snapshot = json.loads(lab.picture.snapshot())
-        assert snapshot["lab"].pop("story")["told"] == story
+        assert snapshot["lab"].pop("story")["told"] == narrator
         assert (snapshot["nodes"], snapshot["lab"]) == (nodes, state)
     recorded = gzip.decompress(lab.recording.packed()).splitlines()
     assert [json.loads(line)["beat"] for line in recorded] == list(range(1, len(steps) + 1))
@@ -88,11 +90,11 @@ def test_changes_add_up_to_the_snapshot(lab: Watched) -> None:
 def test_what_is_broken_can_be_seen(lab: Watched) -> None:
     for name in ("n1", "n2", "n3"):
         lab.say(name, term=1)
-    lab.hands.cut("n1", "n2")
-    lab.hands.hurt("slow", "n3")
-    lab.hands.hurt("freeze", "n2")
-    lab.hands.hurt("disk", "n1")
-    lab.hands.hurt("clock", "n3")
+    lab.manual_faults.cut("n1", "n2")
+    lab.manual_faults.inject("slow", "n3")
+    lab.manual_faults.inject("freeze", "n2")
+    lab.manual_faults.inject("disk", "n1")
+    lab.manual_faults.inject("clock", "n3")
     message = lab.changed()
     state = message["lab"]
     assert sorted(state["cut"]) == [["n1", "n2"], ["n2", "n1"]]

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header, encode_frame
-from raftkv.lab.proxies import Doorway, ProxiedLinks
+from raftkv.lab.proxies import ProxiedLinks, ProxyAddresses
 from raftkv.transport.handshake import Handshake, LocalHello, LocalIdentity, claimed_sender
 from raftkv.types import NodeId
 from tests.support.free_ports import free_port
@@ -67,7 +67,10 @@ async def a_link() -> AsyncIterator[tuple[ProxiedLinks, Node, str]]:
     listens = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     dialed = free_address()
     links = ProxiedLinks(
-        {"n1": Doorway(dialed, listens), "n2": Doorway(free_address(), free_address())}
+        {
+            "n1": ProxyAddresses(dialed, listens),
+            "n2": ProxyAddresses(free_address(), free_address()),
+        }
     )
     await links.start()
     try:
@@ -191,7 +194,7 @@ def test_the_sender_of_a_hello_is_read_without_proof() -> None:
 
 
 def test_two_groups_are_parted_in_both_directions() -> None:
-    doorways = {name: Doorway("127.0.0.1:1", "127.0.0.1:2") for name in ("n1", "n2", "n3")}
+    doorways = {name: ProxyAddresses("127.0.0.1:1", "127.0.0.1:2") for name in ("n1", "n2", "n3")}
 
     async def body() -> None:
         links = ProxiedLinks(doorways)

@@ -33,7 +33,7 @@ def told(view: View) -> None:
     view.explain("The others miss its heartbeats. " * 6)
     view.result(RESULT)
     view.verdict([RESULT], CHECKS)
-    view.end("A promise was broken.", good=False)
+    view.end("A check failed.", good=False)
 
 
 def test_the_lines_fit_and_say_everything(capsys: pytest.CaptureFixture[str]) -> None:
@@ -46,8 +46,8 @@ def test_the_lines_fit_and_say_everything(capsys: pytest.CaptureFixture[str]) ->
         "s hurt n1 is killed",
         "0.50 s at most without an acknowledged write; 700 acknowledged, 2 unknown, 1 refused; "
         "term 1 to 2",
-        "kept nothing is lost",
-        "BROKEN no read is stale a read gave 1 after 2",
+        "passed nothing is lost",
+        "FAILED no read is stale a read gave 1 after 2",
     ):
         assert text in words
 
