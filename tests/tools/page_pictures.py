@@ -37,10 +37,10 @@ CALM_MS = 4000
 # Pictures of the partition, and how many tenths of a second after its event each one is: the
 # first election, the split, the next election, the mending.
 MOMENTS = {
-    "partition-1-whole.png": 30,
+    "partition-1-healthy.png": 30,
     "partition-2-cut.png": 3,
     "partition-3-elected.png": 30,
-    "partition-4-mended.png": 30,
+    "partition-4-recovered.png": 30,
 }
 
 
@@ -100,7 +100,7 @@ def take_request(page: Page, cluster: Cluster) -> None:
     page.get_by_role("link", name="Replication").click()
     card = page.get_by_role("region", name="Follow a request")
     card.get_by_role("button", name=f"Send to {cluster.wait_for_leader().id}").click()
-    card.get_by_text("the reply has left").wait_for()
+    card.get_by_text("the reply was sent").wait_for()
     picture = PICTURES / "live-page-request.png"
     card.screenshot(path=picture)
     tell(picture)
@@ -131,8 +131,8 @@ def take_data(browser: Browser) -> None:
         page.get_by_role("button", name="Edit").click()
         page.get_by_label("New content of the value").fill("Free delivery until Sunday")
         leader.call("SET", "settings:greeting", "Closed for the holidays")
-        page.get_by_text("Somebody else has changed it").wait_for()
-        page.get_by_text("What it was before").click()
+        page.get_by_text("Another client changed this value").wait_for()
+        page.get_by_text("History", exact=True).click()
         page.get_by_text("Welcome to the shop!").wait_for()
         page.get_by_label("Command").fill("ZRANGE bestsellers 0 -1 WITHSCORES")
         page.get_by_label("Command").press("Enter")
@@ -151,15 +151,15 @@ def take_partition(browser: Browser) -> None:
             page.get_by_role("heading", name="All is well").wait_for(timeout=WAIT_MS)
             page.wait_for_timeout(CALM_MS)
             following.click()
-            page.get_by_text("Look around").wait_for(timeout=WAIT_MS)
+            page.get_by_text("The scenario is paused").wait_for(timeout=WAIT_MS)
             page.wait_for_timeout(CALM_MS)
             following.click()
-            page.get_by_text("Next begins it").wait_for(timeout=WAIT_MS)
+            page.get_by_text("Press Next to start it").wait_for(timeout=WAIT_MS)
             page.wait_for_timeout(CALM_MS)
             lab.process.send_signal(signal.SIGINT)
             lab.end()
         page.goto(saved.as_uri())
-        slider = page.get_by_role("slider", name="Moment")
+        slider = page.get_by_role("slider", name="Time")
         for place, (name, tenths) in enumerate(MOMENTS.items(), 1):
             slider.press("Home")
             for _ in range(place):

@@ -50,7 +50,7 @@ def leader_of(page: Page) -> str:
 def cables_of(page: Page, node: str) -> list[Locator]:
     others = [name for name in ("n1", "n2", "n3") if name != node]
     names = [" and ".join(sorted((node, other))) for other in others]
-    return [page.get_by_role("button", name=f"Cut the cable between {name}") for name in names]
+    return [page.get_by_role("button", name=f"Cut the link between {name}") for name in names]
 
 
 def test_a_cut_cable_its_story_the_verdict_and_the_saved_run(
@@ -60,29 +60,29 @@ def test_a_cut_cable_its_story_the_verdict_and_the_saved_run(
     story = page.get_by_role("log")
     by_click, by_key = cables_of(page, leader)
     by_click.click()
-    story.get_by_text(f"{leader} leads and still reaches").wait_for()
+    story.get_by_text(f"{leader} is the leader and still reaches").wait_for()
     by_key.press("Enter")
-    headline(page, f"The cluster goes on without {leader}")
+    headline(page, f"The cluster is available without {leader}")
     reason = rf"{leader} led term \d+ and is cut off: it has entries up to [\d,]+"
     story.get_by_text(re.compile(reason)).wait_for()
-    story.get_by_text(re.compile(r"Writes are acknowledged again, after \d+\.\d+ s")).wait_for()
+    story.get_by_text(re.compile(r"Writes are acknowledged again after \d+\.\d+ s")).wait_for()
 
-    page.get_by_role("button", name="Mend everything").click()
+    page.get_by_role("button", name="Revert all faults").click()
     headline(page, "All is well")
-    page.get_by_role("button", name="Compare everything").click()
-    page.get_by_role("heading", name="Every promise was kept").wait_for()
+    page.get_by_role("button", name="Run checks").click()
+    page.get_by_role("heading", name="All checks passed").wait_for()
     with page.expect_download() as download:
         page.get_by_role("link", name="Save this run").click()
     saved = tmp_path / "run.html"
     download.value.save_as(saved)
 
     page.goto(saved.as_uri())
-    slider = page.get_by_role("slider", name="Moment")
+    slider = page.get_by_role("slider", name="Time")
     slider.press("End")
-    page.get_by_role("heading", name="Every promise was kept").wait_for()
+    page.get_by_role("heading", name="All checks passed").wait_for()
     slider.press("Home")
-    page.get_by_role("heading", name="Every promise was kept").wait_for(state="detached")
-    goes_on = page.get_by_role("heading", name=f"The cluster goes on without {leader}")
+    page.get_by_role("heading", name="All checks passed").wait_for(state="detached")
+    goes_on = page.get_by_role("heading", name=f"The cluster is available without {leader}")
     for _ in range(20):
         if goes_on.count():
             break
@@ -134,15 +134,15 @@ def test_a_scenario_goes_on_with_next(lab_page: Page, page: Page) -> None:
     page.get_by_label("Scenario", exact=True).select_option("kill-leader")
     following = page.get_by_role("button", name="Next", exact=True)
     following.click()
-    headline(page, f"The cluster goes on without {leader}")
-    page.get_by_text("Look around as long as you like").wait_for()
+    headline(page, f"The cluster is available without {leader}")
+    page.get_by_text("The scenario is paused").wait_for()
     # Meanwhile, nobody else may break anything.
     cables_of(page, leader)[0].click()
-    page.get_by_text("Not done: a scenario runs").wait_for()
+    page.get_by_text("Refused: a scenario is running").wait_for()
     following.click()
     headline(page, "All is well")
-    page.get_by_text("Next begins it").wait_for()
-    page.get_by_role("log").get_by_text("s at most without an acknowledged write").wait_for()
+    page.get_by_text("Press Next to start it").wait_for()
+    page.get_by_role("log").get_by_text("Longest write outage").wait_for()
 
 
 @pytest.mark.long
@@ -152,7 +152,7 @@ def test_every_view_of_the_lab_can_be_used_by_everybody(lab_page: Page, page: Pa
     cable.and_(page.locator("[aria-pressed=true]")).wait_for()
     check_every_view(page, ["Lab", "Cluster", "Timeline", "Now", "Replication"])
     page.get_by_role("link", name="Lab", exact=True).click()
-    page.get_by_role("button", name="Mend everything").click()
+    page.get_by_role("button", name="Revert all faults").click()
     headline(page, "All is well")
 
 
@@ -163,7 +163,7 @@ def test_a_saved_run_can_be_used_by_everybody(
     saved = tmp_path / "run.html"
     saved.write_bytes(page.request.get(f"{served[1]}api/lab/run").body())
     page.goto(saved.as_uri())
-    page.get_by_role("slider", name="Moment").press("End")
+    page.get_by_role("slider", name="Time").press("End")
     check_every_view(page, ["Lab", "Cluster", "Timeline", "Now", "Replication"])
 
 
@@ -174,12 +174,12 @@ def test_ctrl_c_tells_the_verdict_and_ends_everything(
     lab, _ = served
     records = [load_record(path) for path in lab.records()]
     page.get_by_role("button", name=re.compile("^Kill n., follower")).first.click()
-    headline(page, "The cluster goes on without")
+    headline(page, "The cluster is available without")
     lab.process.send_signal(signal.SIGINT)
-    headline(page, "The lab has ended, and every promise was kept")
+    headline(page, "The lab has ended, and all checks passed")
     code, events = lab.end()
     assert code == 0, events[-5:]
     assert len([one for one in events if one["event"] == "promise"]) == 4
     assert not lab.directories
     assert not any(one.is_alive() for one in records if one is not None)
-    page.get_by_text("The lab has ended. This is how it was.").wait_for()
+    page.get_by_text("The lab has ended. Showing its last state.").wait_for()

@@ -39,13 +39,13 @@ def test_the_death_of_a_leader_is_seen_without_a_reload(
 
     leader.kill()
     successor = cluster.wait_for_leader(other_than=leader)
-    headline(page, "The cluster works, but not everything is well")
-    verdict = page.get_by_role("region", name="The cluster works")
-    reason = rf"{successor.id} has led since \S+, because {leader.id} {SILENT}"
+    headline(page, "The cluster is available, with warnings")
+    verdict = page.get_by_role("region", name="The cluster is available")
+    reason = rf"{successor.id} has been the leader since \S+, because {leader.id} {SILENT}"
     verdict.get_by_text(re.compile(reason)).wait_for()
-    verdict.get_by_text(f"{leader.id} cannot be reached").wait_for()
+    verdict.get_by_text(f"{leader.id} is unreachable").wait_for()
     if opened is leader:
-        page.get_by_text(f"{leader.id} stopped answering this page").wait_for()
+        page.get_by_text(f"{leader.id} stopped responding").wait_for()
 
     leader.start()
     headline(page, "All is well")
@@ -86,7 +86,7 @@ def test_the_timeline_tells_why_and_can_be_read_by_keyboard(cluster: Cluster, pa
 def test_load_is_shown_as_it_comes(cluster: Cluster, page: Page) -> None:
     leader = cluster.wait_for_leader()
     page.goto(f"http://{cluster.others(leader)[0].admin}/#now")
-    writes = page.get_by_role("figure").filter(has_text="Time of a write").get_by_role("definition")
+    writes = page.get_by_role("figure").filter(has_text="Write latency").get_by_role("definition")
     writes.first.get_by_text("–").wait_for()
 
     def is_shown() -> bool:
@@ -96,7 +96,7 @@ def test_load_is_shown_as_it_comes(cluster: Cluster, page: Page) -> None:
     cluster.wait_until(is_shown, "a time of writes on the page")
 
 
-@pytest.mark.parametrize(("title", "word"), [("Time of a read", "GET"), ("Time of a sync", "INCR")])
+@pytest.mark.parametrize(("title", "word"), [("Read latency", "GET"), ("Sync latency", "INCR")])
 def test_reads_and_syncs_are_timed(cluster: Cluster, page: Page, title: str, word: str) -> None:
     leader = cluster.wait_for_leader()
     page.goto(f"http://{cluster.others(leader)[0].admin}/#now")

@@ -54,7 +54,7 @@ def test_a_request_is_followed_at_the_leader(
     for line, shown in (
         ("FLUSHALL", "Not sent. It deletes every key"),
         ("GET followed", "a majority says yes"),
-        ("INCR followed", f"{leader.id} has carried it out"),
+        ("INCR followed", f"{leader.id} executed it"),
     ):
         card.get_by_label("Request", exact=True).fill(line)
         card.get_by_role("button", name=f"Send to {leader.id}").click()
@@ -123,13 +123,13 @@ def test_an_edit_hides_nothing_that_somebody_else_has_written(
     assert leader.call("GET", "greeting") == b"mine"
     assert leader.call("TTL", "greeting") > 0
 
-    page.get_by_text("What it was before").click()
+    page.get_by_text("History", exact=True).click()
     page.get_by_role("listitem").filter(has_text="first").get_by_role("button").click()
-    page.get_by_role("dialog").get_by_role("button", name="Put back").click()
+    page.get_by_role("dialog").get_by_role("button", name="Restore").click()
     value.get_by_text("first").wait_for()
 
-    page.get_by_role("button", name="Set when it ends").click()
-    page.get_by_role("button", name="Never").click()
+    page.get_by_role("button", name="Set TTL").click()
+    page.get_by_role("button", name="Remove TTL").click()
     page.get_by_text("never", exact=True).wait_for()
     page.get_by_role("button", name="Delete").click()
     page.get_by_role("dialog").get_by_role("button", name="Delete").click()
@@ -145,17 +145,17 @@ def test_what_was_deleted_comes_back(cluster: Cluster, page: Page, leader: Clust
     page.get_by_role("row", name="name grace").wait_for()
     leader.call("DEL", "user")
     page.get_by_text("There is no such key").wait_for()
-    page.get_by_text("What it was before").click()
+    page.get_by_text("History", exact=True).click()
     page.get_by_role("listitem").filter(has_text="name: grace").get_by_role("button").click()
-    page.get_by_role("dialog").get_by_role("button", name="Put back").click()
+    page.get_by_role("dialog").get_by_role("button", name="Restore").click()
     page.get_by_role("row", name="name grace").wait_for()
     assert leader.call("HGETALL", "user") == [b"name", b"grace"]
 
     page.get_by_role("button", name="Edit: name").click()
     page.get_by_label("New content of the field").fill("barbara")
     leader.call("FLUSHALL")
-    page.get_by_text("It is gone").wait_for()
-    page.get_by_role("button", name="Write mine anew").click()
+    page.get_by_text("(deleted)").wait_for()
+    page.get_by_role("button", name="Recreate with mine").click()
     page.get_by_role("textbox", name="New content").wait_for(state="detached")
     page.get_by_role("row", name="name barbara").wait_for()
     # A flush ends every watch.
@@ -176,7 +176,7 @@ def test_line_ends_stay_as_they_are(cluster: Cluster, page: Page, leader: Cluste
     page.get_by_label("Value", exact=True).get_by_text("My dear Ann").wait_for()
     assert leader.call("GET", "letter") == b"My dear Ann,\r\nbye\r\n"
     open_at(page, leader, "data/mixed")
-    page.get_by_text("It has line ends of several kinds").wait_for()
+    page.get_by_text("The value has mixed line endings").wait_for()
     assert page.get_by_role("button", name="Edit").count() == 0
 
 
@@ -194,7 +194,7 @@ def test_parts_of_a_value_are_changed_one_by_one(
     page.get_by_role("button", name="Add a field").click()
     page.get_by_label("Field", exact=True).fill("mail")
     page.get_by_label("Field", exact=True).press("Enter")
-    page.get_by_text("there is such a field already").wait_for()
+    page.get_by_text("that field already exists").wait_for()
     page.get_by_role("button", name="Remove: mail").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     page.get_by_text("1 field", exact=True).wait_for()
@@ -247,9 +247,9 @@ def test_a_write_that_nobody_answers_is_neither_repeated_nor_called_done(
     leader.pause()
     other.pause()
     enter(page, "INCR counter")
-    page.get_by_text("waits for an answer").wait_for()
+    page.get_by_text("waiting for a reply").wait_for()
     follower.kill()
-    page.get_by_text("Nobody knows yet whether it was done").wait_for()
+    page.get_by_text("The outcome is unknown").wait_for()
     cluster.heal()
     headline(page, "All is well")
     enter(page, "GET counter")
@@ -267,8 +267,8 @@ def test_the_data_stays_in_sight_while_the_leader_dies(
     page.evaluate("window.isTheSame = true")
     leader.kill()
     successor = cluster.wait_for_leader(other_than=leader)
-    page.get_by_text(f"{leader.id} stopped answering this page").wait_for()
-    headline(page, "The cluster works, but not everything is well")
+    page.get_by_text(f"{leader.id} stopped responding").wait_for()
+    headline(page, "The cluster is available, with warnings")
     successor.call("SET", "key", "after")
     value.get_by_text("after").wait_for()
     assert page.evaluate("window.isTheSame") is True
@@ -279,10 +279,10 @@ def test_leadership_moves_and_clients_are_disconnected_by_hand(
 ) -> None:
     follower = cluster.others(leader)[0]
     open_at(page, follower, "operate")
-    page.get_by_role("button", name=f"Let it lead: {follower.id}").click()
-    dialog = page.get_by_role("dialog", name=f"Let {follower.id} lead?")
+    page.get_by_role("button", name=f"Make leader: {follower.id}").click()
+    dialog = page.get_by_role("dialog", name=f"Transfer leadership to {follower.id}?")
     dialog.get_by_text("none is lost").wait_for()
-    dialog.get_by_role("button", name=f"Let {follower.id} lead").click()
+    dialog.get_by_role("button", name="Transfer").click()
     page.get_by_role("row", name=re.compile(f"{follower.id}.*leader")).wait_for()
     page.get_by_role("button", name=f"Snapshot: {leader.id}").click()
     page.get_by_role("dialog").get_by_role("button", name="Take the snapshot").click()
@@ -306,16 +306,16 @@ def test_members_go_and_come(tmp_path: Path, page: Page) -> None:
         open_at(page, viewed, "operate")
         page.get_by_role("button", name=f"Remove: {removed.id}").click()
         dialog = page.get_by_role("dialog", name=f"Remove {removed.id} from the cluster?")
-        dialog.get_by_text("The loss of one more would stop all writes").wait_for()
+        dialog.get_by_text("One more failure would stop all writes").wait_for()
         dialog.get_by_role("button", name=f"Remove {removed.id}").click()
         page.get_by_text(f"{removed.id} was removed").wait_for()
         removed.wait_for_exit()
         assert len(leader.call("RAFT", "MEMBERS")) == 2
 
         page.get_by_role("button", name="Add a node").click()
-        page.get_by_label("Name", exact=True).fill("n9")
-        page.get_by_label("Address for clients").fill(removed.client)
-        page.get_by_label("Address for nodes").fill(removed.peer)
+        page.get_by_label("Node id").fill("n9")
+        page.get_by_label("Client address").fill(removed.client)
+        page.get_by_label("Peer address").fill(removed.peer)
         page.get_by_role("button", name="Add", exact=True).click()
         page.get_by_role("dialog").get_by_role("button", name="Add n9").click()
         page.get_by_text("n9 was added").wait_for()
@@ -334,7 +334,7 @@ def test_both_views_can_be_used_by_everybody(
 
 
 def log_in(page: Page, user: str, password: str) -> None:
-    page.get_by_label("Name").fill(user)
+    page.get_by_label("Username").fill(user)
     page.get_by_label("Password").fill(password)
     page.get_by_role("main").get_by_role("button", name="Log in").click()
 
@@ -361,7 +361,7 @@ def test_a_login_counts_for_news_and_commands_on_every_node(tmp_path: Path, page
         page.get_by_role("button", name="Edit").click()
         page.get_by_label("New content of the value").fill("after")
         page.get_by_role("button", name="Save").click()
-        page.get_by_text("Not done: This user has no permissions to run the").wait_for()
+        page.get_by_text("Failed: This user has no permissions to run the").wait_for()
         page.get_by_role("link", name="Operate").click()
         barred = page.get_by_role("button", name=f"Remove: {leader.id}: guest may not do this")
         barred.and_(page.locator("[aria-disabled=true]")).wait_for()
@@ -371,7 +371,7 @@ def test_a_login_counts_for_news_and_commands_on_every_node(tmp_path: Path, page
 
         page.get_by_role("link", name="Data").click()
         opened.kill()
-        page.get_by_text(f"{opened.id} stopped answering this page").wait_for()
+        page.get_by_text(f"{opened.id} stopped responding").wait_for()
         enter(page, "SET key after")
         page.get_by_role("log").get_by_text("OK", exact=True).wait_for()
         enter(page, "ACL WHOAMI")
@@ -443,8 +443,8 @@ def test_a_key_is_made_where_there_is_none(
 ) -> None:
     open_at(page, leader, "data")
     page.get_by_label("Search for keys").fill("new:key")
-    page.get_by_role("button", name="Make the key new:key").click()
-    page.get_by_role("button", name="Write a text into it").click()
+    page.get_by_role("button", name="Create the key new:key").click()
+    page.get_by_role("button", name="Create as a string").click()
     page.get_by_label("New content of the value").fill("content")
     page.get_by_role("button", name="Save").click()
     page.get_by_label("Value", exact=True).get_by_text("content").wait_for()

@@ -1,7 +1,7 @@
 import { Suspense, lazy, useEffect, useState } from "react";
 
 import { Frame } from "./Frame";
-import { judge } from "./health";
+import { assessHealth } from "./health";
 import { type Live, useLive } from "./live";
 import type { Credentials } from "./login";
 import { LoginForm } from "./LoginForm";
@@ -11,7 +11,7 @@ import { NowView } from "./views/NowView";
 import { Notices } from "./views/Notices";
 import { ReplicationView } from "./views/ReplicationView";
 import { TimelineView } from "./views/TimelineView";
-import { Verdict } from "./views/Verdict";
+import { HealthBanner } from "./views/HealthBanner";
 
 const NAMES: Record<View, string> = {
   cluster: "Cluster",
@@ -21,7 +21,7 @@ const NAMES: Record<View, string> = {
 };
 export const TITLES = VIEWS.map((view): [View, string] => [view, NAMES[view]]);
 
-// What sends commands is no part of the lab, and comes in a file of its own.
+// The views that send commands are not part of the lab, and load as a separate file.
 const WORK_VIEWS = ["data", "operate"] as const;
 const WORK_TITLES: [string, string][] = [
   ["data", "Data"],
@@ -29,8 +29,8 @@ const WORK_TITLES: [string, string][] = [
 ];
 const loadWork = () => import("./work/work");
 const Work = lazy(() => loadWork().catch(() => ({ default: Missing })));
-const Follow = lazy(async () => ({
-  default: (await loadWork().catch(() => null))?.Follow ?? Missing,
+const RequestTrace = lazy(async () => ({
+  default: (await loadWork().catch(() => null))?.RequestTrace ?? Missing,
 }));
 
 function isWork(view: string): view is (typeof WORK_VIEWS)[number] {
@@ -41,15 +41,15 @@ export function App() {
   const [credentials, logIn] = useState<Credentials | null>(null);
   const [isAsking, ask] = useState(false);
   const live = useLive(credentials);
-  const { cluster, isConnected, demand } = live;
+  const { cluster, isConnected, loginRequest } = live;
   const view = useView([...VIEWS, ...WORK_VIEWS]);
-  const hasNews = cluster.nodes.length > 0;
-  const source = hasNews ? "connecting again" : "connecting";
+  const hasData = cluster.nodes.length > 0;
+  const source = hasData ? "reconnecting" : "connecting";
 
   useEffect(() => {
-    // Before anybody needs it, as the node may be gone by then.
-    if (hasNews) loadWork().catch(() => undefined);
-  }, [hasNews]);
+    // Preload: the node may be down by the time these views are opened.
+    if (hasData) loadWork().catch(() => undefined);
+  }, [hasData]);
 
   const submit = (given: Credentials) => {
     ask(false);
@@ -61,29 +61,29 @@ export function App() {
       name="raftkv"
       views={[...TITLES, ...WORK_TITLES]}
       view={view}
-      source={isConnected ? `live from ${cluster.via}` : demand ? "waits for a login" : source}
+      source={isConnected ? `live from ${cluster.via}` : loginRequest ? "login required" : source}
       isLive={isConnected}
       account={
         (account !== null || isWork(view)) &&
-        !demand && (
+        !loginRequest && (
           <button type="button" onClick={() => (account === null ? ask(true) : logIn(null))}>
             {account === null ? "Log in" : `Log out ${account}`}
           </button>
         )
       }
     >
-      {demand !== null || isAsking ? (
+      {loginRequest !== null || isAsking ? (
         <LoginForm
-          reason={demand?.reason ?? ""}
+          reason={loginRequest?.reason ?? ""}
           submit={submit}
-          cancel={demand === null ? () => ask(false) : undefined}
+          cancel={loginRequest === null ? () => ask(false) : undefined}
         />
       ) : (
         <>
           <Notices live={live} />
-          {hasNews && (
+          {hasData && (
             <div className="fresh" data-stale={!isConnected}>
-              <Verdict health={judge(cluster)} isBrief={view !== "cluster"} />
+              <HealthBanner health={assessHealth(cluster)} isBrief={view !== "cluster"} />
               {isWork(view) ? (
                 <Suspense fallback={<p className="nothing">Loading …</p>}>
                   <Work view={view} live={live} credentials={credentials} logIn={logIn} />
@@ -93,7 +93,7 @@ export function App() {
               )}
               {view === "replication" && (
                 <Suspense>
-                  <Follow cluster={cluster} address={live.address} credentials={credentials} />
+                  <RequestTrace cluster={cluster} address={live.address} credentials={credentials} />
                 </Suspense>
               )}
             </div>
@@ -107,13 +107,13 @@ export function App() {
 function Missing() {
   return (
     <p className="notice bad">
-      This view could not be loaded: the node that the page came from is gone. Open the page at
+      This view could not be loaded: the node that served this page is unreachable. Open the page on
       another node.
     </p>
   );
 }
 
-/** One of the views of the cluster. */
+/** The read-only views, shared with the lab. */
 export function ClusterPart({ view, live }: { view: View; live: Live }) {
   const { cluster, history } = live;
   switch (view) {

@@ -1,4 +1,4 @@
-// What every page has around its views: the name, the way to the views, and whether it is live.
+// Page layout: the title, the navigation and the connection status.
 
 export function Frame(props: {
   name: string;
@@ -6,7 +6,7 @@ export function Frame(props: {
   view: string;
   source: string;
   isLive: boolean;
-  /** Who the visitor is, and how to change that. */
+  /** The login or logout button. */
   account?: React.ReactNode;
   children: React.ReactNode;
 }) {

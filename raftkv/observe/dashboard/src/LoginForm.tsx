@@ -1,16 +1,16 @@
-// Asks who the visitor is. What is typed stays in the memory of the page.
+// The login form. Credentials are kept only in the page's memory.
 
 import { useState } from "react";
 
 import type { Credentials } from "./login";
 
 interface Props {
-  /** What was wrong with the last attempt; empty at the first. */
+  /** Why the last attempt failed; empty before the first. */
   reason: string;
   submit(credentials: Credentials): void;
-  /** Set where one can go on without. */
+  /** Set if logging in is optional. */
   cancel?: () => void;
-  /** Something else is the headline of the page. */
+  /** Whether the page already has a top-level heading. */
   isPart?: boolean;
 }
 
@@ -29,11 +29,10 @@ export function LoginForm({ reason, submit, cancel, isPart = false }: Props) {
     >
       <Heading id="login">Log in</Heading>
       <p className="legend">
-        With a user of the cluster. The page forgets name and password when it is closed or loaded
-        again.
+        Log in as an ACL user. The credentials are discarded when you close or reload the page.
       </p>
       <label>
-        Name
+        Username
         <input
           name="username"
           autoFocus

@@ -1,4 +1,4 @@
-// The cluster as this page knows it, and how messages of a node change that.
+// The page's model of the cluster, and how feed messages update it.
 // Pure: the fields are those of raftkv/observe/reports.py and raftkv/observe/feed.py.
 
 export const FORMAT = 1;
@@ -22,11 +22,11 @@ export interface MemberReport {
 
 export interface Node {
   id: string;
-  /** Whether it has ever reported since this page was opened; else the other fields are missing. */
+  /** Whether it has reported since the page was opened; if not, the report fields are missing. */
   known: boolean;
-  /** How the node that serves this page reaches it. */
+  /** Its reachability from the node that serves this page. */
   reach: Reach;
-  /** When it last answered, if it no longer does. */
+  /** Time of its last response, if it has stopped responding. */
   heard_ms: number;
   round_trip_ms: number | null;
   started_ms: number;
@@ -61,12 +61,12 @@ export interface Node {
   tail: [number, number, number][];
   write_bounds_ms: number[];
   write_counts: number[];
-  /** Missing where a node of an earlier version serves the page. */
+  /** Missing if an older version serves the page. */
   read_counts?: number[];
   sync_counts?: number[];
 }
 
-export interface Happening {
+export interface ClusterEvent {
   id: string;
   node: string;
   at_ms: number;
@@ -81,7 +81,7 @@ export interface Message {
   at_ms: number;
   node: string;
   nodes: Record<string, Partial<Node> | null>;
-  events: Happening[];
+  events: ClusterEvent[];
 }
 
 export interface Agreement {
@@ -90,14 +90,14 @@ export interface Agreement {
 }
 
 export interface Cluster {
-  /** The node that tells. */
+  /** The node that sends the feed. */
   via: string;
   /** Its clock at the last message. */
   at_ms: number;
   nodes: Node[];
   /** Oldest first, of all nodes, kept across reconnections. */
-  events: Happening[];
-  /** The last place of the log at which several nodes were seen with the same data. */
+  events: ClusterEvent[];
+  /** The latest log index at which several nodes reported the same state hash. */
   agreement: Agreement | null;
   hashes: Map<string, string[]>;
 }
@@ -115,8 +115,8 @@ export function isAlive(node: Node): boolean {
   return node.known && (node.reach === "self" || node.reach === "answers");
 }
 
-/** Whether a node is linked and has never told anything: its version does not know this page. */
-export function isMute(node: Node): boolean {
+/** Whether a node is connected but has never reported, as older versions do not. */
+export function hasNeverReported(node: Node): boolean {
   return !node.known && (node.reach === "asked" || node.reach === "silent");
 }
 
@@ -142,15 +142,15 @@ export function take(cluster: Cluster, message: Message): Cluster {
   };
 }
 
-function addEvents(known: Happening[], news: Happening[]): Happening[] {
-  if (news.length === 0) return known;
+function addEvents(known: ClusterEvent[], incoming: ClusterEvent[]): ClusterEvent[] {
+  if (incoming.length === 0) return known;
   const ids = new Set(known.map((one) => one.id));
-  const fresh = news.filter((one) => !ids.has(one.id));
+  const fresh = incoming.filter((one) => !ids.has(one.id));
   if (fresh.length === 0) return known;
   return [...known, ...fresh].sort((a, b) => a.at_ms - b.at_ms).slice(-EVENTS_MAX);
 }
 
-/** Nodes apply at their own pace, so their hashes are compared wherever they passed the same entry. */
+/** Nodes apply at their own pace, so hashes are compared at equal applied indexes. */
 function compareData(cluster: Cluster, nodes: Node[]): Pick<Cluster, "agreement" | "hashes"> {
   const hashes = new Map(cluster.hashes);
   let agreement = cluster.agreement;
@@ -172,30 +172,30 @@ function compareData(cluster: Cluster, nodes: Node[]): Pick<Cluster, "agreement"
   return { agreement, hashes };
 }
 
-/** Return the members, as the node with the longest log names them. */
+/** Return the members, according to the most up-to-date node. */
 export function membersOf(cluster: Cluster): MemberReport[] {
-  const tellers = cluster.nodes.filter(isAlive);
-  tellers.sort((a, b) => b.term - a.term || b.commit_index - a.commit_index);
-  return tellers[0]?.members ?? [];
+  const reporters = cluster.nodes.filter(isAlive);
+  reporters.sort((a, b) => b.term - a.term || b.commit_index - a.commit_index);
+  return reporters[0]?.members ?? [];
 }
 
-/** Return the node that leads, if one that answers says so of itself. */
+/** Return the responding node that reports itself as leader in the highest term. */
 export function leaderOf(cluster: Cluster): Node | null {
   const leaders = cluster.nodes.filter((node) => isAlive(node) && node.role === "leader");
   leaders.sort((a, b) => b.term - a.term);
   return leaders[0] ?? null;
 }
 
-/** Return who leads, also where only the others can tell; empty where nobody does. */
+/** Return the leader's id, even if only its followers report it; empty if there is none. */
 export function leaderNameOf(cluster: Cluster): string {
   const leader = leaderOf(cluster);
   if (leader !== null) return leader.id;
-  const tellers = cluster.nodes.filter(isAlive).sort((a, b) => b.term - a.term);
-  const named = cluster.nodes.find((node) => node.id === tellers[0]?.leader);
-  return named !== undefined && isMute(named) ? named.id : "";
+  const reporters = cluster.nodes.filter(isAlive).sort((a, b) => b.term - a.term);
+  const named = cluster.nodes.find((node) => node.id === reporters[0]?.leader);
+  return named !== undefined && hasNeverReported(named) ? named.id : "";
 }
 
-/** Return since when a node leads in its term, as far back as anybody remembers. */
+/** Return when the leader's term began, if that event is still known. */
 export function leadsSince(cluster: Cluster, leader: Node): number | null {
   const first = cluster.events.find(
     (event) =>
@@ -206,7 +206,7 @@ export function leadsSince(cluster: Cluster, leader: Node): number | null {
   return first?.at_ms ?? null;
 }
 
-/** Return when a node was lost, as well as is known; 0 if that is not at all. */
+/** Return when a node became unreachable; 0 if it is reachable or the time is unknown. */
 export function lostAt(cluster: Cluster, node: Node): number {
   if (isAlive(node) || node.reach === "asked") return 0;
   const down = cluster.events.findLast(
@@ -215,7 +215,7 @@ export function lostAt(cluster: Cluster, node: Node): number {
   return node.heard_ms || (node.reach === "down" && down?.at_ms) || 0;
 }
 
-/** Return how many entries a node has still to apply of what the cluster has committed. */
+/** Return the number of committed entries that a node has not applied yet. */
 export function lagOf(cluster: Cluster, node: Node): number {
   const committed = Math.max(0, ...cluster.nodes.filter(isAlive).map((one) => one.commit_index));
   return Math.max(0, committed - node.applied_index);

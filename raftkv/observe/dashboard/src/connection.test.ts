@@ -27,7 +27,7 @@ class FakeSocket {
     this.sent.push(JSON.parse(text));
   }
 
-  demand(login: string, reason?: string) {
+  loginRequest(login: string, reason?: string) {
     this.onmessage?.({ data: JSON.stringify({ login, reason }) });
   }
 
@@ -73,7 +73,7 @@ afterEach(() => {
 describe("the connection", () => {
   it("goes on at the node that answers first, and leaves the others alone", () => {
     const connection = new Connection("n1:1", false, events);
-    connection.know(["n1:1", "n2:1", "n3:1"]);
+    connection.setAddresses(["n1:1", "n2:1", "n3:1"]);
     newest("n1:1").say();
     newest("n1:1").fail();
     vi.advanceTimersByTime(0);
@@ -85,7 +85,7 @@ describe("the connection", () => {
   });
 
   it("gives up a node that is connected and silent", () => {
-    new Connection("n1:1", false, events).know(["n2:1"]);
+    new Connection("n1:1", false, events).setAddresses(["n2:1"]);
     newest("n1:1").say();
     vi.advanceTimersByTime(3000);
     expect(FakeSocket.open()).toHaveLength(2);
@@ -105,7 +105,7 @@ describe("the connection", () => {
 
   it("stays with its own node where the page came encrypted", () => {
     const connection = new Connection("n1:1", true, events);
-    connection.know(["n2:1"]);
+    connection.setAddresses(["n2:1"]);
     FakeSocket.all[0]?.fail();
     vi.advanceTimersByTime(0);
     expect(FakeSocket.open()).toEqual(["wss://n1:1/api/live"]);
@@ -120,18 +120,18 @@ describe("the connection", () => {
   it("logs in where a node wants it, and by itself at the next one", () => {
     const ann = { user: "ann", password: "secret" };
     const connection = new Connection("n1:1", false, events);
-    connection.know(["n2:1"]);
-    newest("n1:1").demand("needed");
+    connection.setAddresses(["n2:1"]);
+    newest("n1:1").loginRequest("needed");
     vi.advanceTimersByTime(60_000);
     expect(FakeSocket.open()).toEqual(["ws://n1:1/api/live"]);
     connection.identify(ann);
-    newest("n1:1").demand("refused", "wrong password");
+    newest("n1:1").loginRequest("refused", "wrong password");
     expect(heard).toEqual(["login ", "login wrong password"]);
     connection.identify({ ...ann });
     newest("n1:1").say();
     newest("n1:1").fail();
     vi.advanceTimersByTime(0);
-    newest("n2:1").demand("needed");
+    newest("n2:1").loginRequest("needed");
     newest("n2:1").say({ node: "n2" });
     expect(newest("n2:1").sent).toEqual([ann]);
     expect(heard.slice(2)).toEqual(["n1", "n2"]);
@@ -140,11 +140,11 @@ describe("the connection", () => {
   it("tries a wrong password once, and again only what could not be checked", () => {
     const connection = new Connection("n1:1", false, events);
     connection.identify({ user: "ann", password: "wrong" });
-    newest("n1:1").demand("needed");
-    newest("n1:1").demand("refused", "wrong password");
+    newest("n1:1").loginRequest("needed");
+    newest("n1:1").loginRequest("refused", "wrong password");
     newest("n1:1").fail();
     vi.advanceTimersByTime(0);
-    newest("n1:1").demand("needed");
+    newest("n1:1").loginRequest("needed");
     expect(newest("n1:1").sent).toEqual([]);
     expect(heard).toEqual(["login wrong password", "login "]);
 
@@ -152,7 +152,7 @@ describe("the connection", () => {
     connection.identify(right);
     newest("n1:1").onmessage?.({ data: '{"login": "refused", "reason": "no leader", "passing": true}' });
     vi.advanceTimersByTime(1000);
-    newest("n1:1").demand("needed");
+    newest("n1:1").loginRequest("needed");
     expect(newest("n1:1").sent).toEqual([right]);
     expect(heard).toHaveLength(2);
   });

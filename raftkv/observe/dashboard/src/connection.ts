@@ -1,13 +1,13 @@
-// Keeps one WebSocket to the cluster, at whichever node answers. Owns sockets and timers,
-// and no opinion about what comes through.
+// Keeps one WebSocket open to any node that responds. Owns the sockets and timers; does not
+// interpret the feed.
 
 import { FORMAT, type Message } from "./cluster";
 import type { Credentials } from "./login";
 
-// A node speaks four times a second; one that says nothing for so long is given up.
+// A node sends four messages per second; drop the connection after this much silence.
 const SILENCE_MS = 2500;
 const CONNECT_MS = 2500;
-// A change to another node that takes no longer is no loss.
+// A failover to another node within this time is not reported as a lost connection.
 const LOSS_MS = 1000;
 const PAUSES_MS = [0, 200, 500, 1000, 2000];
 const LOGIN_MS = 20_000;
@@ -15,21 +15,21 @@ const NEXT_LOGIN_MS = 1000;
 
 export interface Events {
   message(message: Message): void;
-  /** The news come from this `host:port` now. */
+  /** The feed now comes from this `host:port`. */
   moved(address: string): void;
-  /** The node tells nothing before it knows who this is; `reason` says what was wrong. */
+  /** The node requires a login; `reason` says why the last attempt failed. */
   login(reason: string): void;
-  /** Nobody has told anything for a second. */
+  /** No node has been connected for a second. */
   lost(): void;
-  /** The node speaks another version of the messages than this page. */
+  /** The node uses a different message format than this page. */
   outdated(): void;
 }
 
-/** What a node says instead of news while it wants to know who this is. */
+/** Sent instead of the feed while the node requires a login. */
 interface LoginMessage {
   login: "needed" | "refused";
   reason?: string;
-  /** Nothing is wrong with name and password, but nobody can check them at present. */
+  /** The credentials cannot be checked right now; try again. */
   passing?: boolean;
 }
 
@@ -52,28 +52,28 @@ export class Connection {
     this.connect();
   }
 
-  /** Say where else the page could go on. */
-  know(addresses: string[]): void {
-    // A page that came encrypted may not open connections that are not.
+  /** Set the addresses to fail over to. */
+  setAddresses(addresses: string[]): void {
+    // A page served over HTTPS cannot open unencrypted connections.
     if (!this.isSecure) this.addresses = [...new Set([this.own, ...addresses])];
   }
 
-  /** Say who the visitor is, to every node that wants to know; null: somebody unknown. */
+  /** Set the credentials for nodes that require a login; null logs out. */
   identify(credentials: Credentials | null): void {
     if (credentials === this.credentials) return;
     this.credentials = credentials;
-    if (this.isAsked && credentials !== null) this.introduce(credentials);
+    if (this.isAsked && credentials !== null) this.sendCredentials(credentials);
     else if (credentials === null) this.retry();
   }
 
-  /** Connect no more. */
+  /** Close all sockets and stop reconnecting. */
   close(): void {
     window.clearTimeout(this.timer);
     window.clearTimeout(this.lossTimer);
     this.dropAll();
   }
 
-  /** Ask all known nodes at once; the first that tells something is kept. */
+  /** Connect to all known nodes at once, and keep the first that sends a message. */
   private connect(): void {
     const scheme = this.isSecure ? "wss" : "ws";
     const sockets = this.addresses.map((address) => {
@@ -109,10 +109,10 @@ export class Connection {
 
   private asked(message: LoginMessage): void {
     this.isAsked = true;
-    // People take their time.
+    // No timeout while the user types.
     window.clearTimeout(this.timer);
     if (message.login === "needed" && this.credentials !== null) {
-      this.introduce(this.credentials);
+      this.sendCredentials(this.credentials);
     } else if (message.passing) {
       this.watch(NEXT_LOGIN_MS);
     } else {
@@ -122,9 +122,9 @@ export class Connection {
     }
   }
 
-  private introduce(credentials: Credentials): void {
+  private sendCredentials(credentials: Credentials): void {
     this.socket?.send(JSON.stringify(credentials));
-    // The more wrong ones there were, the longer an answer takes.
+    // The node delays its reply after failed logins.
     this.watch(LOGIN_MS);
   }
 

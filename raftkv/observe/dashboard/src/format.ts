@@ -1,4 +1,4 @@
-// Numbers and times as people read them.
+// Formatting of numbers and times.
 
 export function count(value: number): string {
   return Math.round(value).toLocaleString("en-US");
@@ -19,7 +19,7 @@ export function bytes(value: number): string {
   return `${value < 10 && unit > 0 ? value.toFixed(1) : Math.round(value)} ${units[unit]}`;
 }
 
-/** A span of time in one unit, or two where the second one matters. */
+/** Format a duration with one unit, or two from an hour up. */
 export function duration(ms: number): string {
   const seconds = Math.max(0, Math.floor(ms / 1000));
   if (seconds < 60) return `${seconds} s`;
@@ -30,7 +30,7 @@ export function duration(ms: number): string {
   return `${plural(Math.floor(hours / 24), "day")} ${hours % 24} h`;
 }
 
-/** Time of day here, to the second; with the date if that is not today's. */
+/** Format the local time to the second, with the date unless it is today. */
 export function clock(atMs: number, nowMs: number = Date.now()): string {
   const at = new Date(atMs);
   const time = at.toLocaleTimeString("en-GB");

@@ -1,48 +1,48 @@
 import { describe, expect, it } from "vitest";
 
 import type { Node } from "./cluster";
-import { judge } from "./health";
+import { assessHealth } from "./health";
 import { cluster, event } from "./samples";
 
 function titles(changes: Record<string, Partial<Node>>): string[] {
-  return judge(cluster(changes)).alarms.map((alarm) => alarm.title);
+  return assessHealth(cluster(changes)).alarms.map((alarm) => alarm.title);
 }
 
 describe("the verdict", () => {
   it("is good where nothing is wrong", () => {
-    const health = judge(cluster());
+    const health = assessHealth(cluster());
     expect(health).toMatchObject({ level: "good", headline: "All is well", spare: 1, alarms: [] });
-    expect(health.detail).toContain("survives the loss of one more");
+    expect(health.detail).toContain("can tolerate 1 more failure");
   });
 
   it("warns while the cluster works without a node", () => {
-    const health = judge(cluster({ n3: { reach: "down" } }));
+    const health = assessHealth(cluster({ n3: { reach: "down" } }));
     expect(health).toMatchObject({ level: "warning", spare: 0 });
-    expect(health.detail).toContain("2 of 3 voting nodes work");
+    expect(health.detail).toContain("2 of 3 voters are up");
   });
 
   it("says that there is no leader, and that there will be one", () => {
-    const health = judge(cluster({ n1: { role: "follower" } }));
+    const health = assessHealth(cluster({ n1: { role: "follower" } }));
     expect(health).toMatchObject({ level: "bad", spare: 1 });
     expect(health.headline).toContain("No leader");
   });
 
   it("says how many nodes are missing for a majority", () => {
-    const health = judge(cluster({ n2: { reach: "down" }, n3: { reach: "silent" } }));
+    const health = assessHealth(cluster({ n2: { reach: "down" }, n3: { reach: "silent" } }));
     expect(health).toMatchObject({ level: "bad", spare: null });
-    expect(health.detail).toContain("bring one of them back");
+    expect(health.detail).toContain("restart one of them");
   });
 
   it("does not count a learner, nor a node whose disk is new", () => {
     const members = ["n1", "n2", "n3"].map((id) => ({ id, client: "", voter: id !== "n3" }));
     const all = { n1: { members }, n2: { members }, n3: { members } };
-    expect(judge(cluster(all)).spare).toBe(0);
-    expect(judge(cluster({ n3: { admitted: false } })).spare).toBe(0);
+    expect(assessHealth(cluster(all)).spare).toBe(0);
+    expect(assessHealth(cluster({ n3: { admitted: false } })).spare).toBe(0);
   });
 
   it("names whom a new cluster waits for", () => {
     const waiting = { role: "follower", leader: "", waiting_for: ["n3"] };
-    const health = judge(cluster({ n1: waiting, n2: waiting, n3: { reach: "down", known: false } }));
+    const health = assessHealth(cluster({ n1: waiting, n2: waiting, n3: { reach: "down", known: false } }));
     expect(health.detail).toContain("Start n3");
   });
 });
@@ -51,9 +51,9 @@ describe("during an upgrade", () => {
   it("nodes that do not know this page count, and may lead", () => {
     const old = { known: false, reach: "silent" as const };
     const follower = { role: "follower", leader: "n2" };
-    const health = judge(cluster({ n1: follower, n2: old, n3: old }));
+    const health = assessHealth(cluster({ n1: follower, n2: old, n3: old }));
     expect(health).toMatchObject({ level: "warning", spare: 1 });
-    expect(health.detail).toMatch(/^n2 leads\. All 3/);
+    expect(health.detail).toMatch(/^n2 is the leader\. All 3/);
   });
 
   it("says which node has which version", () => {
@@ -75,27 +75,27 @@ describe("alarms", () => {
 
   it("say why a node was not reached, where that is known", () => {
     const peers = [{ id: "n3", link: "[Errno 111] Connection refused", match_index: 0, silent_ms: 0 }];
-    const [alarm] = judge(cluster({ n1: { peers }, n3: { reach: "down" } })).alarms;
-    expect(alarm?.remedy).toMatch(/n1 tried to reach it: Connection refused\.$/);
-    expect(judge(cluster({ n3: { reach: "down" } })).alarms[0]?.remedy).toMatch(/is cut\.$/);
+    const [alarm] = assessHealth(cluster({ n1: { peers }, n3: { reach: "down" } })).alarms;
+    expect(alarm?.remedy).toMatch(/n1 could not connect: Connection refused\.$/);
+    expect(assessHealth(cluster({ n3: { reach: "down" } })).alarms[0]?.remedy).toMatch(/its peer port\.$/);
   });
 
   it("tell a cut between two nodes from a dead node", () => {
     const peers = (id: string) => [{ id, link: "refused", match_index: 0, silent_ms: 0 }];
     expect(titles({ n2: { peers: peers("n3") }, n3: { peers: peers("n2") } })).toEqual([
-      "n2 and n3 do not reach each other",
+      "n2 and n3 cannot reach each other",
     ]);
   });
 
   it("warn before the data reaches its limit", () => {
     const limit = { dataset_bytes_max: 1000 };
-    expect(judge(cluster({ n1: { ...limit, dataset_bytes: 950 } })).level).toBe("warning");
-    expect(judge(cluster({ n1: { ...limit, dataset_bytes: 1000 } })).level).toBe("bad");
+    expect(assessHealth(cluster({ n1: { ...limit, dataset_bytes: 950 } })).level).toBe("warning");
+    expect(assessHealth(cluster({ n1: { ...limit, dataset_bytes: 1000 } })).level).toBe("bad");
   });
 
   it("remember a node with other data until it is started again", () => {
     const differs = event("n1", 1000, "state_differs", { peer: "n3", index: 7 });
-    expect(judge(cluster({}, [differs])).alarms).toHaveLength(1);
-    expect(judge(cluster({}, [differs, event("n3", 2000, "started")])).alarms).toEqual([]);
+    expect(assessHealth(cluster({}, [differs])).alarms).toHaveLength(1);
+    expect(assessHealth(cluster({}, [differs, event("n3", 2000, "started")])).alarms).toEqual([]);
   });
 });

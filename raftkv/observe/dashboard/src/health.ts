@@ -1,10 +1,10 @@
-// Whether all is well, and what to do where it is not. Pure.
+// Cluster health, with alarms and their remedies. Pure.
 
 import {
   type Cluster,
   type Node,
   isAlive,
-  isMute,
+  hasNeverReported,
   lagOf,
   leaderNameOf,
   leaderOf,
@@ -13,7 +13,7 @@ import {
   membersOf,
 } from "./cluster";
 import { bytes, clock, count, list, plural } from "./format";
-import { electionOf, reasonFor } from "./story";
+import { electionOf, reasonFor } from "./timeline";
 
 export type Level = "good" | "warning" | "bad";
 
@@ -34,20 +34,20 @@ export interface Health {
   spare: number | null;
 }
 
-// As /readyz counts: a follower this far behind serves old data.
+// Same threshold as /readyz: a follower this far behind serves stale data.
 const LAG_MAX = 10_000;
 const FREE_BYTES_MIN = 512 * 1024 * 1024;
 const DATASET_SHARE = 0.9;
-// How long the reason for an election is still news.
+// How long the cause of an election is shown.
 const REASON_MS = 3_600_000;
 
-export function judge(cluster: Cluster): Health {
+export function assessHealth(cluster: Cluster): Health {
   const voters = membersOf(cluster).filter((member) => member.voter);
   const byId = new Map(cluster.nodes.map((node) => [node.id, node]));
   const working = voters.filter((voter) => {
     const node = byId.get(voter.id);
     if (node === undefined) return false;
-    return isMute(node) || (isAlive(node) && node.admitted && !node.failure);
+    return hasNeverReported(node) || (isAlive(node) && node.admitted && !node.failure);
   });
   const quorum = Math.floor(voters.length / 2) + 1;
   const spare = working.length >= quorum ? working.length - quorum : null;
@@ -60,18 +60,18 @@ export function judge(cluster: Cluster): Health {
   ];
   const answering =
     working.length === voters.length
-      ? `${voters.length === 1 ? "The only voting node works" : `All ${voters.length} voting nodes work`}`
-      : `${working.length} of ${plural(voters.length, "voting node")} work`;
+      ? `${voters.length === 1 ? "The only voter is up" : `All ${voters.length} voters are up`}`
+      : `${working.length} of ${plural(voters.length, "voter")} are up`;
 
   if (voters.length === 0) {
-    return { level: "warning", headline: "Waiting for news", detail: "", alarms, spare };
+    return { level: "warning", headline: "Waiting for data", detail: "", alarms, spare };
   }
   const founding = cluster.nodes.find((node) => isAlive(node) && node.waiting_for.length > 0);
   if (!leader && founding !== undefined) {
     return {
       level: "warning",
-      headline: "A new cluster waits for its first election",
-      detail: `It needs all members once. Start ${list(founding.waiting_for)}.`,
+      headline: "The new cluster is waiting for its first election",
+      detail: `The first election needs all members. Start ${list(founding.waiting_for)}.`,
       alarms,
       spare,
     };
@@ -80,12 +80,12 @@ export function judge(cluster: Cluster): Health {
     const missing = quorum - working.length;
     return {
       level: "bad",
-      headline: `${cluster.via} reaches no majority: it takes no writes`,
+      headline: `${cluster.via} cannot reach a majority and accepts no writes`,
       detail:
-        `It reaches ${working.length} of ${plural(voters.length, "voting node")}, and ${quorum} are ` +
-        `needed. If the others are down, so is the cluster: bring ${missing === 1 ? "one" : missing} of them back. ` +
-        "What was acknowledged is safe on disk. If they are running, the network is cut, and they " +
-        `go on without ${cluster.via}: open this page there.`,
+        `It reaches ${working.length} of ${plural(voters.length, "voter")} and needs ${quorum}. ` +
+        `If the others are down, the cluster is unavailable: restart ${missing === 1 ? "one" : missing} of them. ` +
+        "Acknowledged writes are safe on disk. If they are running, the network is partitioned and " +
+        `they continue without ${cluster.via}: open this page on one of them.`,
       alarms,
       spare,
     };
@@ -94,7 +94,7 @@ export function judge(cluster: Cluster): Health {
     return {
       level: "bad",
       headline: "No leader: writes wait for an election",
-      detail: `${answering}, which is enough to elect one. An election takes less than a second as a rule.`,
+      detail: `${answering}, which is enough to elect one. An election usually takes less than a second.`,
       alarms,
       spare,
     };
@@ -103,9 +103,9 @@ export function judge(cluster: Cluster): Health {
   return {
     level: bad ? "bad" : alarms.length > 0 ? "warning" : "good",
     headline: bad
-      ? "Something needs you now"
+      ? "The cluster needs attention"
       : alarms.length > 0
-        ? "The cluster works, but not everything is well"
+        ? "The cluster is available, with warnings"
         : "All is well",
     detail: `${leadership(cluster)}. ${answering}. ${survival(spare, voters.length)}`,
     alarms,
@@ -113,22 +113,22 @@ export function judge(cluster: Cluster): Health {
   };
 }
 
-/** Who leads, since when, and for a while also why. */
+/** Describe the leader: since when it leads and, if the election was recent, why. */
 function leadership(cluster: Cluster): string {
   const leader = leaderOf(cluster);
-  if (leader === null) return `${leaderNameOf(cluster)} leads`;
+  if (leader === null) return `${leaderNameOf(cluster)} is the leader`;
   const since = leadsSince(cluster, leader);
-  if (since === null) return `${leader.id} leads`;
+  if (since === null) return `${leader.id} is the leader`;
   const election = cluster.at_ms - since < REASON_MS ? electionOf(cluster, leader) : null;
   const reason = election === null ? "" : reasonFor(cluster, election);
-  const leads = `${leader.id} has led since ${clock(since, cluster.at_ms)}`;
+  const leads = `${leader.id} has been the leader since ${clock(since, cluster.at_ms)}`;
   return reason ? `${leads}, because ${reason}` : leads;
 }
 
 export function survival(spare: number, voters: number): string {
-  if (voters === 1) return "With a single node, its loss stops everything.";
-  if (spare === 0) return "The loss of one more would stop all writes.";
-  return `The cluster survives the loss of ${spare === 1 ? "one" : spare} more.`;
+  if (voters === 1) return "A single node cannot tolerate any failure.";
+  if (spare === 0) return "One more failure would stop all writes.";
+  return `The cluster can tolerate ${plural(spare, "more failure")}.`;
 }
 
 function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
@@ -142,9 +142,9 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
     add(
       "down",
       "warning",
-      `${node.id} cannot be reached${since}`,
-      "If it was not stopped on purpose, look at its log and start it again; it catches up by " +
-        `itself. If it is running, the network to its peer port is cut.${lastWords(cluster, node)}`,
+      `${node.id} is unreachable${since}`,
+      "Unless you stopped it, check its log and restart it; it catches up automatically. " +
+        `If it is running, check the network to its peer port.${lastLinkError(cluster, node)}`,
     );
     return alarms;
   }
@@ -152,9 +152,9 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
     add(
       "silent",
       "warning",
-      `${node.id} is connected, but tells this page nothing`,
-      "As a rule it runs an older version, which does not know the page. It takes part in " +
-        "everything else; the command raftkv status shows how it is.",
+      `${node.id} is connected, but sends no status`,
+      "It probably runs an older version without the live page, and otherwise works normally. " +
+        "Run raftkv status to see its state.",
     );
     return alarms;
   }
@@ -162,22 +162,22 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
     add(
       "silent",
       "warning",
-      `${node.id} is connected but has said nothing${since}`,
+      `${node.id} is connected but has not responded${since}`,
       "Its process is frozen, or its machine is overloaded or out of memory. " +
-        "If that lasts, start it again.",
+        "If this persists, restart it.",
     );
     return alarms;
   }
   if (!isAlive(node)) return alarms;
   if (node.failure) {
-    add("failure", "bad", `${node.id} is stopping: ${node.failure}`, "Its log says what to do.");
+    add("failure", "bad", `${node.id} is stopping: ${node.failure}`, "See its log for details.");
   }
   if (node.draining) {
     add(
       "draining",
       "warning",
-      `${node.id} is being stopped`,
-      "It hands over its work first. Nothing to do if you stopped it.",
+      `${node.id} is shutting down`,
+      "It is draining first. No action is needed if you stopped it.",
     );
   }
   if (node.disk_full) {
@@ -185,23 +185,23 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
       "full",
       "bad",
       `The disk of ${node.id} is full`,
-      "It stores no new entries. Free some space on the file system of its data directory; it " +
-        "goes on by itself.",
+      "It cannot store new entries. Free space on the file system of its data directory; it " +
+        "then resumes automatically.",
     );
   } else if (node.disk_free_bytes > 0 && node.disk_free_bytes < FREE_BYTES_MIN) {
     add(
       "space",
       "warning",
       `${node.id} has only ${bytes(node.disk_free_bytes)} of disk space left`,
-      "Free some before it runs out: a node with a full disk takes no writes.",
+      "Free some space: a node with a full disk accepts no writes.",
     );
   }
   if (!node.admitted && node.waiting_for.length === 0) {
     add(
       "admitted",
       "warning",
-      `${node.id} does not count yet`,
-      "Its disk is new to the cluster. It gets the data first and then votes again, by itself.",
+      `${node.id} does not count toward the quorum yet`,
+      "Its disk is new to the cluster. It receives the data first, then votes again automatically.",
     );
   }
   const lag = lagOf(cluster, node);
@@ -210,22 +210,22 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
       "behind",
       "warning",
       `${node.id} is ${count(lag)} entries behind`,
-      "After a restart it catches up within minutes. If the number grows, its disk, processor " +
+      "After a restart it catches up within minutes. If the number grows, its disk, CPU " +
         "or network is too slow for the load.",
     );
   }
   return alarms;
 }
 
-/** Why the last attempt to reach a node failed, as the node that tells the news puts it. */
-function lastWords(cluster: Cluster, node: Node): string {
-  const teller = cluster.nodes.find((one) => one.id === cluster.via);
-  const link = teller?.peers.find((peer) => peer.id === node.id)?.link ?? "";
-  const words = link.replace(/^\[Errno -?\d+\] /, "");
-  return words && words !== "up" ? ` ${cluster.via} tried to reach it: ${words}.` : "";
+/** Why the last attempt to reach a node failed, according to the node that sends the feed. */
+function lastLinkError(cluster: Cluster, node: Node): string {
+  const reporter = cluster.nodes.find((one) => one.id === cluster.via);
+  const link = reporter?.peers.find((peer) => peer.id === node.id)?.link ?? "";
+  const error = link.replace(/^\[Errno -?\d+\] /, "");
+  return error && error !== "up" ? ` ${cluster.via} could not connect: ${error}.` : "";
 }
 
-/** Nodes that both answer here, but do not reach each other. */
+/** Alarms for pairs of nodes that are both up but cannot reach each other. */
 function linkAlarms(cluster: Cluster): Alarm[] {
   const alive = cluster.nodes.filter(isAlive);
   const alarms: Alarm[] = [];
@@ -238,10 +238,10 @@ function linkAlarms(cluster: Cluster): Alarm[] {
       alarms.push({
         key: `link ${one.id} ${other.id}`,
         level: "warning",
-        title: `${one.id} and ${other.id} do not reach each other`,
+        title: `${one.id} and ${other.id} cannot reach each other`,
         remedy:
-          "Both run. Check the network and the firewall between their peer ports" +
-          (there.link ? `; ${one.id} says: ${there.link}.` : "."),
+          "Both are running. Check the network and the firewall between their peer ports" +
+          (there.link ? `; ${one.id} reports: ${there.link}.` : "."),
       });
     }
   }
@@ -259,16 +259,16 @@ function dataAlarms(cluster: Cluster): Alarm[] {
       alarms.push({
         key: "dataset",
         level: "bad",
-        title: `The data has reached its limit: ${sizes}`,
+        title: `The dataset has reached maxmemory: ${sizes}`,
         remedy:
           "Writes that would add data are refused. Delete keys, or raise limits.maxmemory on " +
-          "every node if there is memory for it.",
+          "every node if enough memory is available.",
       });
     } else if (share >= DATASET_SHARE) {
       alarms.push({
         key: "dataset",
         level: "warning",
-        title: `The data is close to its limit: ${sizes}`,
+        title: `The dataset is close to maxmemory: ${sizes}`,
         remedy: "Delete keys, or raise limits.maxmemory on every node before writes are refused.",
       });
     }
@@ -277,10 +277,10 @@ function dataAlarms(cluster: Cluster): Alarm[] {
     alarms.push({
       key: `differs ${differing}`,
       level: "bad",
-      title: `${differing} holds other data than the rest`,
+      title: `The data on ${differing} differs from the other nodes`,
       remedy:
-        "Memory or disk of that machine is damaged. It stops by itself once a majority agrees; " +
-        "then replace its data directory, which the others refill.",
+        "That machine's memory or disk is probably faulty. The node stops once a majority confirms " +
+        "the mismatch. Then replace its data directory; it resyncs from the others.",
     });
   }
   return alarms;
@@ -298,12 +298,12 @@ function versionAlarms(cluster: Cluster): Alarm[] {
       key: "versions",
       level: "warning",
       title: `The nodes run different versions: ${which.join(", ")}`,
-      remedy: "That is all right during an upgrade. New commands work once all nodes have it.",
+      remedy: "This is expected during an upgrade. New commands work once all nodes are upgraded.",
     },
   ];
 }
 
-/** Nodes whose data was found to differ, and that have not been started again since. */
+/** Nodes whose data was found to differ, and that have not been restarted since. */
 function differingNodes(cluster: Cluster): string[] {
   const found = new Map<string, number>();
   for (const event of cluster.events) {

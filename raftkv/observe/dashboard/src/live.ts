@@ -1,24 +1,24 @@
-// The cluster as a React hook: connects once, and tells where the news come from.
+// React hooks for the live feed of the cluster.
 
 import { useEffect, useRef, useState } from "react";
 
 import { type Cluster, EMPTY, type Message, take } from "./cluster";
 import { Connection } from "./connection";
-import { type History, NO_HISTORY, record } from "./history";
-import type { Credentials, Demand } from "./login";
+import { type History, NO_HISTORY, record } from "./chartData";
+import type { Credentials, LoginRequest } from "./login";
 
 export interface Live {
   cluster: Cluster;
-  /** False while no node tells anything; the cluster is then as it was. */
+  /** False while no node is connected; `cluster` then holds the last known state. */
   isConnected: boolean;
-  /** Set once the node speaks another version of the messages than this page. */
+  /** Set once the node uses a different message format than this page. */
   isOutdated: boolean;
   /** The node that the page was loaded from, once it is known. */
   home: string;
-  /** `host:port` of the admin port that the news come from; empty before there are any. */
+  /** `host:port` of the admin port that sends the feed; empty until connected. */
   address: string;
-  /** Set while the node tells nothing before the visitor logs in. */
-  demand: Demand | null;
+  /** Set while the node requires a login. */
+  loginRequest: LoginRequest | null;
   history: History;
 }
 
@@ -28,11 +28,11 @@ export const START: Live = {
   isOutdated: false,
   home: "",
   address: "",
-  demand: null,
+  loginRequest: null,
   history: NO_HISTORY,
 };
 
-/** Return what the page knows after a message. */
+/** Return the state after a message. */
 export function advance<State extends Live>(live: State, message: Message): State {
   const cluster = take(live.cluster, message);
   return {
@@ -40,7 +40,7 @@ export function advance<State extends Live>(live: State, message: Message): Stat
     cluster,
     isConnected: true,
     home: live.home || message.node,
-    demand: null,
+    loginRequest: null,
     history: record(live.history, cluster),
   };
 }
@@ -49,7 +49,7 @@ export function useLive(credentials: Credentials | null): Live {
   return useFeed(START, advance, true, credentials);
 }
 
-/** Keep a state up to date with the messages of the server. `mayMove`: also of another node. */
+/** Reduce the server's messages into a state. `mayMove` allows failover to another node. */
 export function useFeed<State extends Live>(
   start: State,
   reduce: (state: State, message: Message) => State,
@@ -63,7 +63,7 @@ export function useFeed<State extends Live>(
     const own = new Connection(window.location.host, window.location.protocol === "https:", {
       message: (message: Message) => setLive((before) => reduce(before, message)),
       moved: (address) => setLive((before) => ({ ...before, address })),
-      login: (reason) => setLive((before) => ({ ...before, demand: { reason } })),
+      login: (reason) => setLive((before) => ({ ...before, loginRequest: { reason } })),
       lost: () => setLive((before) => (before.isConnected ? { ...before, isConnected: false } : before)),
       outdated: () => setLive((before) => ({ ...before, isOutdated: true })),
     });
@@ -76,7 +76,7 @@ export function useFeed<State extends Live>(
   const addresses = live.cluster.nodes.map((node) => node.page).filter(Boolean);
   const known = mayMove ? addresses.join(" ") : "";
   useEffect(() => {
-    if (known) connection.current?.know(known.split(" "));
+    if (known) connection.current?.setAddresses(known.split(" "));
   }, [known]);
   return live;
 }

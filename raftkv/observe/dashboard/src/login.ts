@@ -1,12 +1,12 @@
-// Who the visitor is. Kept in the memory of the page alone, so a reload forgets it.
+// Login state. Kept only in the page's memory, so a reload discards it.
 
 export interface Credentials {
   user: string;
   password: string;
 }
 
-/** What a node says about the need to log in; null where it lets the page in. */
-export interface Demand {
-  /** Why it took no name and password so far; empty where it was told none. */
+/** A node's request for a login. */
+export interface LoginRequest {
+  /** Why it rejected the last credentials; empty if none were sent. */
   reason: string;
 }

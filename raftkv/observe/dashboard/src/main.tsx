@@ -4,7 +4,7 @@ import { createRoot } from "react-dom/client";
 import { App } from "./App";
 import "./style.css";
 
-/** Show a page in the element of that name, where there is one. */
+/** Render a page into the element with this id, if it exists. */
 export function mount(name: string, page: React.ReactNode): void {
   const root = document.getElementById(name);
   if (root !== null) createRoot(root).render(<StrictMode>{page}</StrictMode>);

@@ -1,4 +1,4 @@
-// Which view the address names, after its `#`, and what in it: `#data/user:7`.
+// Routing by URL fragment, as view and optional item: `#data/user:7`.
 
 import { useSyncExternalStore } from "react";
 
@@ -14,14 +14,14 @@ function useHash(): string {
   return useSyncExternalStore(subscribe, () => window.location.hash.slice(1));
 }
 
-/** Return the view of the address; the first one where it names none. */
+/** Return the view named in the URL, or the first view. */
 export function useView<Name extends string>(views: readonly [Name, ...Name[]]): Name {
   const name = useHash().split("/", 1)[0];
   return views.find((view) => view === name) ?? views[0];
 }
 
-/** Return what the address names in its view, which may be an empty name; null if nothing. */
-export function usePlace(): string | null {
+/** Return the item named in the URL, which may be empty; null if there is none. */
+export function useRouteItem(): string | null {
   const hash = useHash();
   const slash = hash.indexOf("/");
   return slash < 0 ? null : hash.slice(slash + 1);

@@ -1,6 +1,6 @@
 // Clusters for the tests: three nodes, of which n1 leads, and what the test changes.
 
-import { type Cluster, EMPTY, type Happening, type Message, type Node, take } from "./cluster";
+import { type Cluster, EMPTY, type ClusterEvent, type Message, type Node, take } from "./cluster";
 
 const NAMES = ["n1", "n2", "n3"];
 
@@ -55,8 +55,8 @@ export function event(
   source: string,
   at_ms: number,
   name: string,
-  fields: Happening["fields"] = {},
-): Happening {
+  fields: ClusterEvent["fields"] = {},
+): ClusterEvent {
   return { id: `${source}/1000/${at_ms} ${name}`, node: source, at_ms, name, fields };
 }
 
@@ -75,7 +75,7 @@ export function message(changes: Partial<Message> = {}): Message {
 
 export function cluster(
   changes: Record<string, Partial<Node>> = {},
-  events: Happening[] = [],
+  events: ClusterEvent[] = [],
 ): Cluster {
   const nodes = Object.fromEntries(NAMES.map((name) => [name, node(name, changes[name])]));
   return take(EMPTY, message({ nodes, events }));

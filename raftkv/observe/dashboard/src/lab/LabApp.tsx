@@ -1,4 +1,4 @@
-// The page of a lab: what one can do to the cluster, and the views that every node has.
+// The lab's page: fault controls plus the views of a node's live page.
 
 import { useCallback, useState } from "react";
 
@@ -6,21 +6,21 @@ import { ClusterPart, TITLES } from "../App";
 import { Frame } from "../Frame";
 import { useFeed } from "../live";
 import { VIEWS, type View, useView } from "../route";
-import { Verdict } from "../views/Verdict";
-import { Faults, Promises, Pulse, Scenarios, Story } from "./Parts";
+import { HealthBanner } from "../views/HealthBanner";
+import { Faults, Checks, WriteRate, Scenarios, Narration } from "./Panels";
 import { Ring } from "./Ring";
-import { judgeLab } from "./health";
+import { assessLabHealth } from "./health";
 import { LAB_START, type LabLive, advanceLab } from "./state";
-import { type Act, type Wish, send } from "./wishes";
+import { type Act, type LabAction, send } from "./actions";
 
 const LAB_VIEWS: readonly ["lab", ...View[]] = ["lab", ...VIEWS];
 const LAB_TITLES: [string, string][] = [["lab", "Lab"], ...TITLES];
 
-/** The lab as it runs. */
+/** The page of a running lab. */
 export function LabApp() {
   const live = useFeed(LAB_START, advanceLab, false);
   const [refusal, refuse] = useState("");
-  const act = useCallback((wish: Wish) => void send(wish).then(refuse), []);
+  const act = useCallback((action: LabAction) => void send(action).then(refuse), []);
   const { isConnected, cluster } = live;
   const hasEnded = live.lab.mode === "ended";
   const isOver = hasEnded || live.lab.mode === "failed";
@@ -33,10 +33,10 @@ export function LabApp() {
       <div role="status" className="notices">
         {!isConnected && cluster.at_ms > 0 && (
           <p className="notice">
-            {hasEnded ? "The lab has ended." : "The lab does not answer."} This is how it was.
+            {hasEnded ? "The lab has ended." : "The lab is not responding."} Showing its last state.
           </p>
         )}
-        {refusal && <p className="notice">Not done: {refusal}.</p>}
+        {refusal && <p className="notice">Refused: {refusal}.</p>}
       </div>
     </LabFrame>
   );
@@ -46,9 +46,9 @@ interface Props {
   live: LabLive;
   source: string;
   act: Act;
-  /** Goes to a moment, where that is possible. */
+  /** Seeks to a time; set only in a replay. */
   jump?: (at_ms: number) => void;
-  /** Above everything else. */
+  /** Rendered at the top of the page. */
   children: React.ReactNode;
 }
 
@@ -61,9 +61,9 @@ export function LabFrame({ live, source, act, jump, children }: Props) {
       {children}
       {cluster.nodes.length > 0 && (
         <div className="fresh">
-          <Verdict health={judgeLab(cluster, lab)} />
+          <HealthBanner health={assessLabHealth(cluster, lab)} />
           {view === "lab" ? (
-            <Bench live={live} act={act} jump={jump} />
+            <LabView live={live} act={act} jump={jump} />
           ) : (
             <ClusterPart view={view} live={live} />
           )}
@@ -73,7 +73,7 @@ export function LabFrame({ live, source, act, jump, children }: Props) {
   );
 }
 
-function Bench({ live, act, jump }: Pick<Props, "live" | "act" | "jump">) {
+function LabView({ live, act, jump }: Pick<Props, "live" | "act" | "jump">) {
   const { cluster, lab } = live;
   const began_ms = lab.story[0]?.at_ms ?? cluster.at_ms;
   return (
@@ -84,25 +84,25 @@ function Bench({ live, act, jump }: Pick<Props, "live" | "act" | "jump">) {
           {act !== null && (
             <p className="legend">
               {lab.mode === "free"
-                ? "Click a cable to cut it and a node to kill it; again, to mend it."
-                : "You can cut cables and kill nodes as soon as nothing else goes on."}
+                ? "Click a link to cut it or a node to kill it. Click again to undo."
+                : "You can cut links and kill nodes when the lab is idle."}
             </p>
           )}
           <Ring cluster={cluster} lab={lab} act={act} />
-          <Pulse lab={lab} />
+          <WriteRate lab={lab} />
         </section>
         {act !== null && <Faults cluster={cluster} lab={lab} act={act} />}
       </div>
       <div className="side">
         {act !== null && <Scenarios lab={lab} act={act} />}
-        <Story lab={lab} began_ms={began_ms} jump={jump} />
-        {(act !== null || lab.verdict.length > 0) && <Promises lab={lab} began_ms={began_ms} act={act} />}
+        <Narration lab={lab} began_ms={began_ms} jump={jump} />
+        {(act !== null || lab.verdict.length > 0) && <Checks lab={lab} began_ms={began_ms} act={act} />}
         {live.isConnected && jump === undefined && (
           <p className="save">
             <a href="/api/lab/run" download="raftkv-lab.html">
               Save this run
             </a>{" "}
-            as a page that replays it anywhere, without a server.
+            as an HTML file that replays it offline.
             {!lab.recorded && " The recording is full and holds only the beginning."}
           </p>
         )}

@@ -1,9 +1,9 @@
-// A saved run: the page of the lab at the moment that the slider names.
+// Replays a saved run: the lab's page at the time selected with the slider.
 
 import { useEffect, useState } from "react";
 
 import { LabFrame } from "./LabApp";
-import { elapsed } from "./Parts";
+import { elapsed } from "./Panels";
 import { type Replay, STEP_MS } from "./replay";
 import type { LabLive } from "./state";
 
@@ -31,8 +31,8 @@ export function ReplayApp({ replay }: { replay: Replay }) {
   const next = marks.find((one) => one.at_ms > at_ms);
   const before = marks.findLast((one) => one.at_ms < at_ms);
   return (
-    <LabFrame live={withoutPages(replay.at(at_ms))} source="a saved run" act={null} jump={go}>
-      <section className="player" aria-label="Time">
+    <LabFrame live={withoutPages(replay.at(at_ms))} source="replay" act={null} jump={go}>
+      <section className="player" aria-label="Playback">
         <button
           type="button"
           className="main"
@@ -52,7 +52,7 @@ export function ReplayApp({ replay }: { replay: Replay }) {
         <div className="track">
           <input
             type="range"
-            aria-label="Moment"
+            aria-label="Time"
             aria-valuetext={time}
             min={begin_ms}
             max={end_ms}
@@ -72,7 +72,7 @@ export function ReplayApp({ replay }: { replay: Replay }) {
   );
 }
 
-/** The pages of the nodes are gone, so nothing shall lead there. */
+/** Remove the links to the nodes' pages, which no longer exist. */
 function withoutPages(live: LabLive): LabLive {
   const nodes = live.cluster.nodes.map((node) => ({ ...node, page: "" }));
   return { ...live, cluster: { ...live.cluster, nodes } };

@@ -1,4 +1,4 @@
-// The nodes as a ring. A cable is cut by a click or by pulling at it, a node killed by a click.
+// Draws the nodes as a ring. Clicking or dragging a link cuts it; clicking a node kills it.
 
 import { Fragment, useRef, useState } from "react";
 
@@ -15,14 +15,14 @@ import {
   notesAt,
   pairsOf,
   spotsOf,
-} from "./ring";
-import { type Cable, type Lab, cableBetween } from "./state";
-import type { Act } from "./wishes";
+} from "./ringGeometry";
+import { type LinkState, type Lab, linkBetween } from "./state";
+import type { Act } from "./actions";
 
-// A cable that is pulled so far is torn; less than the other is a click.
+// Dragging a link by TEAR cuts it; a movement below CLICK counts as a click.
 const TEAR = 45;
 const CLICK = 6;
-// So many entries behind is worth a word.
+// A node that lags by more entries than this gets a note.
 const BEHIND = 50;
 
 export function Ring({ cluster, lab, act }: { cluster: Cluster; lab: Lab; act: Act }) {
@@ -34,7 +34,7 @@ export function Ring({ cluster, lab, act }: { cluster: Cluster; lab: Lab; act: A
       className="ring"
       viewBox={`0 0 ${WIDTH} ${heightOf(spots)}`}
       role="group"
-      aria-label="Nodes and cables"
+      aria-label="Nodes and links"
     >
       {pairsOf(places).map(([one, other]) => (
         <Wire
@@ -53,8 +53,8 @@ export function Ring({ cluster, lab, act }: { cluster: Cluster; lab: Lab; act: A
   );
 }
 
-const CABLES: Record<Cable, string> = {
-  whole: "whole",
+const LINK_LABELS: Record<LinkState, string> = {
+  whole: "up",
   slow: "slow",
   cut: "cut",
   "one-way": "cut in one direction",
@@ -65,11 +65,11 @@ function Wire(props: { ends: [string, string]; from: Spot; to: Spot; lab: Lab; a
   const [pulled, pull] = useState<Spot | null>(null);
   const start = useRef<Spot | null>(null);
   const wasPulled = useRef(false);
-  const cable = cableBetween(lab, ...ends);
+  const cable = linkBetween(lab, ...ends);
   const isCut = cable === "cut" || cable === "one-way";
   const isHeld = lab.held.some(([kind, ...names]) => kind === "cable" && ends.every((end) => names.includes(end)));
   const middle = between(from, to);
-  const name = `Cable between ${ends[0]} and ${ends[1]}`;
+  const name = `Link between ${ends[0]} and ${ends[1]}`;
   const toggle = () => act?.({ wish: "cable", between: ends, broken: !isHeld });
 
   const move = (event: React.PointerEvent<SVGGElement>) => {
@@ -93,12 +93,12 @@ function Wire(props: { ends: [string, string]; from: Spot; to: Spot; lab: Lab; a
       className="cable"
       data-state={cable}
       {...(act === null
-        ? { role: "img", "aria-label": `${name}: ${CABLES[cable]}` }
+        ? { role: "img", "aria-label": `${name}: ${LINK_LABELS[cable]}` }
         : {
             role: "button",
             tabIndex: 0,
             "aria-pressed": isCut,
-            "aria-label": `Cut the cable between ${ends[0]} and ${ends[1]}`,
+            "aria-label": `Cut the link between ${ends[0]} and ${ends[1]}`,
             onClick: () => {
               if (!wasPulled.current) toggle();
             },
@@ -129,7 +129,7 @@ function Wire(props: { ends: [string, string]; from: Spot; to: Spot; lab: Lab; a
   );
 }
 
-/** The piece of a cut cable at one end. */
+/** Return the path of one end of a cut link. */
 function half(from: Spot, to: Spot): string {
   const end = between(from, to, 0.4);
   return `M${from.x} ${from.y}L${end.x} ${end.y}`;
@@ -197,13 +197,13 @@ function roleOf(state: string, isLeader: boolean): string {
   return state === "down" ? "killed" : state;
 }
 
-/** What else one should know of a node, without numbers that never rest. */
+/** Return the notes shown beside a node, omitting numbers that change constantly. */
 function notesOf(lab: Lab, node: Node, leader: Node | null): string[] {
   const notes = node.known ? [`term ${count(node.term)}`] : [];
   const isBehind = leader !== null && leader.commit_index - node.last_index > BEHIND;
   if (node.known && isBehind) notes.push(`has entries up to ${count(node.last_index)}`);
   const faults = [
-    lab.full.includes(node.id) && (node.disk_full && isAlive(node) ? "disk full, takes no entries" : "disk full"),
+    lab.full.includes(node.id) && (node.disk_full && isAlive(node) ? "disk full, refusing entries" : "disk full"),
     lab.wrong.includes(node.id) && "clock wrong",
   ].filter((one) => one !== false);
   if (faults.length > 0) notes.push(faults.join(", "));
@@ -214,7 +214,7 @@ export function isHeld(lab: Lab, kind: string, node: string): boolean {
   return lab.held.some(([held, name]) => held === kind && name === node);
 }
 
-/** Make a drawing obey the keys of a button. */
+/** Make an SVG element respond to Enter and Space like a button. */
 function onPress(act: () => void) {
   return (event: React.KeyboardEvent) => {
     if (event.key !== "Enter" && event.key !== " ") return;

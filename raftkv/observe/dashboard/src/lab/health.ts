@@ -1,15 +1,15 @@
-// The one glance at a lab: do writes go on, and who is missing. Pure.
+// Health of the lab's cluster: whether writes succeed, and which nodes are missing. Pure.
 
 import { type Cluster, leaderOf } from "../cluster";
 import { count, list } from "../format";
 import type { Health, Level } from "../health";
-import { type Lab, cableBetween, isHurt } from "./state";
+import { type Lab, linkBetween, hasFault } from "./state";
 
-// A leader may pause for a moment, which is no news.
+// Shorter pauses of the leader are not reported.
 const PAUSE_MS = 1000;
-const SLICES_A_SECOND = 4;
+const SLICES_PER_SECOND = 4;
 
-export function judgeLab(cluster: Cluster, lab: Lab): Health {
+export function assessLabHealth(cluster: Cluster, lab: Lab): Health {
   const say = (level: Level, headline: string, detail: string): Health => ({
     level,
     headline,
@@ -19,7 +19,7 @@ export function judgeLab(cluster: Cluster, lab: Lab): Health {
   });
   const broken = lab.verdict.filter((one) => one.problems.length > 0);
   if (broken.length > 0) {
-    return say("bad", "A promise was broken", "This must never happen. The data and logs are kept.");
+    return say("bad", "A check failed", "This must never happen. The data and logs are kept.");
   }
   switch (lab.mode) {
     case "starting":
@@ -27,9 +27,9 @@ export function judgeLab(cluster: Cluster, lab: Lab): Health {
     case "failed":
       return say("bad", "The cluster failed", `${lab.failure}. Its data and logs are kept.`);
     case "judging":
-      return say("good", "Everything is compared", "The clients wait until every node was read.");
+      return say("good", "Running the checks", "The clients are paused until every node has been read.");
     case "ended":
-      return say("good", "The lab has ended, and every promise was kept", "");
+      return say("good", "The lab has ended, and all checks passed", "");
   }
   const leader = leaderOf(cluster);
   const side = sideOf(cluster, lab);
@@ -38,46 +38,46 @@ export function judgeLab(cluster: Cluster, lab: Lab): Health {
     return say(
       "bad",
       "Writes are refused: the leader's disk is full",
-      "Each client is told so. What was acknowledged stays, and reads go on.",
+      "Clients receive an error. Acknowledged writes are safe, and reads continue.",
     );
   }
   if (!isLed || lab.silent_ms > PAUSE_MS) {
     const seconds = (lab.silent_ms / 1000).toFixed(1);
-    const waiting = isLed ? `Writes wait, though ${leader.id} leads` : "Writes wait for a leader";
+    const waiting = isLed ? `Writes wait, although ${leader.id} is the leader` : "Writes wait for a leader";
     return say(
       "bad",
       side.length > 0 ? waiting : "Writes wait: no node reaches a majority",
       lab.silent_ms > 0
-        ? `None was acknowledged for ${seconds} s. Those that were before are on the disks.`
-        : "Those that were acknowledged are on the disks.",
+        ? `No write has been acknowledged for ${seconds} s. Earlier writes are safe on disk.`
+        : "Acknowledged writes are safe on disk.",
     );
   }
-  const leads = `${leader.id} leads in term ${count(leader.term)}, and writes are acknowledged.`;
-  if (!isHurt(lab)) return say("good", "All is well", leads);
+  const leads = `${leader.id} is the leader in term ${count(leader.term)}, and writes are acknowledged.`;
+  if (!hasFault(lab)) return say("good", "All is well", leads);
   const missing = cluster.nodes.map((node) => node.id).filter((id) => !side.includes(id));
   return say(
     "warning",
     missing.length > 0
-      ? `The cluster goes on without ${list(missing)}`
-      : "The cluster goes on with something broken",
+      ? `The cluster is available without ${list(missing)}`
+      : "The cluster is available despite a fault",
     leads,
   );
 }
 
-/** Writes acknowledged in a second, on average of what is shown. */
+/** Return the mean number of acknowledged writes per second over the time shown. */
 export function rateOf(lab: Lab): number {
   // The time before the first write does not count.
   const slices = lab.pulse.slice(Math.max(0, lab.pulse.findIndex(Boolean)));
   const total = slices.reduce((sum, value) => sum + value, 0);
-  return (SLICES_A_SECOND * total) / Math.max(1, slices.length);
+  return (SLICES_PER_SECOND * total) / Math.max(1, slices.length);
 }
 
-/** Return the nodes that can agree on something: a majority around one of them, best the leader. */
+/** Return a majority that one node can reach, preferably the leader's; empty if there is none. */
 export function sideOf(cluster: Cluster, lab: Lab): string[] {
   const working = cluster.nodes.map((node) => node.id).filter((id) => lab.states[id] === "running");
   const leader = leaderOf(cluster)?.id;
   const isLinked = (one: string, other: string) =>
-    one === other || ["whole", "slow"].includes(cableBetween(lab, one, other));
+    one === other || ["whole", "slow"].includes(linkBetween(lab, one, other));
   const sides = working
     .sort((one, other) => Number(other === leader) - Number(one === leader))
     .map((one) => working.filter((other) => isLinked(one, other)))

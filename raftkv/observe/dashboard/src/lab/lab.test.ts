@@ -2,16 +2,16 @@ import { describe, expect, it } from "vitest";
 
 import type { Node } from "../cluster";
 import { node } from "../samples";
-import { judgeLab, rateOf, sideOf } from "./health";
+import { assessLabHealth, rateOf, sideOf } from "./health";
 import { Replay, STEP_MS, unpack } from "./replay";
-import { LINE, heightOf, notesAt, pairsOf, spotsOf } from "./ring";
+import { LINE, heightOf, notesAt, pairsOf, spotsOf } from "./ringGeometry";
 import { both, labMessage, live, sentence } from "./samples";
-import { type Lab, LAB_START, advanceLab, cableBetween } from "./state";
+import { type Lab, LAB_START, advanceLab, linkBetween } from "./state";
 
 function judged(changes: Partial<Omit<Lab, "story">>, nodes: Record<string, Partial<Node>> = {}) {
   const { cluster, lab } = live(changes);
   const changed = cluster.nodes.map((one) => ({ ...one, ...nodes[one.id] }));
-  return judgeLab({ ...cluster, nodes: changed }, lab);
+  return assessLabHealth({ ...cluster, nodes: changed }, lab);
 }
 
 describe("one glance at the lab", () => {
@@ -21,11 +21,11 @@ describe("one glance at the lab", () => {
 
   it("names who is missing while the others go on", () => {
     const states = { n1: "running", n2: "down", n3: "running" };
-    expect(judged({ states }).headline).toBe("The cluster goes on without n2");
+    expect(judged({ states }).headline).toBe("The cluster is available without n2");
     const cut = [...both("n1", "n3"), ...both("n2", "n3")];
     expect(judged({ cut })).toMatchObject({
       level: "warning",
-      headline: "The cluster goes on without n3",
+      headline: "The cluster is available without n3",
     });
   });
 
@@ -33,7 +33,7 @@ describe("one glance at the lab", () => {
     const cut = [...both("n1", "n2"), ...both("n1", "n3")];
     expect(judged({ cut })).toMatchObject({ level: "bad", headline: "Writes wait for a leader" });
     expect(judged({ cut }, { n2: { role: "leader", term: 5 } }).headline).toBe(
-      "The cluster goes on without n1",
+      "The cluster is available without n1",
     );
   });
 
@@ -47,22 +47,22 @@ describe("one glance at the lab", () => {
 
   it("says why a leader that is there takes nothing", () => {
     const full = { full: ["n1"], silent_ms: 5000 };
-    expect(judged(full).headline).toBe("Writes wait, though n1 leads");
+    expect(judged(full).headline).toBe("Writes wait, although n1 is the leader");
     expect(judged(full, { n1: { disk_full: true } }).headline).toContain("disk is full");
   });
 
   it("tells of a broken promise before anything else", () => {
     const verdict = [{ promise: "nothing is lost", problems: ["something is"] }];
-    expect(judged({ verdict }).headline).toBe("A promise was broken");
+    expect(judged({ verdict }).headline).toBe("A check failed");
   });
 });
 
 describe("what is drawn", () => {
   it("knows a cable that is cut in one direction", () => {
     const { lab } = live({ cut: [["n1", "n2"], ...both("n2", "n3")], slow: [["n1", "n3"]] });
-    expect(cableBetween(lab, "n2", "n1")).toBe("one-way");
-    expect(cableBetween(lab, "n2", "n3")).toBe("cut");
-    expect(cableBetween(lab, "n3", "n1")).toBe("slow");
+    expect(linkBetween(lab, "n2", "n1")).toBe("one-way");
+    expect(linkBetween(lab, "n2", "n3")).toBe("cut");
+    expect(linkBetween(lab, "n3", "n1")).toBe("slow");
   });
 
   it("has a cable for each pair, and all nodes in the picture", () => {
@@ -150,5 +150,5 @@ it("waits while nobody has told anything", () => {
   const unknown = { ...node("n1"), known: false, reach: "down" as const };
   const { lab } = live({ states: { n1: "starting" } });
   const cluster = { ...live().cluster, nodes: [unknown] };
-  expect(judgeLab(cluster, lab).level).toBe("bad");
+  expect(assessLabHealth(cluster, lab).level).toBe("bad");
 });

@@ -1,4 +1,4 @@
-// Opens the page of a lab: live, or where the file holds a run, that run.
+// Entry point of the lab's page: replays the run embedded in the file, or else connects live.
 
 import { mount } from "../main";
 import { LabApp } from "./LabApp";

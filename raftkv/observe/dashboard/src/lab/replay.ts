@@ -2,9 +2,9 @@
 
 import { type LabLive, type LabMessage, LAB_START, advanceLab } from "./state";
 
-// A slider moves so far at a time, and reaches whole steps only.
+// Step size of the slider, which stops only at whole steps.
 export const STEP_MS = 100;
-// Going back begins at the state that was kept last.
+// Cache the state every this many messages; seeking back replays from the nearest one.
 const KEPT_EACH = 50;
 
 /** Unpack what raftkv/lab/replay_file.py has packed. */
@@ -17,7 +17,7 @@ export async function unpack(text: string): Promise<LabMessage[]> {
 
 export class Replay {
   readonly begin_ms: number;
-  /** Whole steps behind the beginning, and not before the last message. */
+  /** A whole number of steps after the beginning, and not before the last message. */
   readonly end_ms: number;
   private readonly kept = new Map<number, LabLive>([[0, LAB_START]]);
   private last: [place: number, live: LabLive] = [0, LAB_START];
@@ -45,7 +45,7 @@ export class Replay {
     return live;
   }
 
-  /** Return when something was broken, mended, or decided: what one would look for. */
+  /** Return the times of faults, recoveries, elections and checks. */
   marks(): { at_ms: number; kind: string }[] {
     const { lab } = this.at(this.end_ms);
     return lab.story.filter((one) => MARKED.has(one.kind));

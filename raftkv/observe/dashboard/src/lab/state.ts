@@ -1,4 +1,4 @@
-// The lab as its page knows it: the cluster, and what is done to it. Pure: the fields are
+// The page's model of the lab: the cluster and the active faults. Pure: the fields are
 // those of raftkv/lab/page_state.py and raftkv/lab/narration.py.
 
 import type { Message } from "../cluster";
@@ -9,13 +9,13 @@ export interface Sentence {
   at_ms: number;
   kind: string;
   text: string;
-  /** Why, or what it cost; may be empty. */
+  /** Explanation or measurements; may be empty. */
   why: string;
 }
 
-export interface Promised {
+export interface CheckResult {
   promise: string;
-  /** Empty if it was kept. */
+  /** Empty if the check passed. */
   problems: string[];
 }
 
@@ -24,7 +24,7 @@ export type Mode = "starting" | "free" | "scenario" | "held" | "judging" | "fail
 export interface Lab {
   mode: Mode;
   failure: string;
-  /** Directions in which nothing gets through: who sends, who hears. */
+  /** Blocked directions, as [sender, receiver]. */
   cut: [string, string][];
   slow: [string, string][];
   /** running, starting, down or frozen, by node. */
@@ -32,7 +32,7 @@ export interface Lab {
   /** Nodes without space on their disks, and with wrong clocks. */
   full: string[];
   wrong: string[];
-  /** What was broken by hand: a kind and a node, or `cable` and both nodes. */
+  /** Manual faults: a kind and a node, or `cable` and both nodes. */
   held: string[][];
   acknowledged: number;
   refused: number;
@@ -44,20 +44,20 @@ export interface Lab {
   /** How long no write has been acknowledged, if that is longer than usual. */
   silent_ms: number;
   scenarios: [name: string, title: string][];
-  /** The newest one, and the one that comes next; may be empty. */
+  /** The latest scenario and the next one; may be empty. */
   scenario: string;
   following: string;
-  verdict: Promised[];
+  verdict: CheckResult[];
   /** The oldest first. */
   story: Sentence[];
 }
 
 export interface LabMessage extends Message {
-  lab: Partial<Omit<Lab, "story">> & { story: News };
+  lab: Partial<Omit<Lab, "story">> & { story: NarrationUpdate };
 }
 
-/** The end of the story, from a number on. */
-interface News {
+/** The narration events from number `from` onward. */
+interface NarrationUpdate {
   from: number;
   told: Sentence[];
 }
@@ -98,26 +98,26 @@ export function advanceLab(known: LabLive, message: Message): LabLive {
   const isOther = isSnapshot && known.lab.story[0]?.at_ms !== news.story.told[0]?.at_ms;
   const live = isOther ? LAB_START : known;
   const before = isSnapshot ? NOTHING : live.lab;
-  const lab = { ...before, ...news, story: addNews(before.story, news.story) };
+  const lab = { ...before, ...news, story: applyUpdate(before.story, news.story) };
   return { ...advance(live, message), lab };
 }
 
-/** A sentence comes again when its reason is told, and goes when another one says it better. */
-function addNews(known: Sentence[], { from, told }: News): Sentence[] {
+/** An event is resent when it gets an explanation, and dropped when a later one supersedes it. */
+function applyUpdate(known: Sentence[], { from, told }: NarrationUpdate): Sentence[] {
   if (told.length === 0 && (known[known.length - 1]?.number ?? 0) < from) return known;
   return [...known.filter((one) => one.number < from), ...told];
 }
 
-/** Whether something is broken now, by hand or by a scenario. */
-export function isHurt(lab: Lab): boolean {
+/** Whether any fault is active, manual or from a scenario. */
+export function hasFault(lab: Lab): boolean {
   const isDown = Object.values(lab.states).some((state) => state !== "running");
   return isDown || [lab.cut, lab.slow, lab.full, lab.wrong].some((broken) => broken.length > 0);
 }
 
-/** How the cable between two nodes is. */
-export type Cable = "whole" | "slow" | "cut" | "one-way";
+/** State of the link between two nodes. */
+export type LinkState = "whole" | "slow" | "cut" | "one-way";
 
-export function cableBetween(lab: Lab, one: string, other: string): Cable {
+export function linkBetween(lab: Lab, one: string, other: string): LinkState {
   const isOn = ([source, target]: [string, string]) =>
     (source === one && target === other) || (source === other && target === one);
   const cut = lab.cut.filter(isOn).length;

@@ -1,4 +1,4 @@
-// Lines over the last minutes, with one pointer for all charts of a view.
+// A line chart of the last minutes. All charts of a view share one cursor.
 
 import { useEffect, useRef, useState } from "react";
 
@@ -25,7 +25,7 @@ interface Props {
   gaps: Mark[];
   now_ms: number;
   span_ms: number;
-  /** The scale reaches at least so far: small numbers shall look small. */
+  /** Minimum top of the scale, so that small values look small. */
   least: number;
   format(value: number): string;
   /** The time that the pointer is at, in any of the charts. */
@@ -98,7 +98,7 @@ function show(value: number | null | undefined, format: (value: number) => strin
   return value === null || value === undefined ? "–" : format(value);
 }
 
-/** Lines end where there is nothing to show, and single points are dots. */
+/** Build the SVG path: missing values break the line, and single points become dots. */
 function pathOf(
   times: number[],
   values: (number | null)[],

@@ -1,10 +1,10 @@
-// All nodes, what they hold, and how far each has come.
+// The Cluster view: a summary and a table of the nodes.
 
 import {
   type Cluster,
   type Node,
   isAlive,
-  isMute,
+  hasNeverReported,
   lagOf,
   leaderNameOf,
   leaderOf,
@@ -27,21 +27,21 @@ function Facts({ cluster }: { cluster: Cluster }) {
   const leader = leaderOf(cluster);
   const name = leaderNameOf(cluster);
   const since = leader === null ? null : leadsSince(cluster, leader);
-  const teller = leader ?? cluster.nodes.find((node) => node.id === cluster.via);
+  const reporter = leader ?? cluster.nodes.find((node) => node.id === cluster.via);
   const { agreement } = cluster;
   return (
     <dl className="facts">
       <Fact name="Leader" value={name || "none"}>
         {leader !== null && since !== null && `for ${duration(cluster.at_ms - since)}`}
       </Fact>
-      <Fact name="Term" value={teller ? count(teller.term) : "unknown"}>
-        one more with each election
+      <Fact name="Term" value={reporter ? count(reporter.term) : "unknown"}>
+        increases with each election
       </Fact>
-      <Fact name="Data" value={teller ? bytes(teller.dataset_bytes) : "unknown"}>
-        {teller && `in ${plural(teller.keys, "key")}`}
+      <Fact name="Data" value={reporter ? bytes(reporter.dataset_bytes) : "unknown"}>
+        {reporter && `in ${plural(reporter.keys, "key")}`}
       </Fact>
-      <Fact name="Same data on" value={agreement ? list(agreement.nodes) : "not compared yet"}>
-        {agreement && `seen at entry ${count(agreement.index)}`}
+      <Fact name="Data matches on" value={agreement ? list(agreement.nodes) : "not compared yet"}>
+        {agreement && `checked at entry ${count(agreement.index)}`}
       </Fact>
     </dl>
   );
@@ -61,12 +61,12 @@ function Fact(props: { name: string; value: string; children: React.ReactNode })
 const COLUMNS: [string, string][] = [
   ["Node", ""],
   ["State", ""],
-  ["Term", "Number of the election that the node knows of"],
-  ["Committed", "Last entry of the log that a majority holds, as far as the node knows"],
-  ["Applied", "Last entry of the log that is part of the node's data"],
-  ["Behind", "Entries that the cluster has committed and the node has still to apply"],
-  ["Round trip", "Time until the node answers the one that tells the news"],
-  ["Disk", "What the node's files take, and what is free"],
+  ["Term", "The node's current Raft term"],
+  ["Committed", "Last log index that the node knows to be committed"],
+  ["Applied", "Last log index that the node has applied"],
+  ["Lag", "Committed entries that the node has not applied yet"],
+  ["Round trip", "Round-trip time from the node that serves this page"],
+  ["Disk", "Disk space used by the node, and free space"],
   ["Version", ""],
 ];
 
@@ -119,7 +119,7 @@ function NodeRow({ cluster, node, isVoter }: { cluster: Cluster; node: Node; isV
     <tr data-alive={alive}>
       <th scope="row">
         {node.page && node.id !== cluster.via ? (
-          <a href={`//${node.page}/`} title={`Open this page at ${node.id}`}>
+          <a href={`//${node.page}/`} title={`Open this page on ${node.id}`}>
             {node.id}
           </a>
         ) : (
@@ -143,11 +143,11 @@ function State({ cluster, node, isVoter }: { cluster: Cluster; node: Node; isVot
   const lost = lostAt(cluster, node);
   const heard = lost ? `since ${clock(lost, cluster.at_ms)}` : "";
   if (node.reach === "down") return <Badge kind="down" text="unreachable" more={heard} />;
-  if (isMute(node)) {
+  if (hasNeverReported(node)) {
     const isLeader = leaderNameOf(cluster) === node.id;
-    return <Badge kind={isLeader ? "leader" : "idle"} text={isLeader ? "leader" : "linked"} more="" />;
+    return <Badge kind={isLeader ? "leader" : "idle"} text={isLeader ? "leader" : "connected"} more="" />;
   }
-  if (node.reach === "silent") return <Badge kind="down" text="silent" more={heard} />;
+  if (node.reach === "silent") return <Badge kind="down" text="not responding" more={heard} />;
   if (node.draining) return <Badge kind="idle" text="stopping" more="" />;
   if (!node.admitted) return <Badge kind="idle" text="joining" more="" />;
   if (!isVoter) return <Badge kind="follower" text="learner" more="does not vote" />;

@@ -1,4 +1,4 @@
-// What concerns the page itself: where its news come from, and whether they are news.
+// Notices about the page's own connection: outdated, lost, or moved to another node.
 
 import { clock } from "../format";
 import type { Live } from "../live";
@@ -9,22 +9,21 @@ export function Notices({ live }: { live: Live }) {
   if (isOutdated) {
     notices.push(
       <p key="outdated" className="notice">
-        The cluster was upgraded since this page was opened. Load it again to go on.
+        The cluster was upgraded since this page was opened. Reload the page to continue.
       </p>,
     );
   } else if (!isConnected && cluster.at_ms > 0) {
     notices.push(
       <p key="lost" className="notice bad">
-        No node answers this page. What you see is from {clock(cluster.at_ms)}; it tries again by
-        itself.
+        No node is responding. Showing data from {clock(cluster.at_ms)} while reconnecting.
       </p>,
     );
   } else if (isConnected && home !== cluster.via) {
     const via = cluster.nodes.find((node) => node.id === cluster.via);
     notices.push(
       <p key="moved" className="notice">
-        {home} stopped answering this page, so {cluster.via} tells the news now.{" "}
-        {via?.page && <a href={`//${via.page}/${window.location.hash}`}>Open the page at {via.id}</a>}
+        {home} stopped responding, so this page is now connected to {cluster.via}.{" "}
+        {via?.page && <a href={`//${via.page}/${window.location.hash}`}>Open the page on {via.id}</a>}
       </p>,
     );
   }

@@ -1,16 +1,16 @@
-// How much goes on and how long it takes, on one axis of time.
+// The Now view: throughput and latency charts on a shared time axis.
 
 import { useState } from "react";
 
 import type { Cluster } from "../cluster";
 import { clock, count } from "../format";
-import { type History, type Point, type Times, SPAN_MS } from "../history";
+import { type History, type Point, type Times, SPAN_MS } from "../chartData";
 import { Chart, type Mark } from "./Chart";
 
 const TIMED: [string, string, (point: Point) => Times][] = [
-  ["Time of a write", "from its proposal to its answer", (point) => point],
-  ["Time of a read", "linearizable, at the leader", (point) => point.reads],
-  ["Time of a sync", "on the disks of all nodes", (point) => point.syncs],
+  ["Write latency", "from proposal to reply", (point) => point],
+  ["Read latency", "linearizable, at the leader", (point) => point.reads],
+  ["Sync latency", "on the disks of all nodes", (point) => point.syncs],
 ];
 
 export function NowView({ cluster, history }: { cluster: Cluster; history: History }) {
@@ -30,16 +30,16 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
       <h2 id="now">The last {shared.span_ms > 60_000 ? `${shared.span_ms / 60_000} minutes` : "minute"}</h2>
       <p className="legend">
         {pointed === null
-          ? "The numbers are of now; point at a chart for an earlier moment."
-          : `The numbers are of ${clock(pointed, cluster.at_ms)}.`}{" "}
+          ? "Showing current values; hover over a chart for earlier ones."
+          : `Showing values at ${clock(pointed, cluster.at_ms)}.`}{" "}
         The charts begin when the page is opened.
         <span className="swatch" /> No leader
       </p>
       <Chart
         {...shared}
         title="Operations"
-        meaning="commands a second, on all nodes"
-        lines={[{ name: "a second", values: values((one) => one.operations) }]}
+        meaning="commands per second, on all nodes"
+        lines={[{ name: "per second", values: values((one) => one.operations) }]}
         least={10}
         format={count}
       />
@@ -50,8 +50,8 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
           title={title}
           meaning={meaning}
           lines={[
-            { name: "half take at most", values: values((one) => of(one).half_ms) },
-            { name: "99 of 100", values: values((one) => of(one).most_ms), isSecond: true },
+            { name: "p50", values: values((one) => of(one).p50_ms) },
+            { name: "p99", values: values((one) => of(one).p99_ms), isSecond: true },
           ]}
           least={10}
           format={milliseconds}
@@ -60,10 +60,10 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
       <Chart
         {...shared}
         title="Waiting"
-        meaning="highest number in each second"
+        meaning="maximum per second"
         lines={[
-          { name: "entries for a majority", values: values((one) => one.uncommitted) },
-          { name: "clients for a leader", values: values((one) => one.held), isSecond: true },
+          { name: "uncommitted entries", values: values((one) => one.uncommitted) },
+          { name: "clients waiting for a leader", values: values((one) => one.held), isSecond: true },
         ]}
         least={10}
         format={count}
@@ -76,7 +76,7 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
   );
 }
 
-/** The charts show as much as there is, in steps, so that they do not shrink all the time. */
+/** Return the time span to show. It grows in steps, so the charts do not rescale constantly. */
 function spanOf(points: Point[], now_ms: number): number {
   const first = points[0]?.at_ms ?? now_ms;
   return [60_000, 120_000].find((span) => now_ms - first <= span) ?? SPAN_MS;
@@ -86,7 +86,7 @@ function milliseconds(value: number): string {
   return value >= 1000 ? `${value / 1000} s` : `${value} ms`;
 }
 
-/** The spans in which nobody led. */
+/** Return the intervals without a leader. */
 function gapsIn(points: Point[]): Mark[] {
   const gaps: Mark[] = [];
   for (const [place, one] of points.entries()) {

@@ -4,9 +4,9 @@ import { useSyncExternalStore } from "react";
 
 import { type Cluster, type Node, isAlive, lagOf } from "../cluster";
 import { count, plural } from "../format";
-import { type Entry, type Stage, type Tails, tailsOf } from "../tails";
+import { type Entry, type Stage, type Tails, tailsOf } from "../logTails";
 
-// As many as a node tells (raftkv/observe/live.py).
+// The number of entries that a node reports (raftkv/observe/live.py).
 const WIDTH = 20;
 const WIDTH_NARROW = 5;
 const NARROW = "(max-width: 46rem)";
@@ -14,8 +14,8 @@ const NARROW = "(max-width: 46rem)";
 const STAGES: [Stage, string][] = [
   ["received", "in memory"],
   ["durable", "on the node's disk"],
-  ["committed", "a majority has it: it cannot be lost"],
-  ["applied", "part of the node's data"],
+  ["committed", "stored on a majority"],
+  ["applied", "applied to the node's data"],
 ];
 
 function subscribe(changed: () => void): () => void {
@@ -30,10 +30,10 @@ export function ReplicationView({ cluster }: { cluster: Cluster }) {
   const { indexes } = shown;
   return (
     <section className="card" aria-labelledby="logs">
-      <h2 id="logs">The end of each log</h2>
+      <h2 id="logs">Latest log entries</h2>
       <p className="legend">
-        A write is an entry in the leader's log, which the others copy. Each square is one entry, the
-        newest on the right, with the term in which it was written.
+        A write is an entry in the leader's log, which the followers replicate. Each square is one
+        entry, labelled with its term; the newest is on the right.
       </p>
       <ul className="stages">
         {STAGES.map(([stage, meaning]) => (
@@ -85,7 +85,7 @@ function Tail({ cluster, node, tails }: { cluster: Cluster; node: Node; tails: T
     const behind = `${plural(lagOf(cluster, node), "entry", "entries")} behind`;
     return (
       <td colSpan={indexes.length} className="far">
-        {tail === undefined ? "does not answer" : behind}
+        {tail === undefined ? "not responding" : behind}
       </td>
     );
   }
@@ -103,9 +103,9 @@ function isLabelled(place: number, length: number): boolean {
 
 function Square({ entry }: { entry: Entry | null }) {
   if (entry === null) {
-    return <span className="entry" role="img" data-stage="none" aria-label="nothing yet" />;
+    return <span className="entry" role="img" data-stage="none" aria-label="no entry yet" />;
   }
-  const disputed = entry.isDisputed ? "; another node has another entry here" : "";
+  const disputed = entry.isDisputed ? "; another node has a different entry here" : "";
   const about = `Entry ${count(entry.index)}, term ${entry.term}: ${entry.stage}, ${entry.content}${disputed}`;
   return (
     <span

@@ -1,13 +1,13 @@
-// What happened, the newest first, as sentences.
+// The Timeline view: cluster events, newest first.
 
 import { useState } from "react";
 
 import type { Cluster } from "../cluster";
 import { clock, duration } from "../format";
-import { type Kind, story } from "../story";
+import { type Kind, timeline } from "../timeline";
 
 const CHOICES: [Kind | "all", string][] = [
-  ["all", "Everything"],
+  ["all", "All"],
   ["election", "Elections"],
   ["fault", "Faults"],
   ["member", "Members"],
@@ -17,10 +17,10 @@ const CHOICES: [Kind | "all", string][] = [
 
 export function TimelineView({ cluster }: { cluster: Cluster }) {
   const [chosen, choose] = useState<Kind | "all">("all");
-  const told = story(cluster).filter((one) => chosen === "all" || one.kind === chosen);
+  const events = timeline(cluster).filter((one) => chosen === "all" || one.kind === chosen);
   return (
     <section className="card" aria-labelledby="timeline">
-      <h2 id="timeline">What happened</h2>
+      <h2 id="timeline">Events</h2>
       <div className="choices" role="group" aria-label="Show">
         {CHOICES.map(([kind, name]) => (
           <button
@@ -33,11 +33,11 @@ export function TimelineView({ cluster }: { cluster: Cluster }) {
           </button>
         ))}
       </div>
-      {told.length === 0 ? (
-        <p className="nothing">Nothing of this kind since the nodes started.</p>
+      {events.length === 0 ? (
+        <p className="nothing">No such events since the nodes started.</p>
       ) : (
         <ol className="story">
-          {told.map((one) => (
+          {events.map((one) => (
             <li key={one.key} data-kind={one.kind}>
               <time dateTime={new Date(one.at_ms).toISOString()}>
                 {clock(one.at_ms, cluster.at_ms)}

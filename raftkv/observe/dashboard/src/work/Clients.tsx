@@ -3,11 +3,11 @@
 import { useEffect } from "react";
 
 import { duration, plural } from "../format";
-import { Act } from "./Act";
+import { ActionButton } from "./ActionButton";
 import type { Channel } from "./channel";
 import type { Plan } from "./Confirm";
-import { useAsked } from "./hooks";
-import type { Barred } from "./rights";
+import { useQuery } from "./hooks";
+import type { DenialReason } from "./permissions";
 import { textOf } from "./text";
 
 const EVERY_MS = 2000;
@@ -16,7 +16,7 @@ const SHOWN = 100;
 interface Props {
   channel: Channel;
   node: string;
-  barred: Barred;
+  barred: DenialReason;
   plan(plan: Plan): void;
 }
 
@@ -37,7 +37,7 @@ export function clientsIn(text: string): Client[] {
 }
 
 export function Clients({ channel, node, barred, plan }: Props) {
-  const { answer, problem, again } = useAsked(channel, "clients", async (there) => {
+  const { answer, problem, again } = useQuery(channel, "clients", async (there) => {
     const [list, own] = await Promise.all([there.ask("CLIENT", "LIST"), there.ask("CLIENT", "ID")]);
     return { clients: clientsIn(textOf(list)), own: textOf(own) };
   });
@@ -48,7 +48,7 @@ export function Clients({ channel, node, barred, plan }: Props) {
   const clients = answer?.clients ?? [];
   const kill = (client: Client): Plan => ({
     title: `Disconnect ${client.get("addr")}?`,
-    meaning: `${node} closes this connection at once. What the client has asked for and was not answered may or may not be done. Most clients connect again by themselves.`,
+    meaning: `${node} closes this connection at once. Requests without a reply may or may not be executed. Most clients reconnect automatically.`,
     action: "Disconnect",
     done: `${client.get("addr")} was disconnected from ${node}.`,
     run: async () => {
@@ -69,13 +69,13 @@ export function Clients({ channel, node, barred, plan }: Props) {
           <table>
             <thead>
               <tr>
-                {["From", "Name", "User", "Connected", "Idle", "Last command"].map((name) => (
+                {["Address", "Name", "User", "Connected", "Idle", "Last command"].map((name) => (
                   <th key={name} scope="col">
                     {name}
                   </th>
                 ))}
                 <th scope="col">
-                  <span className="hidden">What to do</span>
+                  <span className="hidden">Actions</span>
                 </th>
               </tr>
             </thead>
@@ -92,13 +92,13 @@ export function Clients({ channel, node, barred, plan }: Props) {
                     {client.get("id") === answer?.own ? (
                       <small>this page</small>
                     ) : (
-                      <Act
+                      <ActionButton
                         barred={barred("kill")}
                         label={`Disconnect: ${client.get("addr")}`}
                         act={() => plan(kill(client))}
                       >
                         Disconnect
-                      </Act>
+                      </ActionButton>
                     )}
                   </td>
                 </tr>
@@ -107,7 +107,7 @@ export function Clients({ channel, node, barred, plan }: Props) {
           </table>
         </div>
       )}
-      {clients.length > SHOWN && <p className="legend">These are the first {SHOWN}.</p>}
+      {clients.length > SHOWN && <p className="legend">Showing the first {SHOWN}.</p>}
     </section>
   );
 }

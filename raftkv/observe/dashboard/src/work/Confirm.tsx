@@ -1,4 +1,4 @@
-// A dialog that says what will happen before it does, and then what came of it.
+// A confirmation dialog: describes an action, runs it and shows any error.
 
 import { useEffect, useId, useRef, useState } from "react";
 
@@ -8,12 +8,12 @@ export interface Plan {
   title: string;
   /** What will happen, in plain words. */
   meaning: React.ReactNode;
-  /** What the button says. */
+  /** Label of the confirm button. */
   action: string;
   run(): Promise<unknown>;
-  /** What is lost cannot be had back. */
-  isGrave?: boolean;
-  /** Said when it is done. */
+  /** Whether the action is destructive. */
+  isDestructive?: boolean;
+  /** Message shown on success. */
   done: string;
 }
 
@@ -34,11 +34,11 @@ export function Confirm(props: { plan: Plan; close(done: string): void }) {
     setProblem("");
     try {
       await plan.run();
-      // The browser gives the focus back to where it was.
+      // Closing the dialog makes the browser restore the focus.
       result.current = plan.done;
       dialog.current?.close();
     } catch (error) {
-      setProblem(tell(error));
+      setProblem(describeFailure(error));
       setBusy(false);
     }
   };
@@ -64,7 +64,7 @@ export function Confirm(props: { plan: Plan; close(done: string): void }) {
         </button>
         <button
           type="button"
-          className={plan.isGrave ? "main grave" : "main"}
+          className={plan.isDestructive ? "main grave" : "main"}
           aria-disabled={isBusy}
           onClick={() => !isBusy && void act()}
         >
@@ -75,9 +75,9 @@ export function Confirm(props: { plan: Plan; close(done: string): void }) {
   );
 }
 
-/** What a failure means for whoever wanted something to be done. */
-export function tell(error: unknown): string {
+/** Describe a failure, including whether the request may have been executed. */
+export function describeFailure(error: unknown): string {
   if (!(error instanceof Failure)) return String(error);
-  if (error.fate === "refused") return `Not done: ${error.message}.`;
-  return `${error.message}. Nobody knows yet whether it was done: look before you do it again.`;
+  if (error.fate === "refused") return `Failed: ${error.message}.`;
+  return `${error.message}. The outcome is unknown: check before you retry.`;
 }

@@ -1,12 +1,12 @@
-// A command line with a connection of its own, so that what it sets concerns nobody else.
+// The console. It has its own connection, so its connection state affects no other view.
 
 import { useEffect, useRef, useState } from "react";
 
 import type { Credentials } from "../login";
 import type { Channel } from "./channel";
-import { Confirm, type Plan, tell } from "./Confirm";
-import { useAsked, useChannel } from "./hooks";
-import { type Command, catalogueOf, dangerOf, matches, unfitness, wordsIn } from "./line";
+import { Confirm, type Plan, describeFailure } from "./Confirm";
+import { useQuery, useChannel } from "./hooks";
+import { type Command, catalogueOf, dangerOf, matches, unsupportedReason, parseLine } from "./commandLine";
 import { ReplyView } from "./ReplyView";
 import type { Reply } from "./resp";
 import { show } from "./text";
@@ -14,13 +14,13 @@ import { show } from "./text";
 const LINES_MAX = 200;
 const SHOWN = 7;
 
-// Lines of before, also after another view was looked at.
+// Command history, kept when the user switches views.
 const typed: string[] = [];
 
 interface Entry {
   number: number;
   line: string;
-  /** Null while there is no answer. */
+  /** Null until the reply arrives. */
   reply: Reply | null;
   problem: string;
 }
@@ -28,7 +28,7 @@ interface Entry {
 interface Props {
   address: string;
   credentials: Credentials | null;
-  /** Where it begins. */
+  /** The initial database. */
   database: number;
 }
 
@@ -45,7 +45,7 @@ export function Console({ address, credentials, database }: Props) {
 function Lines({ channel }: { channel: Channel }) {
   const [entries, setEntries] = useState<Entry[]>([]);
   const [plan, setPlan] = useState<Plan | null>(null);
-  const { answer } = useAsked(channel, "docs", async (node) =>
+  const { answer } = useQuery(channel, "docs", async (node) =>
     catalogueOf(await node.ask("COMMAND", "DOCS")),
   );
   const number = useRef(0);
@@ -62,45 +62,45 @@ function Lines({ channel }: { channel: Channel }) {
       add("", items.length === 1 ? (items[0] as Reply) : { kind: "push", items });
   }, [channel]);
   useEffect(() => {
-    // The end, or the beginning of what is longer than the log.
+    // Scroll to the end, or to the start of the last entry if it does not fit.
     const last = log.current?.lastElementChild;
     if (!(last instanceof HTMLElement) || log.current === null) return;
     const end = log.current.scrollHeight - log.current.clientHeight;
     log.current.scrollTo({ top: Math.min(end, last.offsetTop - log.current.offsetTop) });
   }, [entries]);
 
-  const send = async (line: string, words: Uint8Array[]) => {
+  const send = async (line: string, args: Uint8Array[]) => {
     const own = add(line, null);
     const finish = (change: Partial<Entry>) =>
       setEntries((before) =>
         before.map((one) => (one.number === own ? { ...one, ...change } : one)),
       );
     try {
-      finish({ reply: await channel.request(words) });
+      finish({ reply: await channel.request(args) });
     } catch (error) {
-      finish({ problem: tell(error) });
+      finish({ problem: describeFailure(error) });
     }
   };
   const enter = (line: string) => {
     if (typed[typed.length - 1] !== line) typed.push(line);
-    const words = wordsIn(line);
-    if (typeof words === "string") {
-      add(line, null, `Not sent: ${words}.`);
+    const args = parseLine(line);
+    if (typeof args === "string") {
+      add(line, null, `Not sent: ${args}.`);
       return;
     }
-    const names = words.map(show);
-    const reason = unfitness(names);
+    const names = args.map(show);
+    const reason = unsupportedReason(names);
     const danger = dangerOf(names);
     if (reason) add(line, null, `Not sent: ${reason}.`);
-    else if (!danger) void send(line, words);
+    else if (!danger) void send(line, args);
     else {
       setPlan({
         title: `Send ${names.slice(0, 3).join(" ")}?`,
         meaning: danger,
         action: "Send",
-        isGrave: true,
+        isDestructive: true,
         done: "",
-        run: async () => void send(line, words),
+        run: async () => void send(line, args),
       });
     }
   };
@@ -109,8 +109,8 @@ function Lines({ channel }: { channel: Channel }) {
       <div className="log" ref={log} role="log" tabIndex={0} aria-labelledby="console">
         {entries.length === 0 && (
           <p className="nothing">
-            Every command of the node, such as GET user:7. Tab completes, the arrows bring back
-            earlier lines.
+            Enter a command, such as GET user:7. Tab completes; the arrow keys recall earlier
+            commands.
           </p>
         )}
         {entries.map((entry) => (
@@ -120,7 +120,7 @@ function Lines({ channel }: { channel: Channel }) {
             {entry.problem && <span className="refusal">{entry.problem}</span>}
             {!entry.reply && !entry.problem && (
               <small>
-                waits for an answer …{" "}
+                waiting for a reply …{" "}
                 <button type="button" onClick={() => channel.restart()}>
                   Stop
                 </button>

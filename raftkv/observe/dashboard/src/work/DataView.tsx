@@ -1,9 +1,9 @@
-// The keys, beside them the chosen one, and a console.
+// The Data view: the key tree, the selected key and a console.
 
 import type { Cluster } from "../cluster";
 import { leaderNameOf, leaderOf } from "../cluster";
 import type { Credentials } from "../login";
-import { usePlace } from "../route";
+import { useRouteItem } from "../route";
 import type { Channel } from "./channel";
 import { Console } from "./Console";
 import { KeyCard } from "./KeyCard";
@@ -21,14 +21,14 @@ interface Props {
 
 export function DataView(props: Props) {
   const { cluster, channel, address, credentials, database, enter } = props;
-  const place = usePlace();
+  const place = useRouteItem();
   const chosen = place === null ? null : fromAddress(place);
-  const teller = leaderOf(cluster) ?? cluster.nodes.find((node) => node.id === cluster.via);
+  const reporter = leaderOf(cluster) ?? cluster.nodes.find((node) => node.id === cluster.via);
   return (
     <div className="data" data-chosen={chosen !== null}>
       <KeyTree
         channel={channel}
-        total={teller?.keys ?? 0}
+        total={reporter?.keys ?? 0}
         database={database}
         enter={(next) => {
           window.location.hash = "data";
@@ -41,7 +41,7 @@ export function DataView(props: Props) {
       />
       <div className="side">
         {chosen === null ? (
-          <p className="card nothing">Choose a key to see what is in it.</p>
+          <p className="card nothing">Select a key to see its value.</p>
         ) : (
           <KeyCard
             key={chosen}

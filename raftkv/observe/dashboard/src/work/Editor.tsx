@@ -1,11 +1,11 @@
-// Changes one part of a key, and shows both sides where somebody else was faster.
+// Edits a string or one item of a collection, and shows both versions on a conflict.
 
 import { useEffect, useState } from "react";
 
 import type { Channel } from "./channel";
-import { tell } from "./Confirm";
+import { describeFailure } from "./Confirm";
 import { change } from "./edit";
-import type { Part } from "./parts";
+import type { Part } from "./itemCommands";
 import { binaryOf, lineEndOf, show, utf8 } from "./text";
 
 interface Props {
@@ -15,15 +15,15 @@ interface Props {
 }
 
 export function Editor({ channel, part, close }: Props) {
-  // What the visitor knows to be there, which the write replaces.
+  // The value that the user has seen, and that the write expects to replace.
   const [seen, see] = useState(part.seen);
   const [start] = useState(part.seen === null ? "" : show(part.seen));
   const [text, write] = useState(start);
-  // A field of text in a browser knows one kind of line end; what was there stays.
+  // Browsers normalize line endings in text fields; restore the original kind.
   const content = utf8(lineEndOf(start) === "\r\n" ? text.replace(/\r?\n/g, "\r\n") : text);
   const [isBusy, setBusy] = useState(false);
   const [problem, setProblem] = useState("");
-  // The page is told of changes at once, so a conflict shows before anybody tries to save.
+  // The key is watched, so a conflict appears before the user tries to save.
   const [theirs, setTheirs] = useState<Uint8Array | null | undefined>(undefined);
   const news = theirs === undefined && !isSame(part.seen, seen) ? part.seen : theirs;
   const found = isBusy ? undefined : news;
@@ -44,7 +44,7 @@ export function Editor({ channel, part, close }: Props) {
       }
       setTheirs(outcome.theirs);
     } catch (error) {
-      setProblem(tell(error));
+      setProblem(describeFailure(error));
     }
     see(over);
     setBusy(false);
@@ -79,15 +79,15 @@ export function Editor({ channel, part, close }: Props) {
         <div role="alert" className="conflict">
           {isWritten ? (
             <p>
-              <strong>This is what is there now.</strong> Nothing is left to write.
+              <strong>The stored value already matches.</strong> There is nothing to save.
             </p>
           ) : (
             <>
               <p>
-                <strong>Somebody else has changed it since you looked.</strong> Yours is above and
-                not written. This is theirs:
+                <strong>Another client changed this value.</strong> Your version, above, has not
+                been saved. The current value is:
               </p>
-              <pre>{found === null ? "It is gone." : show(found) || "(empty)"}</pre>
+              <pre>{found === null ? "(deleted)" : show(found) || "(empty)"}</pre>
             </>
           )}
         </div>
@@ -98,7 +98,7 @@ export function Editor({ channel, part, close }: Props) {
       <div className="actions">
         {found === undefined ? (
           <button type="submit" className="main" aria-disabled={isBusy}>
-            {isBusy ? "Writing …" : "Save"}
+            {isBusy ? "Saving …" : "Save"}
           </button>
         ) : (
           !isWritten && (
@@ -112,7 +112,7 @@ export function Editor({ channel, part, close }: Props) {
                 void save(found);
               }}
             >
-              {found === null ? "Write mine anew" : "Replace theirs with mine"}
+              {found === null ? "Recreate with mine" : "Replace theirs with mine"}
             </button>
           )
         )}

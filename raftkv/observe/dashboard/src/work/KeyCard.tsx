@@ -1,28 +1,28 @@
-// One key: what is there, how long, and what it was before. Changes show as they happen.
+// One key: its value, TTL and history, updated live.
 
 import { useEffect, useState } from "react";
 
 import { bytes, count, duration } from "../format";
-import { type Channel, Failure, type Told } from "./channel";
+import { type Channel, Failure, type WatchListener } from "./channel";
 import { Confirm, type Plan } from "./Confirm";
 import { writeAt } from "./edit";
-import { useAsked } from "./hooks";
-import { Lifetime } from "./Lifetime";
-import { NOUNS } from "./parts";
-import { PastList } from "./PastList";
+import { useQuery } from "./hooks";
+import { TtlEditor } from "./TtlEditor";
+import { NOUNS } from "./itemCommands";
+import { KeyHistory } from "./KeyHistory";
 import { type Found, PAGE, type Value, readKey } from "./read";
 import { type Binary, bytesOf, readable, show } from "./text";
-import { ValuePart } from "./ValuePart";
+import { ValueView } from "./ValueView";
 
 const SHOWN_MS = 4000;
-// Who may not watch a key sees changes this late.
+// Polling interval for users who are not allowed to watch the key.
 const UNWATCHED_MS = 2000;
 const NOTHING: Value = { kind: "string", length: 0, text: new Uint8Array(), items: [] };
 
 interface Props {
   channel: Channel;
   name: Binary;
-  /** Whether the cluster has a leader: without one nobody knows whether this is the newest. */
+  /** Whether the cluster has a leader: without one, the value may be stale. */
   isLed: boolean;
   leave(): void;
 }
@@ -30,7 +30,7 @@ interface Props {
 export function KeyCard({ channel, name, isLed, leave }: Props) {
   const key = bytesOf(name);
   const [most, setMost] = useState(PAGE);
-  const { answer, problem, again } = useAsked(channel, `${most} ${name}`, async (node) => ({
+  const { answer, problem, again } = useQuery(channel, `${most} ${name}`, async (node) => ({
     found: await readKey(node, key, most),
   }));
   const isWatched = useWatch(channel, name, again);
@@ -41,7 +41,7 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
   }, [isWatched, problem, again]);
   const [plan, setPlan] = useState<Plan | null>(null);
   const [done, setDone] = useState("");
-  // What was read with fewer items stays until there are more.
+  // Keep showing the previous result while more items load.
   const [last, setLast] = useState(answer);
   useEffect(() => {
     if (answer !== null) setLast(answer);
@@ -54,9 +54,9 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
     if (value) keep(value);
   }, [value]);
   const isNew = useFresh(found?.revision ?? 0);
-  let freshness = isWatched ? "Changes show at once" : "";
+  let freshness = isWatched ? "Updates live" : "";
   if (isNew) freshness = "Changed just now";
-  if (!isLed) freshness = "As it was while there was a leader";
+  if (!isLed) freshness = "No leader: may be stale";
 
   return (
     <section className="card key" aria-labelledby="key">
@@ -83,7 +83,7 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
       {found && <Facts found={found} />}
       {found !== undefined && (
         <>
-          <ValuePart
+          <ValueView
             channel={channel}
             name={name}
             value={found?.value ?? (isEdited ? { ...kept, items: [] } : NOTHING)}
@@ -94,14 +94,14 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
           >
             {found && (
               <>
-                <Lifetime channel={channel} name={name} endsAt_ms={found.endsAt_ms} />
+                <TtlEditor channel={channel} name={name} endsAt_ms={found.endsAt_ms} />
                 <button type="button" onClick={() => setPlan(deletion(channel, name, found))}>
                   Delete
                 </button>
               </>
             )}
-          </ValuePart>
-          <PastList channel={channel} name={name} found={found} plan={setPlan} />
+          </ValueView>
+          <KeyHistory channel={channel} name={name} found={found} plan={setPlan} />
         </>
       )}
       {plan && (
@@ -119,7 +119,7 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
   );
 }
 
-/** Be told of changes of a key; return whether that is so. */
+/** Watch a key for changes; return whether the watch is active. */
 function useWatch(channel: Channel, name: Binary, changed: () => void): boolean {
   const [isWatched, setWatched] = useState(false);
   const [round, setRound] = useState(0);
@@ -127,16 +127,16 @@ function useWatch(channel: Channel, name: Binary, changed: () => void): boolean 
   useEffect(() => {
     let isOver = false;
     let end: (() => void) | null = null;
-    const told: Told = (what) => {
+    const listener: WatchListener = (what) => {
       if (what === "events") changed();
-      // FLUSHALL, and much else at once, ends a watch.
+      // FLUSHALL or a large burst of changes ends a watch; start a new one.
       if (what === "compacted" && !isOver) setRound((one) => one + 1);
     };
-    channel.watch(bytesOf(name), told).then(
+    channel.watch(bytesOf(name), listener).then(
       (stop) => {
         end = stop;
         if (isOver) stop();
-        // What changed before the watch began.
+        // Reload, in case the key changed before the watch began.
         else changed();
         setWatched(!isOver);
       },
@@ -150,7 +150,7 @@ function useWatch(channel: Channel, name: Binary, changed: () => void): boolean 
   return isWatched;
 }
 
-/** Whether a revision is another one since a moment ago, and not the first that was seen. */
+/** Whether the revision changed a moment ago; false for the first one seen. */
 function useFresh(revision: number): boolean {
   const [seen, setSeen] = useState({ revision, isNew: false });
   useEffect(() => {
@@ -180,7 +180,7 @@ function Facts({ found }: { found: Found }) {
         <dd>{bytes(size)}</dd>
       </div>
       <div>
-        <dt>Ends</dt>
+        <dt>Expires</dt>
         <dd>{endsAt_ms === null ? "never" : <Countdown to_ms={endsAt_ms} />}</dd>
       </div>
       <div>
@@ -206,13 +206,13 @@ function deletion(channel: Channel, name: Binary, found: Found): Plan {
   const amount = `${count(found.value.length)} ${found.value.length === 1 ? one : many}`;
   return {
     title: `Delete ${show(key)}?`,
-    meaning: `The key and its ${amount} are gone for everybody at once. If somebody changes it before that, nothing is deleted.`,
+    meaning: `The key and its ${amount} will be deleted. If another client changes the key first, nothing is deleted.`,
     action: "Delete",
-    isGrave: true,
+    isDestructive: true,
     done: "Deleted",
     run: async () => {
       if (await writeAt(channel, key, found.revision, [["DEL", key]])) return;
-      throw new Failure("refused", "it has just been changed. Look at it first");
+      throw new Failure("refused", "the key has just changed. Review it and try again");
     },
   };
 }

@@ -1,10 +1,10 @@
-// The keys as a tree, as many as were looked for.
+// The keys scanned so far, as a tree.
 
 import { useEffect, useRef, useState } from "react";
 
 import { count, plural } from "../format";
 import type { Channel } from "./channel";
-import { useAsked } from "./hooks";
+import { useQuery } from "./hooks";
 import { type Binary, binaryOf, bytesOf, show, textOf, utf8 } from "./text";
 import { type Row, groupsAround, rowsOf } from "./tree";
 import { KEYS_MAX, useKeys } from "./useKeys";
@@ -13,7 +13,7 @@ const ROWS = 200;
 
 interface Props {
   channel: Channel;
-  /** How many keys there are, as the live news tell it. */
+  /** Total number of keys, from the live feed. */
   total: number;
   database: number;
   enter(database: number): void;
@@ -45,7 +45,7 @@ export function KeyTree({ channel, total, database, enter, chosen, choose }: Pro
       </p>
       {search !== "" && keys.isAll && keys.root.count === 0 && (
         <button type="button" onClick={() => choose(binaryOf(utf8(search)))}>
-          Make the key {search}
+          Create the key {search}
         </button>
       )}
       {!keys.isAll && !keys.isLooking && (
@@ -55,7 +55,7 @@ export function KeyTree({ channel, total, database, enter, chosen, choose }: Pro
               List more
             </button>
           ) : (
-            "These are as many as a page can show. Search for a part of the name."
+            "The page cannot list more keys. Search to narrow the list."
           )}
         </p>
       )}
@@ -68,9 +68,9 @@ export function KeyTree({ channel, total, database, enter, chosen, choose }: Pro
   );
 }
 
-/** Where there is something in another database than the first: which one is shown. */
+/** Database selector, shown only if a database other than 0 is in use. */
 function Databases({ channel, database, enter }: Pick<Props, "channel" | "database" | "enter">) {
-  const { answer } = useAsked(channel, "databases", async (node) => {
+  const { answer } = useQuery(channel, "databases", async (node) => {
     const used = textOf(await node.ask("INFO", "keyspace")).matchAll(/^db(\d+):keys=(\d+)/gm);
     return [...used].map(([, number, keys]): [number, number] => [Number(number), Number(keys)]);
   });
@@ -95,10 +95,10 @@ function Databases({ channel, database, enter }: Pick<Props, "channel" | "databa
 
 function Progress({ keys, isSearch }: { keys: ReturnType<typeof useKeys>; isSearch: boolean }) {
   const found = keys.root.count;
-  if (keys.looked === 0) return "Looking …";
+  if (keys.looked === 0) return "Loading …";
   if (keys.isAll) {
     if (found === 0) return isSearch ? "No key matches." : "There are no keys.";
-    return isSearch ? `${plural(found, "key")} found.` : `${plural(found, "key")}, all there are.`;
+    return isSearch ? `${plural(found, "key")} found.` : `${plural(found, "key")} in total.`;
   }
   const looked = `${count(Math.min(keys.looked, keys.total))} of ${plural(keys.total, "key")}`;
   if (isSearch) return `${plural(found, "key")} found in ${looked}${keys.isLooking ? " …" : "."}`;
@@ -194,7 +194,7 @@ function Tree({ root, chosen, choose, isAll }: TreeProps) {
 }
 
 function Label({ row, isAll }: { row: Row; isAll: boolean }) {
-  if (row.kind === "more") return <span>Show more of {count(row.count)} others</span>;
+  if (row.kind === "more") return <span>Show more ({count(row.count)} remaining)</span>;
   const name = row.name === "" ? "(no name)" : show(bytesOf(row.name));
   return (
     <>

@@ -1,22 +1,22 @@
-// Who belongs to the cluster, and who leads it.
+// The member list, with membership, leadership and snapshot actions.
 
 import { useState } from "react";
 
 import { type Cluster, type Node, isAlive, leaderOf, membersOf } from "../cluster";
 import { survival } from "../health";
 import type { Credentials } from "../login";
-import { Act } from "./Act";
+import { ActionButton } from "./ActionButton";
 import { Channel, Failure } from "./channel";
 import type { Plan } from "./Confirm";
 import { urlOf } from "./hooks";
-import type { Word } from "./resp";
-import type { Barred } from "./rights";
+import type { Argument } from "./resp";
+import type { DenialReason } from "./permissions";
 
 interface Props {
   cluster: Cluster;
   address: string;
   credentials: Credentials | null;
-  barred: Barred;
+  barred: DenialReason;
   plan(plan: Plan): void;
 }
 
@@ -26,37 +26,37 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
   const voters = members.filter((member) => member.voter);
   const byId = new Map(cluster.nodes.map((node) => [node.id, node]));
 
-  const tell = async (node: Node | null | undefined, ...words: Word[]) => {
-    if (!node) throw new Failure("refused", "no node leads at the moment. Try again when one does");
+  const sendTo = async (node: Node | null | undefined, ...args: Argument[]) => {
+    if (!node) throw new Failure("refused", "there is no leader. Try again after the election");
     const there = node.id === cluster.via ? address : node.page;
-    if (!there) throw new Failure("refused", `this page does not reach ${node.id}`);
+    if (!there) throw new Failure("refused", `this page cannot reach ${node.id}`);
     const channel = new Channel(urlOf(there), credentials, () => undefined);
     try {
-      return await channel.ask(...words);
+      return await channel.ask(...args);
     } finally {
       channel.close();
     }
   };
   const transfer = (id: string): Plan => ({
-    title: `Let ${id} lead?`,
-    meaning: `${leader?.id ?? "The leader"} hands over to ${id}. Writes wait for it, a few milliseconds as a rule; none is lost.`,
-    action: `Let ${id} lead`,
-    done: `${id} was asked to lead.`,
-    run: () => tell(leader, "RAFT", "TRANSFER", id),
+    title: `Transfer leadership to ${id}?`,
+    meaning: `${leader?.id ?? "The leader"} transfers leadership to ${id}. Writes pause, usually for a few milliseconds; none is lost.`,
+    action: "Transfer",
+    done: `Leadership transfer to ${id} was requested.`,
+    run: () => sendTo(leader, "RAFT", "TRANSFER", id),
   });
   const snapshot = (id: string): Plan => ({
     title: `Take a snapshot on ${id}?`,
-    meaning: `${id} writes all its data to its disk in one piece, and then drops the part of its log that is no longer needed. Clients go on meanwhile.`,
+    meaning: `${id} writes a snapshot to disk, then compacts its log. It keeps serving clients meanwhile.`,
     action: "Take the snapshot",
     done: `${id} has taken a snapshot.`,
-    run: () => tell(byId.get(id), "RAFT", "SNAPSHOT"),
+    run: () => sendTo(byId.get(id), "RAFT", "SNAPSHOT"),
   });
   const promote = (id: string): Plan => ({
-    title: `Let ${id} vote?`,
-    meaning: `${id} counts from then on, in elections and for every write. It must have caught up.`,
-    action: `Let ${id} vote`,
-    done: `${id} votes now.`,
-    run: () => tell(leader, "RAFT", "MEMBER", "PROMOTE", id),
+    title: `Promote ${id} to voter?`,
+    meaning: `${id} will count toward the quorum for elections and writes. It must have caught up.`,
+    action: `Promote ${id}`,
+    done: `${id} is now a voter.`,
+    run: () => sendTo(leader, "RAFT", "MEMBER", "PROMOTE", id),
   });
   const remove = (id: string, isVoter: boolean): Plan => {
     const left = voters.length - (isVoter ? 1 : 0);
@@ -65,15 +65,15 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
       title: `Remove ${id} from the cluster?`,
       meaning: (
         <>
-          Its process ends, and its data directory must be deleted before it can come back.{" "}
-          {id === leader?.id && "It leads, so it hands over first. "}
+          Its process exits, and its data directory must be deleted before it can rejoin.{" "}
+          {id === leader?.id && "It is the leader, so it transfers leadership first. "}
           The others keep all data. {survival(spare, left)}
         </>
       ),
       action: `Remove ${id}`,
-      isGrave: true,
+      isDestructive: true,
       done: `${id} was removed.`,
-      run: () => tell(leader, "RAFT", "MEMBER", "REMOVE", id),
+      run: () => sendTo(leader, "RAFT", "MEMBER", "REMOVE", id),
     };
   };
   return (
@@ -92,45 +92,45 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
                 </th>
                 <td>
                   <span className="badge" data-kind={works ? role : "down"}>
-                    {works ? role : "does not answer"}
+                    {works ? role : "not responding"}
                   </span>
                 </td>
                 <td className="tools">
                   {voter && works && leader !== null && id !== leader.id && (
-                    <Act
+                    <ActionButton
                       barred={barred("transfer")}
-                      label={`Let it lead: ${id}`}
+                      label={`Make leader: ${id}`}
                       act={() => plan(transfer(id))}
                     >
-                      Let it lead
-                    </Act>
+                      Make leader
+                    </ActionButton>
                   )}
                   {!voter && works && (
-                    <Act
+                    <ActionButton
                       barred={barred("member")}
-                      label={`Let it vote: ${id}`}
+                      label={`Promote: ${id}`}
                       act={() => plan(promote(id))}
                     >
-                      Let it vote
-                    </Act>
+                      Promote
+                    </ActionButton>
                   )}
                   {works && (
-                    <Act
+                    <ActionButton
                       barred={barred("snapshot")}
                       label={`Snapshot: ${id}`}
                       act={() => plan(snapshot(id))}
                     >
                       Snapshot
-                    </Act>
+                    </ActionButton>
                   )}
                   {members.length > 1 && (
-                    <Act
+                    <ActionButton
                       barred={barred("member")}
                       label={`Remove: ${id}`}
                       act={() => plan(remove(id, voter))}
                     >
                       Remove
-                    </Act>
+                    </ActionButton>
                   )}
                 </td>
               </tr>
@@ -139,17 +139,17 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
         </tbody>
       </table>
       {barred("member") && (
-        <p className="legend">{barred("member")}: change who belongs to the cluster.</p>
+        <p className="legend">{barred("member")}: change the cluster's membership.</p>
       )}
-      <Newcomer
+      <AddMemberForm
         barred={barred("member")}
         add={(id, client, peer) =>
           plan({
             title: `Add ${id} to the cluster?`,
-            meaning: `It receives all data first, and does not vote until you let it. Its process must run, with all members in its config file.`,
+            meaning: `It joins as a learner, and does not vote until you promote it. It must be running, with all members in its config file.`,
             action: `Add ${id}`,
-            done: `${id} was added. Let it vote once it has caught up.`,
-            run: () => tell(leader, "RAFT", "MEMBER", "ADD", id, client, peer),
+            done: `${id} was added. Promote it once it has caught up.`,
+            run: () => sendTo(leader, "RAFT", "MEMBER", "ADD", id, client, peer),
           })
         }
       />
@@ -157,22 +157,22 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
   );
 }
 
-function Newcomer(props: { barred: string; add(id: string, client: string, peer: string): void }) {
+function AddMemberForm(props: { barred: string; add(id: string, client: string, peer: string): void }) {
   const [isOpen, setOpen] = useState(false);
   const [id, setId] = useState("");
   const [client, setClient] = useState("");
   const [peer, setPeer] = useState("");
   const fields: [string, string, string, (text: string) => void][] = [
-    ["Name", "n4", id, setId],
-    ["Address for clients", "host4:7001", client, setClient],
-    ["Address for nodes", "host4:7101", peer, setPeer],
+    ["Node id", "n4", id, setId],
+    ["Client address", "host4:7001", client, setClient],
+    ["Peer address", "host4:7101", peer, setPeer],
   ];
   if (!isOpen) {
     return (
       <div className="actions">
-        <Act barred={props.barred} act={() => setOpen(true)}>
+        <ActionButton barred={props.barred} act={() => setOpen(true)}>
           Add a node
-        </Act>
+        </ActionButton>
       </div>
     );
   }

@@ -1,4 +1,4 @@
-// What an operator does to a cluster, and who does what to its nodes.
+// The Operate view: members, and each node's clients, slow log and ACL log.
 
 import { useState } from "react";
 
@@ -9,8 +9,8 @@ import { Clients } from "./Clients";
 import { Confirm, type Plan } from "./Confirm";
 import { useChannel } from "./hooks";
 import { Members } from "./Members";
-import { Refusals, SlowRequests } from "./Records";
-import { useRights } from "./rights";
+import { AclLog, SlowLog } from "./NodeLogs";
+import { usePermissions } from "./permissions";
 
 interface Props {
   cluster: Cluster;
@@ -23,7 +23,7 @@ export function OperateView({ cluster, channel, address, credentials }: Props) {
   const [plan, setPlan] = useState<Plan | null>(null);
   const [done, setDone] = useState("");
   const [chosen, choose] = useState("");
-  const barred = useRights(channel);
+  const barred = usePermissions(channel);
   const reachable = cluster.nodes.filter(
     (node) => isAlive(node) && (node.page || node.id === cluster.via),
   );
@@ -59,13 +59,13 @@ export function OperateView({ cluster, channel, address, credentials }: Props) {
             {one.id}
           </button>
         ))}
-        <span className="legend">Each node knows its own clients, slow requests and refusals.</span>
+        <span className="legend">Clients, slow log and ACL log are per node.</span>
       </div>
       {shown && node && (
         <div key={node.id} className="records">
           <Clients channel={shown} node={node.id} barred={barred} plan={offer} />
-          <SlowRequests channel={shown} node={node.id} />
-          <Refusals channel={shown} node={node.id} />
+          <SlowLog channel={shown} node={node.id} />
+          <AclLog channel={shown} node={node.id} />
         </div>
       )}
       {plan && (

@@ -1,4 +1,4 @@
-// A reply as the node typed it. Everything in it is text, whatever it looks like.
+// Renders a RESP reply by type. Content is always shown as text, never as markup.
 
 import { useState } from "react";
 
@@ -10,7 +10,7 @@ const ITEMS = 100;
 const WORDS: Partial<Record<Reply["kind"], string>> = {
   integer: "integer",
   double: "number",
-  boolean: "truth",
+  boolean: "boolean",
   array: "array",
   set: "set",
   map: "map",
@@ -24,11 +24,11 @@ export function ReplyView({ reply }: { reply: Reply }) {
     case "status":
       return <span className="status">{reply.text}</span>;
     case "null":
-      return <small>nothing</small>;
+      return <small>(nil)</small>;
     case "bytes":
       return (
         <span className="text">
-          {show(reply.bytes) || <small>empty text</small>}
+          {show(reply.bytes) || <small>empty string</small>}
           {readable(reply.bytes) === null && <small> binary</small>}
         </span>
       );
@@ -54,7 +54,7 @@ function Items({ reply }: { reply: Reply & { items: Reply[] } }) {
   const places = Array.from({ length: Math.min(length, most) }, (_, place) => place);
   return (
     <div className="reply-items">
-      {kind === "push" && <small>told by the node</small>}
+      {kind === "push" && <small>push message</small>}
       {kind === "map" ? (
         <dl>
           {places.map((place) => (

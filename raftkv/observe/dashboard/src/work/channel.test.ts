@@ -93,7 +93,7 @@ describe("the connection to a node", () => {
     FakeSocket.newest().welcome();
     const write = fateOf(channel.ask("INCR", "n"));
     FakeSocket.newest().end();
-    expect(await write).toMatch(/^unknown: The node did not answer/);
+    expect(await write).toMatch(/^unknown: The node did not reply/);
     vi.advanceTimersByTime(1000);
     expect(FakeSocket.all).toHaveLength(2);
     FakeSocket.newest().welcome();
@@ -105,7 +105,7 @@ describe("the connection to a node", () => {
     const channel = connect();
     const write = fateOf(channel.ask("INCR", "n"));
     vi.advanceTimersByTime(10_000);
-    expect(await write).toBe("refused: No node takes commands from this page");
+    expect(await write).toBe("refused: No node accepts commands from this page");
     FakeSocket.newest().welcome();
     expect(FakeSocket.newest().sent).not.toContain("INCR");
   });
@@ -166,19 +166,19 @@ describe("the connection to a node", () => {
     expect(pushed).toHaveLength(1);
   });
 
-  it("is told of a change that comes together with the reply to its watch", async () => {
+  it("is notified of a change that comes together with the reply to its watch", async () => {
     const channel = connect();
     const socket = FakeSocket.newest();
     socket.welcome();
-    const told = vi.fn();
-    const watching = channel.watch(utf8("a"), told);
+    const listener = vi.fn();
+    const watching = channel.watch(utf8("a"), listener);
     const event = ">5\r\n$8\r\nkv-watch\r\n:1\r\n$6\r\nevents\r\n:5\r\n*0\r\n";
     socket.say(`%2\r\n+watch\r\n:1\r\n+revision\r\n:4\r\n${event}`);
     const stop = await watching;
-    expect(told).toHaveBeenCalledTimes(1);
+    expect(listener).toHaveBeenCalledTimes(1);
     stop();
     socket.say(event);
-    expect(told).toHaveBeenCalledTimes(1);
+    expect(listener).toHaveBeenCalledTimes(1);
     expect(socket.sent).toContain("UNWATCH");
   });
 

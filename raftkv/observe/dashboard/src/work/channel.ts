@@ -1,32 +1,32 @@
-// One connection to a node that speaks the protocol of Redis, through the WebSocket /api/client.
-// Owns the socket and the requests that wait for an answer. Never sends a request twice.
+// A RESP connection to a node over the WebSocket /api/client. Owns the socket and the pending
+// requests. Never sends a request twice.
 
 import type { Credentials } from "../login";
-import { Decoder, type Reply, type Word, encode } from "./resp";
+import { Decoder, type Reply, type Argument, encode } from "./resp";
 import { show, textOf } from "./text";
 
 const PAUSES_MS = [200, 500, 1000, 2000, 2000, 5000];
-// What was asked before there is a connection waits so long for one.
-const PATIENCE_MS = 5000;
+// How long a request waits for a connection.
+const CONNECT_WAIT_MS = 5000;
 const POLICY_VIOLATION = 1008;
-// A node takes 1 MiB in one message.
+// A node accepts at most 1 MiB per WebSocket message.
 const FRAME_BYTES_MAX = 524_288;
-// What these are answered with comes as a push.
+// The replies to these commands arrive as pushes.
 const LISTENING = /^[ps]?(un)?subscribe$/i;
 
-/** What became of a request that has no good answer. */
-export type Fate =
-  /** Nothing was done. */
+/** Outcome of a failed request. */
+export type FailureKind =
+  /** It was not executed. */
   | "refused"
-  /** It may have been done, or may still be. */
+  /** It may have been executed, or may be later. */
   | "unknown";
 
 export class Failure extends Error {
-  /** `isPassing`: the same request may well succeed in a moment. */
+  /** `isTransient`: the failure is transient, so a retry may succeed. */
   constructor(
-    readonly fate: Fate,
+    readonly fate: FailureKind,
     message: string,
-    readonly isPassing = false,
+    readonly isTransient = false,
   ) {
     super(message);
   }
@@ -35,15 +35,15 @@ export class Failure extends Error {
 export type State =
   | { phase: "connecting" }
   | { phase: "open" }
-  /** The node wants to know who this is, or does not believe it. */
+  /** The node requires a login, or rejected the credentials. */
   | { phase: "login"; reason: string }
   | { phase: "refused"; reason: string };
 
-/** What a watch says: changes of a revision, how far everything was told, or that it has ended. */
-export type Told = (what: "events" | "progress" | "compacted", items: Reply[]) => void;
+/** Receives a watch's messages: the events of a revision, progress, or its end by compaction. */
+export type WatchListener = (what: "events" | "progress" | "compacted", items: Reply[]) => void;
 
 interface Waiting {
-  words: Word[];
+  args: Argument[];
   settle(reply: Reply): void;
   fail(failure: Failure): void;
 }
@@ -52,7 +52,7 @@ const IGNORED = { settle: () => undefined, fail: () => undefined };
 
 export class Channel {
   state: State = { phase: "connecting" };
-  /** How many connections there have been: what was read over an earlier one may be old. */
+  /** Number of connections so far; data read over an earlier one may be stale. */
   generation = 0;
   /** Gets pushes that belong to no watch. */
   onPush: (items: Reply[]) => void = () => undefined;
@@ -60,8 +60,8 @@ export class Channel {
   private decoder = new Decoder();
   private sent: Waiting[] = [];
   private unsent: Waiting[] = [];
-  private readonly watches = new Map<bigint, Told>();
-  /** Attempts to connect since there was a connection. */
+  private readonly watches = new Map<bigint, WatchListener>();
+  /** Failed attempts since the last successful connection. */
   failures = 0;
   private timer = 0;
   private isClosed = false;
@@ -75,35 +75,35 @@ export class Channel {
     this.connect();
   }
 
-  /** Send a request and return its reply, whatever that says. */
-  request(words: Word[]): Promise<Reply> {
+  /** Send a request and return its reply, even if that is an error. */
+  request(args: Argument[]): Promise<Reply> {
     return new Promise((settle, fail) => {
-      const waiting = { words, settle, fail };
+      const waiting = { args, settle, fail };
       const { state } = this;
-      if (this.isClosed) fail(new Failure("refused", "This page has left the node"));
+      if (this.isClosed) fail(new Failure("refused", "The connection was closed"));
       else if (state.phase === "open") this.send(waiting);
       else if (state.phase === "connecting") this.hold(waiting);
       else fail(new Failure("refused", state.reason || "Log in first"));
     });
   }
 
-  /** Send a request and return its reply; throw a `Failure` where that is an error. */
-  async ask(...words: Word[]): Promise<Reply> {
-    const reply = await this.request(words);
+  /** Send a request and return its reply; throw a `Failure` on an error reply. */
+  async ask(...args: Argument[]): Promise<Reply> {
+    const reply = await this.request(args);
     if (reply.kind === "error") throw failureOf(reply.text);
     return reply;
   }
 
-  /** Be told of every change of a key from a revision on, or from now; return what ends it. */
-  async watch(key: Uint8Array, told: Told, from: number | null = null): Promise<() => void> {
-    const words: Word[] = ["KV", "WATCH", "KEY", key, ...(from === null ? [] : ["FROM", from])];
-    // The first message may follow the reply in the same frame, so the number is kept at once.
+  /** Watch a key from a revision, or from now; return a function that cancels the watch. */
+  async watch(key: Uint8Array, listener: WatchListener, from: number | null = null): Promise<() => void> {
+    const args: Argument[] = ["KV", "WATCH", "KEY", key, ...(from === null ? [] : ["FROM", from])];
+    // The first message may follow the reply in the same frame, so register the id at once.
     const reply = await new Promise<Reply>((settle, fail) => {
       const waiting: Waiting = {
-        words,
+        args,
         settle: (answer) => {
           const number = answer.kind === "map" ? answer.items[1] : undefined;
-          if (number?.kind === "integer") this.watches.set(number.value, told);
+          if (number?.kind === "integer") this.watches.set(number.value, listener);
           settle(answer);
         },
         fail,
@@ -121,7 +121,7 @@ export class Channel {
     };
   }
 
-  /** Give up what is waited for, with a new connection. */
+  /** Abandon the pending requests and reconnect. */
   restart(): void {
     this.socket?.close();
   }
@@ -136,7 +136,7 @@ export class Channel {
       socket.close();
     }
     this.lose();
-    this.giveUp("This page has left the node");
+    this.giveUp("The connection was closed");
   }
 
   private connect(): void {
@@ -150,17 +150,17 @@ export class Channel {
   }
 
   private greet(): void {
-    const login: Word[] =
+    const login: Argument[] =
       this.credentials === null ? [] : ["AUTH", this.credentials.user, this.credentials.password];
     this.send({
-      words: ["HELLO", 3, ...login, "SETNAME", "live-page"],
+      args: ["HELLO", 3, ...login, "SETNAME", "live-page"],
       settle: (reply) => {
         if (reply.kind === "error") {
-          this.turnedAway(reply.text);
+          this.rejected(reply.text);
           return;
         }
-        // A node ends the connection rather than let it go on in another database.
-        if (this.database !== 0) this.send({ words: ["SELECT", this.database], ...IGNORED });
+        // If SELECT fails, the node closes the connection rather than use the wrong database.
+        if (this.database !== 0) this.send({ args: ["SELECT", this.database], ...IGNORED });
         this.failures = 0;
         this.generation += 1;
         this.enter({ phase: "open" });
@@ -170,7 +170,7 @@ export class Channel {
     });
   }
 
-  private turnedAway(text: string): void {
+  private rejected(text: string): void {
     const needsLogin = /^(NOAUTH|WRONGPASS)/.test(text);
     const reason = text.startsWith("NOAUTH") ? "" : plain(text);
     this.enter({ phase: needsLogin ? "login" : "refused", reason });
@@ -179,7 +179,7 @@ export class Channel {
 
   private send(waiting: Waiting): void {
     this.sent.push(waiting);
-    const bytes = encode(waiting.words);
+    const bytes = encode(waiting.args);
     for (let from = 0; from < bytes.length; from += FRAME_BYTES_MAX) {
       this.socket?.send(bytes.slice(from, from + FRAME_BYTES_MAX));
     }
@@ -190,8 +190,8 @@ export class Channel {
     window.setTimeout(() => {
       if (!this.unsent.includes(waiting)) return;
       this.unsent = this.unsent.filter((one) => one !== waiting);
-      waiting.fail(new Failure("refused", "No node takes commands from this page", true));
-    }, PATIENCE_MS);
+      waiting.fail(new Failure("refused", "No node accepts commands from this page", true));
+    }, CONNECT_WAIT_MS);
   }
 
   private receive(data: unknown): void {
@@ -208,12 +208,12 @@ export class Channel {
       else if (this.sent.length === 0) this.push([reply]);
       else this.sent.shift()?.settle(reply);
       const isLockedOut = reply.kind === "error" && reply.text.startsWith("NOAUTH");
-      if (isLockedOut && this.state.phase === "open") this.turnedAway(reply.text);
+      if (isLockedOut && this.state.phase === "open") this.rejected(reply.text);
     }
   }
 
   private isAnswer(items: Reply[]): boolean {
-    const word = this.sent[0]?.words[0] ?? "";
+    const word = this.sent[0]?.args[0] ?? "";
     const asked = (word instanceof Uint8Array ? show(word) : String(word)).toLowerCase();
     return LISTENING.test(asked) && textOf(items[0]) === asked;
   }
@@ -221,14 +221,14 @@ export class Channel {
   private push(items: Reply[]): void {
     const number = items[1];
     if (textOf(items[0]) !== "kv-watch" || number?.kind !== "integer") this.onPush(items);
-    else this.watches.get(number.value)?.(textOf(items[2]) as Parameters<Told>[0], items.slice(3));
+    else this.watches.get(number.value)?.(textOf(items[2]) as Parameters<WatchListener>[0], items.slice(3));
   }
 
   private closed(code: number, reason: string): void {
     this.socket = null;
     this.lose();
     if (code === POLICY_VIOLATION) {
-      const why = reason.replace(/\.$/, "") || "It does not say why";
+      const why = reason.replace(/\.$/, "") || "No reason was given";
       this.enter({ phase: "refused", reason: why });
       this.giveUp(why);
     } else if (this.state.phase === "open") {
@@ -241,11 +241,11 @@ export class Channel {
     this.changed();
   }
 
-  /** Say of all that was sent that nobody knows what became of it. */
+  /** Fail all sent requests with an unknown outcome. */
   private lose(): void {
     this.watches.clear();
     for (const waiting of this.sent.splice(0)) {
-      waiting.fail(new Failure("unknown", "The node did not answer", true));
+      waiting.fail(new Failure("unknown", "The node did not reply", true));
     }
   }
 
@@ -261,16 +261,16 @@ export class Channel {
   }
 }
 
-/** Return what an error of the node means for whoever asked. */
+/** Convert an error reply to a `Failure`. */
 export function failureOf(text: string): Failure {
   const isUnknown = text.startsWith("UNKNOWN");
-  const isPassing = isUnknown || /^(NOTAPPLIED|CLUSTERDOWN|MOVED|LOADING)/.test(text);
-  return new Failure(isUnknown ? "unknown" : "refused", plain(text), isPassing);
+  const isTransient = isUnknown || /^(NOTAPPLIED|CLUSTERDOWN|MOVED|LOADING)/.test(text);
+  return new Failure(isUnknown ? "unknown" : "refused", plain(text), isTransient);
 }
 
-/** An error of the node without its code, as a sentence begins. */
+/** Return an error reply without its code, capitalized. */
 export function plain(text: string): string {
-  if (text.startsWith("MOVED")) return "Another node leads by now. Try again";
-  const words = text.replace(/^[A-Z]+ /, "").replace(/\.$/, "");
-  return words.charAt(0).toUpperCase() + words.slice(1);
+  if (text.startsWith("MOVED")) return "The leader has changed. Try again";
+  const args = text.replace(/^[A-Z]+ /, "").replace(/\.$/, "");
+  return args.charAt(0).toUpperCase() + args.slice(1);
 }

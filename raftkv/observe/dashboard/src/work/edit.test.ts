@@ -2,7 +2,7 @@ import { describe, expect, it } from "vitest";
 
 import type { Channel } from "./channel";
 import { change } from "./edit";
-import type { Reply, Word } from "./resp";
+import type { Reply, Argument } from "./resp";
 import { utf8 } from "./text";
 
 /** A hash whose other fields change as often as the test says, whenever somebody reads. */
@@ -16,11 +16,11 @@ class Busy {
     private readonly steal: string | null = null,
   ) {}
 
-  async ask(...words: Word[]): Promise<Reply> {
-    if (words[1] === "REVISIONS") {
+  async ask(...args: Argument[]): Promise<Reply> {
+    if (args[1] === "REVISIONS") {
       return { kind: "array", items: [{ kind: "integer", value: BigInt(this.revision) }] };
     }
-    if (words[0] === "HGET") {
+    if (args[0] === "HGET") {
       const bytes = this.field === null ? null : utf8(this.field);
       if (this.others > 0) {
         this.others -= 1;
@@ -29,7 +29,7 @@ class Busy {
       }
       return bytes === null ? { kind: "null" } : { kind: "bytes", bytes };
     }
-    const held = words[6] === this.revision;
+    const held = args[6] === this.revision;
     if (held) this.writes += 1;
     return {
       kind: "array",

@@ -1,27 +1,27 @@
-// Changes a part of a key if it still is what the visitor saw, whoever else is writing.
+// Compare-and-set for a string or one item of a collection.
 
 import { type Channel, Failure, failureOf } from "./channel";
-import type { Reply, Word } from "./resp";
+import type { Reply, Argument } from "./resp";
 import { binaryOf, itemsOf, numberOf, rawOf } from "./text";
 
-// Only changes of other parts of the key make another attempt necessary.
+// A retry is needed only if another part of the key changed concurrently.
 const ATTEMPTS = 20;
 
 export interface Change {
   key: Uint8Array;
   /** Reads the part that is changed. */
-  read: Word[];
-  /** What it was when the visitor saw it; null where there was nothing. */
+  read: Argument[];
+  /** The value that the user saw; null if it did not exist. */
   seen: Uint8Array | null;
-  writes: Word[][];
+  writes: Argument[][];
 }
 
 export type Outcome =
   | { kind: "done" }
-  /** Somebody else was faster; nothing was written. */
+  /** Another client changed it first; nothing was written. */
   | { kind: "conflict"; theirs: Uint8Array | null };
 
-/** Write, unless the part has changed. Throws a `Failure` where nobody can tell or the node refuses. */
+/** Write, unless the part has changed. Throws a `Failure` if refused or of unknown outcome. */
 export async function change(channel: Channel, wanted: Change): Promise<Outcome> {
   for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
     const [revisions, current] = await look(channel, wanted);
@@ -33,18 +33,18 @@ export async function change(channel: Channel, wanted: Change): Promise<Outcome>
   throw failureOf("ERR the key changes too fast. Nothing was written");
 }
 
-/** Return the revision of the key, and behind it the part. */
+/** Read the key's revision, then the part. */
 async function look(channel: Channel, wanted: Change): Promise<[Reply, Reply]> {
   try {
-    // The revision first: what changes behind it makes the transaction do nothing.
+    // Read the revision first: any later change makes the transaction's compare fail.
     return await Promise.all([
       channel.ask("KV", "REVISIONS", wanted.key),
       channel.ask(...wanted.read),
     ]);
   } catch (error) {
-    // However a read ends, it has changed nothing.
+    // A failed read has no effect, so the outcome is definite.
     if (!(error instanceof Failure) || error.fate === "refused") throw error;
-    throw new Failure("refused", "the cluster did not answer in time. Nothing was written");
+    throw new Failure("refused", "the cluster did not reply in time. Nothing was written");
   }
 }
 
@@ -53,9 +53,9 @@ export async function writeAt(
   channel: Channel,
   key: Uint8Array,
   revision: number,
-  writes: Word[][],
+  writes: Argument[][],
 ): Promise<boolean> {
-  const commands = writes.flatMap((words) => [words.length, ...words]);
+  const commands = writes.flatMap((args) => [args.length, ...args]);
   const reply = await channel.ask(
     ...["KV", "TXN", 1, key, "MODIFY", "=", revision, writes.length, ...commands, 0],
   );

@@ -1,13 +1,13 @@
-// Connections and what is read over them, as React hooks.
+// React hooks for connections and queries.
 
 import { useCallback, useEffect, useReducer, useRef, useState } from "react";
 
 import type { Credentials } from "../login";
 import { Channel, Failure } from "./channel";
 
-// A key that changes all the time is read so often at most.
+// Minimum interval between reads of a key that changes constantly.
 const GAP_MS = 200;
-// A read that failed because the cluster was busy with itself is tried again.
+// Delay before retrying a read after a transient failure.
 const AGAIN_MS = 1000;
 
 export function urlOf(address: string): string {
@@ -15,7 +15,7 @@ export function urlOf(address: string): string {
   return `${scheme}://${address}/api/client`;
 }
 
-/** Return a connection to the node at an address, renewed when it is lost or has a new purpose. */
+/** Return a connection to the node at an address, reopened if it is lost or its purpose changes. */
 export function useChannel(
   address: string,
   credentials: Credentials | null,
@@ -33,23 +33,23 @@ export function useChannel(
   return channel;
 }
 
-export interface Asked<Answer> {
+export interface Query<Answer> {
   /** The newest answer; null before there is one. */
   answer: Answer | null;
-  /** Why there is no newer one; empty where there is. */
+  /** Why the last read failed; empty if it succeeded. */
   problem: string;
   again(): void;
 }
 
 /**
- * Keep an answer up to date: it is read anew when `about` or the connection is another, and on
- * demand. One read at a time. Answers to another question are never shown.
+ * Run a query again when `about` or the connection changes, and on demand. One read runs at a
+ * time. Results for an earlier `about` are never returned.
  */
-export function useAsked<Answer>(
+export function useQuery<Answer>(
   channel: Channel,
   about: string,
   read: (channel: Channel) => Promise<Answer>,
-): Asked<Answer> {
+): Query<Answer> {
   const [state, setState] = useState<{ about: string; answer: Answer | null; problem: string }>({
     about,
     answer: null,
@@ -86,7 +86,7 @@ export function useAsked<Answer>(
               answer: before.about === about ? before.answer : null,
               problem,
             }));
-            if (error instanceof Failure && error.isPassing)
+            if (error instanceof Failure && error.isTransient)
               timer = window.setTimeout(begin, AGAIN_MS);
           },
         )

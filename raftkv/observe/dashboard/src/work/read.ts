@@ -1,10 +1,10 @@
-// Reads what is at a key, as much of it as is looked at.
+// Reads a key's value and history, limited to what the page shows.
 
 import type { Channel } from "./channel";
-import type { Reply, Word } from "./resp";
+import type { Reply, Argument } from "./resp";
 import { binaryOf, fieldsOf, itemsOf, numberOf, rawOf, textOf } from "./text";
 
-// Of a long string only the beginning is shown. What is shown whole can be edited.
+// Longer strings are truncated for display and cannot be edited.
 export const STRING_BYTES_MAX = 65_536;
 export const PAGE = 100;
 const SCAN_COUNT = 200;
@@ -31,14 +31,14 @@ export interface Value {
 
 export interface Found {
   value: Value;
-  /** What the key takes in memory, as `maxmemory` counts it. */
+  /** Memory used by the key, as `maxmemory` counts it. */
   size: number;
-  /** When it ends, by the clock of this browser; null if it does not. */
+  /** Expire time by the browser's clock; null without a TTL. */
   endsAt_ms: number | null;
   revision: number;
 }
 
-/** Return what is at a key with at most so many items; null where there is no key. */
+/** Read a key with at most `most` items; null if it does not exist. */
 export async function readKey(
   channel: Channel,
   key: Uint8Array,
@@ -68,7 +68,7 @@ async function readValue(
   kind: Kind,
   most: number,
 ): Promise<Value> {
-  const part = async (length: Word[], items: Promise<Item[]>): Promise<Value> => {
+  const part = async (length: Argument[], items: Promise<Item[]>): Promise<Value> => {
     const [count, read] = await Promise.all([channel.ask(...length), items]);
     return { kind, length: numberOf(count), text: new Uint8Array(), items: read };
   };
@@ -120,7 +120,7 @@ function numbered(place: number): Uint8Array {
   return new TextEncoder().encode(String(place));
 }
 
-/** Walk through a hash or set; what a walk returns twice is there once. */
+/** Scan a hash or set, dropping the duplicates that a scan can return. */
 async function scan(
   channel: Channel,
   command: string,
@@ -132,12 +132,12 @@ async function scan(
   let cursor = "0";
   do {
     const [next, page] = itemsOf(await channel.ask(command, key, cursor, "COUNT", SCAN_COUNT));
-    const words = itemsOf(page).map(rawOf);
-    for (let place = 0; place < words.length; place += width) {
-      const name = words[place] as Uint8Array;
+    const args = itemsOf(page).map(rawOf);
+    for (let place = 0; place < args.length; place += width) {
+      const name = args[place] as Uint8Array;
       found.set(binaryOf(name), {
         name,
-        values: width === 2 ? [words[place + 1] as Uint8Array] : [],
+        values: width === 2 ? [args[place + 1] as Uint8Array] : [],
       });
     }
     cursor = textOf(next);
@@ -147,17 +147,17 @@ async function scan(
   return items.map(([, item]) => item);
 }
 
-/** One state that a key had. */
+/** One earlier revision of a key. */
 export interface Past {
-  /** The revision that made it so. */
+  /** The revision that wrote this value. */
   revision: number;
-  /** How many changes the key had had by then, since it was made. */
+  /** Number of writes to the key since its creation. */
   version: number;
   kind: Kind;
   value: Reply;
 }
 
-/** Return what a key was before a revision, the newest first, and why it ends there. */
+/** Return a key's values before a revision, newest first, and why the list ends. */
 export async function readPast(
   channel: Channel,
   key: Uint8Array,
@@ -183,7 +183,7 @@ export async function readPast(
   return { past, end: null };
 }
 
-/** Return the revision in which a key last ended; 0 where the cluster remembers none. */
+/** Return the revision that last deleted a key; 0 if the history has none. */
 export async function readEnd(channel: Channel, key: Uint8Array): Promise<number> {
   const history = fieldsOf(await channel.ask("KV", "HISTORY"));
   const newest = numberOf(history.get("newest"));
@@ -202,7 +202,7 @@ export async function readEnd(channel: Channel, key: Uint8Array): Promise<number
     numberOf(history.get("oldest")) + 1,
   );
   try {
-    // The node tells the past in slices, and says on demand how far it is.
+    // The node replays the history in slices; KV PROGRESS asks how far it has got.
     while (reached < newest) {
       await channel.ask("KV", "PROGRESS");
       await new Promise((wake) => window.setTimeout(wake, SLICE_MS));

@@ -1,6 +1,6 @@
-// The Redis protocol, version 3, as bytes come and go. Pure: owns no socket.
+// RESP3 encoder and incremental decoder. Pure: owns no socket.
 
-/** A reply as the node typed it. Strings are bytes, because nobody promises that they are text. */
+/** A typed reply. Strings are bytes, because they need not be valid text. */
 export type Reply =
   | { kind: "status" | "error"; text: string }
   | { kind: "bytes"; bytes: Uint8Array }
@@ -10,7 +10,7 @@ export type Reply =
   | { kind: "null" }
   | { kind: "array" | "set" | "push" | "map"; items: Reply[] };
 
-export type Word = string | number | Uint8Array;
+export type Argument = string | number | Uint8Array;
 
 const ENCODER = new TextEncoder();
 const DECODER = new TextDecoder();
@@ -20,10 +20,10 @@ const NULL: Reply = { kind: "null" };
 // Deeper than anything that a node sends.
 const DEPTH_MAX = 64;
 
-/** Return one request. */
-export function encode(words: Word[]): Uint8Array {
-  const parts: Uint8Array[] = [ENCODER.encode(`*${words.length}\r\n`)];
-  for (const word of words) {
+/** Encode one request. */
+export function encode(args: Argument[]): Uint8Array {
+  const parts: Uint8Array[] = [ENCODER.encode(`*${args.length}\r\n`)];
+  for (const word of args) {
     const bytes = word instanceof Uint8Array ? word : ENCODER.encode(String(word));
     parts.push(ENCODER.encode(`$${bytes.length}\r\n`), bytes, ENCODER.encode("\r\n"));
   }
@@ -43,14 +43,14 @@ interface Open {
   length: number;
 }
 
-/** Makes replies of bytes that come in any pieces. */
+/** Decodes replies from bytes that arrive in arbitrary chunks. */
 export class Decoder {
   private buffer = new Uint8Array(1024);
   private start = 0;
   private end = 0;
   private open: Open[] = [];
 
-  /** Take the next bytes and return the replies that are whole now. */
+  /** Take the next bytes and return the replies that are now complete. */
   feed(bytes: Uint8Array): Reply[] {
     this.append(bytes);
     const whole: Reply[] = [];
@@ -110,7 +110,7 @@ export class Decoder {
     }
   }
 
-  /** Put a value where it belongs; return the reply that it completes. */
+  /** Add a value to the open aggregate; return the reply that it completes. */
   private close(reply: Reply): Reply | null {
     for (;;) {
       const last = this.open[this.open.length - 1];
@@ -118,7 +118,7 @@ export class Decoder {
       last.items.push(reply);
       if (last.items.length < last.length) return null;
       this.open.pop();
-      // What a node says about the next reply is no reply.
+      // An attribute describes the next reply and is not a reply itself.
       if (last.kind === "attribute") return null;
       reply = { kind: last.kind, items: last.items };
     }
@@ -143,7 +143,7 @@ const AGGREGATES: Record<string, Open["kind"]> = {
 };
 
 function sizeOf(text: string): number {
-  if (!/^(-1|\d{1,10})$/.test(text)) throw new Error(`a reply has the length ${text.slice(0, 20)}`);
+  if (!/^(-1|\d{1,10})$/.test(text)) throw new Error(`invalid length in a reply: ${text.slice(0, 20)}`);
   return Number(text);
 }
 
@@ -164,6 +164,6 @@ function scalar(type: string, text: string): Reply {
     case "$":
       return NULL;
     default:
-      throw new Error("the node does not speak the protocol of Redis");
+      throw new Error("the node's reply is not valid RESP");
   }
 }

@@ -1,14 +1,14 @@
-// Bytes as people read them, and as the parts of this page name them. Pure.
+// Conversions between bytes, display text and map keys. Pure.
 
 import type { Reply } from "./resp";
 
 const STRICT = new TextDecoder("utf-8", { fatal: true });
 const ENCODER = new TextEncoder();
-// Everything below the space but tab and line ends, and what turns the writing direction round.
+// Control characters other than tab and line endings, and bidirectional overrides.
 const UNREADABLE =
   /[\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f-\u009f\u202a-\u202e\u2066-\u2069]/;
 
-/** Bytes as a string with one sign for each, to be compared and used as a name in maps. */
+/** Bytes as a string with one character per byte, for comparisons and map keys. */
 export type Binary = string;
 
 export function binaryOf(bytes: Uint8Array): Binary {
@@ -27,7 +27,7 @@ export function utf8(text: string): Uint8Array {
   return ENCODER.encode(text);
 }
 
-/** Return the text that bytes are, or null where they are none. */
+/** Decode bytes as printable text; null if they are binary. */
 export function readable(bytes: Uint8Array): string | null {
   try {
     const text = STRICT.decode(bytes);
@@ -37,7 +37,7 @@ export function readable(bytes: Uint8Array): string | null {
   }
 }
 
-/** Return JSON with an object or array on lines of its own, each number and text as it is; or null. */
+/** Indent a JSON object or array, keeping its literals unchanged; null for other text. */
 export function indented(text: string): string | null {
   if (!/^\s*[[{]/.test(text)) return null;
   try {
@@ -62,19 +62,19 @@ export function indented(text: string): string | null {
   return lines === text ? null : lines;
 }
 
-/** Return the one line end of a text; null where it has several kinds, or another one. */
+/** Return a text's line ending; null if it is mixed or unsupported. */
 export function lineEndOf(text: string): "\n" | "\r\n" | null {
   if (!text.includes("\r")) return "\n";
   return /^(?:[^\r\n]|\r\n)*$/.test(text) ? "\r\n" : null;
 }
 
-/** Whether bytes are a text that a field in a browser gives back as it was. */
+/** Whether the bytes survive a round trip through a browser's text field. */
 export function isEditable(bytes: Uint8Array): boolean {
   const text = readable(bytes);
   return text !== null && lineEndOf(text) !== null;
 }
 
-/** Return bytes as text; those that are none as the console takes them: `\xff`. */
+/** Return bytes as text; escape binary bytes in the console's syntax: `\xff`. */
 export function show(bytes: Uint8Array): string {
   return readable(bytes) ?? escaped(bytes);
 }
@@ -88,7 +88,7 @@ function escaped(bytes: Uint8Array): string {
   return text;
 }
 
-/** Return lines with the place, the bytes and their letters, as hexdump does. */
+/** Return a hex dump with offsets, bytes and characters. */
 export function dump(bytes: Uint8Array): string {
   const lines: string[] = [];
   for (let from = 0; from < bytes.length; from += 16) {
@@ -106,7 +106,7 @@ function hex(byte: number): string {
   return byte.toString(16).padStart(2, "0");
 }
 
-/** Return what stands behind the `#` for a key: percent signs where the byte is no plain letter. */
+/** Percent-encode a key for the URL fragment. */
 export function toAddress(key: Binary): string {
   return key.replace(/[^\w:.~-]/g, (sign) => `%${hex(sign.charCodeAt(0))}`);
 }
@@ -117,7 +117,7 @@ export function fromAddress(text: string): Binary {
   );
 }
 
-/** Return a single value as text; empty for what is none. */
+/** Return a scalar reply as text; empty for other replies. */
 export function textOf(reply: Reply | undefined): string {
   switch (reply?.kind) {
     case "status":

@@ -1,4 +1,4 @@
-// The reply to RAFT TRACE LAST, in words. Pure.
+// Describes the steps in a reply to RAFT TRACE LAST. Pure.
 
 import { count, plural } from "../format";
 import type { Reply } from "./resp";
@@ -7,27 +7,27 @@ import { itemsOf, numberOf, textOf } from "./text";
 export interface Step {
   name: string;
   meaning: string;
-  /** When the step before it ended, and when it did, since the first byte. */
+  /** Start and end of the step, measured from the request's first byte. */
   from_us: number;
   at_us: number;
 }
 
 const MEANINGS: Record<string, (node: string, detail: string) => string> = {
-  parsed: (node) => `${node} has read the request`,
-  held: () => "it waits for a leader",
-  forwarded: (node, leader) => `${node} asks the leader, ${leader}`,
-  batched: (_, size) => `it is in a batch of ${plural(Number(size), "command", "commands")}`,
+  parsed: (node) => `${node} parsed the request`,
+  held: () => "waiting for a leader",
+  forwarded: (node, leader) => `${node} forwarded it to the leader, ${leader}`,
+  batched: (_, size) => `added to a batch of ${plural(Number(size), "command", "commands")}`,
   written: (_, index) => `the batch is entry ${count(Number(index))} of the log`,
-  synced: (node) => `it is on the disk of ${node}`,
-  acknowledged: (_, peer) => `${peer} says that it has the entry`,
-  committed: () => "a majority has it",
-  applied: (node) => `${node} has carried it out`,
-  asked: (node) => `${node} asks the others whether it still leads`,
-  confirmed: () => "a majority says yes, so its data is current",
-  replied: () => "the reply has left",
+  synced: (node) => `${node} synced it to disk`,
+  acknowledged: (_, peer) => `${peer} acknowledged the entry`,
+  committed: () => "a majority stored it",
+  applied: (node) => `${node} executed it`,
+  asked: (node) => `${node} asked its peers to confirm its leadership`,
+  confirmed: () => "a majority confirmed, so its data is current",
+  replied: () => "the reply was sent",
 };
 
-/** Return the steps that a node has told; those of a later version keep their names. */
+/** Return the steps of a trace. Unknown steps, from newer versions, show their raw detail. */
 export function stepsOf(reply: Reply, node: string): Step[] {
   const steps: Step[] = [];
   for (const item of itemsOf(reply)) {

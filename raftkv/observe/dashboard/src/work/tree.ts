@@ -5,7 +5,7 @@ import type { Binary } from "./text";
 const SEPARATOR = ":";
 
 export interface Group {
-  /** With the separator at its end; empty for the whole. */
+  /** With the separator at its end; empty for the root. */
   path: Binary;
   groups: Map<string, Group>;
   keys: Binary[];
@@ -17,7 +17,7 @@ export interface Row {
   kind: "group" | "key" | "more";
   /** The key, or the path of the group. */
   path: Binary;
-  /** The part of the name that the rows above do not say. */
+  /** The name relative to the parent row. */
   name: Binary;
   level: number;
   count: number;
@@ -57,7 +57,7 @@ export function groupsAround(key: Binary): Binary[] {
   return paths;
 }
 
-/** Return the rows that are seen, in order. `most`: rows of one group, unless it says otherwise. */
+/** Return the visible rows in order. `most` is the default row limit per group. */
 export function rowsOf(
   root: Group,
   open: ReadonlySet<Binary>,
@@ -71,7 +71,7 @@ export function rowsOf(
     named.sort((a, b) => inOrder(a.name, b.name));
     const limit = wanted.get(group.path) ?? most;
     for (const { child, name } of named.slice(0, limit)) {
-      // A group of one says no more than its key.
+      // Show a group with a single key as that key.
       const single = typeof child === "string" ? child : onlyKeyOf(child);
       if (single !== null) {
         const rest = single.slice(group.path.length);

@@ -1,4 +1,4 @@
-// Looks for keys, a page at a time, with rests in between: others want the node, too.
+// Scans keys a page at a time, pausing in between to leave the node time for other clients.
 
 import { useEffect, useReducer, useRef, useState } from "react";
 
@@ -11,7 +11,7 @@ const FIRST = 1000;
 const STEP = 10_000;
 export const KEYS_MAX = 100_000;
 const TYPING_MS = 250;
-// So few keys are looked through again when their number changes.
+// Up to this many keys are rescanned when the key count changes.
 const FEW = 5000;
 const NOTICE_MS = 500;
 const AGAIN_MS = 1000;
@@ -20,7 +20,7 @@ export interface Keys {
   root: Group;
   /** How many keys were looked at, whether they match or not. */
   looked: number;
-  /** How many there are. */
+  /** Total number of keys. */
   total: number;
   isLooking: boolean;
   /** Whether every key was looked at. */
@@ -31,7 +31,7 @@ export interface Keys {
 }
 
 interface Walk {
-  /** What the live news told when it began. */
+  /** Key count from the live feed when the scan began. */
   count: number;
   search: string;
   root: Group;
@@ -66,7 +66,7 @@ function begin(count: number, search: string): Walk {
   };
 }
 
-/** `count`: of the keys in all databases, as the live news tell it. */
+/** `count`: of the keys in all databases, from the live feed. */
 export function useKeys(channel: Channel, search: string, count: number): Keys {
   const [, draw] = useReducer((count: number) => count + 1, 0);
   const shown = useRef<Walk>(begin(count, ""));
@@ -106,12 +106,12 @@ export function useKeys(channel: Channel, search: string, count: number): Keys {
         walk.problem = error instanceof Failure ? `${error.message}.` : String(error);
         const before = shown.current;
         if (walk.looked === 0 && before.search === search) {
-          // What was known stays until there is something newer.
+          // Keep the previous result until there is a new one.
           walk.root = before.root;
           walk.seen = before.seen;
         }
         shown.current = walk;
-        if (error instanceof Failure && error.isPassing) {
+        if (error instanceof Failure && error.isTransient) {
           timer = window.setTimeout(() => void look(), AGAIN_MS);
         }
       }
@@ -150,7 +150,7 @@ async function step(channel: Channel, search: string, walk: Walk): Promise<void>
   const [page, total, exact] = await Promise.all([
     channel.ask("SCAN", walk.cursor, ...match, "COUNT", PAGE),
     channel.ask("DBSIZE"),
-    // Whoever knows the whole name need not wait until it is come across.
+    // Look up the exact name too, so that it appears before the scan reaches it.
     search && walk.cursor === "0" ? channel.ask("EXISTS", search) : null,
   ]);
   const [cursor, names] = itemsOf(page);

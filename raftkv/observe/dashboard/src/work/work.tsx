@@ -1,4 +1,4 @@
-// The views that send commands. They are a file of their own, which is loaded when it is needed.
+// The views that send commands. They are bundled separately and loaded on demand.
 
 import { useState } from "react";
 
@@ -10,9 +10,9 @@ import { useChannel } from "./hooks";
 import { OperateView } from "./OperateView";
 import "./work.css";
 
-export { Follow } from "./Follow";
+export { RequestTrace } from "./RequestTrace";
 
-// So many attempts to connect take a few seconds.
+// Show an error after this many failed connection attempts, which take a few seconds.
 const FAILURES = 5;
 
 interface Props {
@@ -25,7 +25,7 @@ interface Props {
 export default function Work({ view, live, credentials, logIn }: Props) {
   const { address, cluster } = live;
   const [database, enter] = useState(0);
-  // Each view has its own: what Data has asked may wait for a leader, and Operate must not.
+  // One connection per view: Data's requests may wait for a leader, and must not block Operate.
   const channel = useChannel(address, credentials, database, view);
   if (channel === null) return null;
   const { state } = channel;
@@ -42,7 +42,7 @@ export default function Work({ view, live, credentials, logIn }: Props) {
   if (state.phase === "refused") {
     return (
       <p className="notice bad" role="alert">
-        {cluster.via} takes no commands from this page. {state.reason}.
+        {cluster.via} does not accept commands from this page. {state.reason}.
       </p>
     );
   }
@@ -53,9 +53,9 @@ export default function Work({ view, live, credentials, logIn }: Props) {
     <>
       {isStuck && (
         <p className="notice bad" role="alert">
-          {cluster.via} tells this page the news, but takes no commands from it.{" "}
+          {cluster.via} sends status updates, but does not accept commands from this page.{" "}
           {via?.page && via.page !== window.location.host && (
-            <a href={`//${via.page}/${window.location.hash}`}>Open the page at {via.id}</a>
+            <a href={`//${via.page}/${window.location.hash}`}>Open the page on {via.id}</a>
           )}
         </p>
       )}

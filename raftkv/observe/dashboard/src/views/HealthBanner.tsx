@@ -1,11 +1,11 @@
-// The one glance: is all well, and if not, what to do.
+// The health banner: overall status, alarms and what to do about them.
 
 import type { Health, Level } from "../health";
 
 const WORDS: Record<Level, string> = { good: "Good", warning: "Warning", bad: "Problem" };
 
-/** `isBrief`: above a view that has another purpose. */
-export function Verdict({ health, isBrief = false }: { health: Health; isBrief?: boolean }) {
+/** `isBrief` selects the compact form, shown above the other views. */
+export function HealthBanner({ health, isBrief = false }: { health: Health; isBrief?: boolean }) {
   return (
     <section
       className={isBrief ? "verdict brief" : "verdict"}
@@ -28,7 +28,7 @@ export function Verdict({ health, isBrief = false }: { health: Health; isBrief?:
         </p>
       </div>
       {!isBrief && health.alarms.length > 0 && (
-        <ul className="alarms" aria-label="What is wrong">
+        <ul className="alarms" aria-label="Alarms">
           {health.alarms.map((alarm) => (
             <li key={alarm.key} data-level={alarm.level}>
               <strong>{alarm.title}</strong>
@@ -41,7 +41,7 @@ export function Verdict({ health, isBrief = false }: { health: Health; isBrief?:
   );
 }
 
-/** A shape for each level, so that nobody needs to tell the colours apart. */
+/** A shape for each level, so that colour is not the only cue. */
 function Sign({ level }: { level: Level }) {
   return (
     <svg className="sign" viewBox="0 0 32 32" role="img" aria-label={WORDS[level]}>

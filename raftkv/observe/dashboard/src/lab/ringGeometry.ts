@@ -1,4 +1,4 @@
-// Where the nodes and the cables between them are drawn. Pure.
+// Geometry of the ring of nodes and their links. Pure.
 
 export interface Spot {
   x: number;
@@ -12,7 +12,7 @@ const RADIUS = 130;
 export const LINE = 17;
 const ROOM = NODE_RADIUS + 12 + 3 * LINE;
 
-/** Return the places of so many nodes on a ring, the first at the top. */
+/** Return the positions of `count` nodes on a ring, the first at the top. */
 export function spotsOf(count: number): Spot[] {
   return Array.from({ length: count }, (_, place) => {
     const angle = (2 * Math.PI * place) / count - Math.PI / 2;
@@ -23,12 +23,12 @@ export function spotsOf(count: number): Spot[] {
   });
 }
 
-/** Return how high the drawing is. */
+/** Return the height of the drawing. */
 export function heightOf(spots: Spot[]): number {
   return Math.max(0, ...spots.map((spot) => spot.y)) + ROOM;
 }
 
-/** Return where the first line of notes stands: away from the cables. */
+/** Return the y position of the first line of notes, away from the links. */
 export function notesAt(spot: Spot, lines: number): number {
   const isUp = spot.y < ROOM + RADIUS;
   return spot.y + (isUp ? -NODE_RADIUS - 10 - LINE * (lines - 1) : NODE_RADIUS + 20);

@@ -1,11 +1,11 @@
 import { describe, expect, it } from "vitest";
 
-import { catalogueOf, dangerOf, matches, unfitness, wordsIn } from "./line";
+import { catalogueOf, dangerOf, matches, unsupportedReason, parseLine } from "./commandLine";
 import { Decoder, type Reply } from "./resp";
 import { show } from "./text";
 
-const words = (line: string) => {
-  const found = wordsIn(line);
+const args = (line: string) => {
+  const found = parseLine(line);
   return typeof found === "string" ? found : found.map(show);
 };
 
@@ -18,9 +18,9 @@ describe("a line of the console", () => {
     [`SET k "\\xff\\x00"`, ["SET", "k", "\\xff\\x00"]],
     ["SET 漢 😀x", ["SET", "漢", "😀x"]],
     [`SET a"b c`, ["SET", 'a"b', "c"]],
-    [`SET "a`, `a " is missing`],
-    [`SET "a"b`, `after a " comes a space`],
-  ])("%j", (line, expected) => expect(words(line)).toEqual(expected));
+    [`SET "a`, `a closing " is missing`],
+    [`SET "a"b`, `a closing " must be followed by a space`],
+  ])("%j", (line, expected) => expect(args(line)).toEqual(expected));
 
   it("is dangerous by what it does, however it is written", () => {
     expect(dangerOf(["flushall", "ASYNC"])).toMatch(/every key/);
@@ -28,8 +28,8 @@ describe("a line of the console", () => {
     expect(dangerOf(["KV", "FLUSHDB", "0"])).not.toBe("");
     expect(dangerOf(["GET", "FLUSHALL"])).toBe("");
     expect(dangerOf(["FLUSHALLS"])).toBe("");
-    expect(unfitness(["client", "reply", "off"])).not.toBe("");
-    expect(unfitness(["CLIENT", "LIST"])).toBe("");
+    expect(unsupportedReason(["client", "reply", "off"])).not.toBe("");
+    expect(unsupportedReason(["CLIENT", "LIST"])).toBe("");
   });
 });
 

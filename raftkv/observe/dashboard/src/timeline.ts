@@ -1,7 +1,7 @@
-// What happened, as sentences. Nodes report events of their own (raftkv/observe/event_log.py);
-// several of them notice one and the same thing, which is told once. Pure.
+// The timeline: node events (raftkv/observe/event_log.py) as sentences. An event that several
+// nodes report is shown once. Pure.
 
-import type { Cluster, Happening, Node } from "./cluster";
+import type { Cluster, ClusterEvent, Node } from "./cluster";
 import { bytes, count, list, plural } from "./format";
 
 export type Kind = "election" | "node" | "member" | "snapshot" | "fault";
@@ -13,11 +13,11 @@ export interface Sentence {
   text: string;
 }
 
-// Nodes notice the same thing at slightly different times.
+// Nodes report the same event at slightly different times.
 const TOGETHER_MS = 3000;
 
-/** Return why a node became the leader, as the end of a sentence; empty where nobody knows. */
-export function reasonFor(cluster: Cluster, election: Happening): string {
+/** Return why a node became the leader, as a clause; empty if unknown. */
+export function reasonFor(cluster: Cluster, election: ClusterEvent): string {
   const before = cluster.events.findLast(
     (event) =>
       event.name === "leader_changed" &&
@@ -28,9 +28,9 @@ export function reasonFor(cluster: Cluster, election: Happening): string {
   if (before === undefined) return "";
   const silentMs = Number(election.fields.silent_ms);
   const timeoutMs = cluster.nodes.find((node) => node.id === election.node)?.election_timeout_ms;
-  if (before === election.node) return "it had lost touch with the others for a moment";
+  if (before === election.node) return "it had briefly lost contact with the others";
   if (!timeoutMs || !Number.isFinite(silentMs)) return "";
-  if (silentMs < timeoutMs) return `${before} had handed over to it`;
+  if (silentMs < timeoutMs) return `${before} transferred leadership to it`;
   return `${before} had been silent for ${silence(silentMs)}`;
 }
 
@@ -39,7 +39,7 @@ function silence(ms: number): string {
 }
 
 /** Return the event in which a node says that it became the leader of its term. */
-export function electionOf(cluster: Cluster, leader: Node): Happening | null {
+export function electionOf(cluster: Cluster, leader: Node): ClusterEvent | null {
   const found = cluster.events.findLast(
     (event) =>
       event.node === leader.id &&
@@ -50,33 +50,33 @@ export function electionOf(cluster: Cluster, leader: Node): Happening | null {
   return found ?? null;
 }
 
-/** Return everything worth telling, the newest first. */
-export function story(cluster: Cluster): Sentence[] {
-  const tellers = electedTerms(cluster.events);
-  const told: Sentence[] = [];
+/** Return the timeline, newest first. */
+export function timeline(cluster: Cluster): Sentence[] {
+  const electionIds = electedTerms(cluster.events);
+  const sentences: Sentence[] = [];
   for (const group of groups(cluster.events)) {
     const first = group[0];
     if (first === undefined) continue;
     const sentence =
-      first.name === "leader_changed" ? tellElection(cluster, first, tellers) : tell(group, first);
+      first.name === "leader_changed" ? describeElection(cluster, first, electionIds) : describe(group, first);
     if (sentence === null) continue;
     const [kind, text] = sentence;
-    told.push({ key: first.id, at_ms: first.at_ms, kind, text });
+    sentences.push({ key: first.id, at_ms: first.at_ms, kind, text });
   }
-  return told.reverse();
+  return sentences.reverse();
 }
 
-type Told = [kind: Kind, text: string] | null;
+type Description = [kind: Kind, text: string] | null;
 
-/** Put together what several nodes say of one thing; in the order of the first of each. */
-function groups(events: Happening[]): Happening[][] {
-  const found: Happening[][] = [];
-  const open = new Map<string, Happening[]>();
+/** Group the reports of the same event, ordered by the first report of each group. */
+function groups(events: ClusterEvent[]): ClusterEvent[][] {
+  const found: ClusterEvent[][] = [];
+  const open = new Map<string, ClusterEvent[]>();
   for (const event of events) {
     const subject = subjectOf(event);
     const group = subject === null ? undefined : open.get(subject);
     const since = group?.[0]?.at_ms ?? 0;
-    // What became of a member stays so: whoever learns of it late has no news.
+    // Membership changes are lasting: a node that applies one late reports no new event.
     const isLasting = event.name.startsWith("member_");
     if (group !== undefined && (isLasting || event.at_ms - since <= TOGETHER_MS)) {
       group.push(event);
@@ -96,8 +96,8 @@ function groups(events: Happening[]): Happening[][] {
   return found;
 }
 
-/** What an event is about, where others may tell of the same; null where nobody does. */
-function subjectOf({ name, fields }: Happening): string | null {
+/** Return the key for grouping an event; null if only one node reports it. */
+function subjectOf({ name, fields }: ClusterEvent): string | null {
   if (name.startsWith("member_")) return `${name} ${fields.member}`;
   switch (name) {
     case "peer_link_down":
@@ -115,9 +115,9 @@ function subjectOf({ name, fields }: Happening): string | null {
   }
 }
 
-/** For each term: the event that tells of its leader, best by that leader itself. */
-function electedTerms(events: Happening[]): Set<string> {
-  const best = new Map<number, Happening>();
+/** Return one election event per term, preferably the leader's own. */
+function electedTerms(events: ClusterEvent[]): Set<string> {
+  const best = new Map<number, ClusterEvent>();
   for (const event of events) {
     if (event.name !== "leader_changed" || !event.fields.leader) continue;
     const term = Number(event.fields.term);
@@ -128,14 +128,14 @@ function electedTerms(events: Happening[]): Set<string> {
   return new Set([...best.values()].map((event) => event.id));
 }
 
-function tellElection(cluster: Cluster, event: Happening, tellers: Set<string>): Told {
-  if (!tellers.has(event.id)) return null;
+function describeElection(cluster: Cluster, event: ClusterEvent, electionIds: Set<string>): Description {
+  if (!electionIds.has(event.id)) return null;
   const { leader, term, role } = event.fields;
   const reason = role === "leader" ? reasonFor(cluster, event) : "";
   return ["election", `${leader} became leader of term ${term}${reason && `: ${reason}`}`];
 }
 
-function tell(group: Happening[], event: Happening): Told {
+function describe(group: ClusterEvent[], event: ClusterEvent): Description {
   const { node, fields } = event;
   const nodes = list([...new Set(group.map((one) => one.node))].sort());
   const peer = fields.peer || fields.node || "a node";
@@ -145,29 +145,29 @@ function tell(group: Happening[], event: Happening): Told {
     case "formats_raised":
       return ["member", "All nodes are upgraded: the cluster uses the new formats from now on"];
     case "must_be_upgraded":
-      return ["fault", `${node} must be upgraded before ${peer} links with it`];
+      return ["fault", `${node} must be upgraded before ${peer} can connect to it`];
     case "stopping":
-      return ["node", `${node} was told to stop`];
+      return ["node", `${node} began to shut down`];
     case "peer_link_up":
-      return ["node", tellLinks(group, "are linked")];
+      return ["node", describeLinks(group, "are connected")];
     case "peer_link_down":
-      return ["fault", tellLinks(group, "lost the link between them")];
+      return ["fault", describeLinks(group, "lost the link between them")];
     case "peer_link_refused":
-      return ["fault", `${node} and ${peer} refused to link: ${fields.reason}`];
+      return ["fault", `${node} and ${peer} could not connect: ${fields.reason}`];
     case "admitted":
       return ["member", `${nodes} joined the cluster with a new disk`];
     case "waiting_to_be_added":
-      return ["member", `${node} waits to be added to the cluster`];
+      return ["member", `${node} is waiting to be added to the cluster`];
     case "member_added":
       return ["member", `${fields.member} was added as a learner, which does not vote yet`];
     case "member_promoted":
-      return ["member", `${fields.member} was promoted: it votes now`];
+      return ["member", `${fields.member} was promoted to voter`];
     case "member_demoted":
-      return ["member", `${fields.member} was demoted: it no longer votes`];
+      return ["member", `${fields.member} was demoted to learner`];
     case "member_moved":
       return ["member", `${fields.member} moved to another address`];
     case "member_disk_replaced":
-      return ["member", `${fields.member} came back with a new disk and counts again`];
+      return ["member", `${fields.member} rejoined with a new disk and counts toward the quorum again`];
     case "member_removed":
       return ["member", `${fields.member} was removed from the cluster`];
     case "disk_full":
@@ -177,30 +177,30 @@ function tell(group: Happening[], event: Happening): Told {
     case "snapshot_taken":
       return ["snapshot", `${nodes} took a snapshot at entry ${content(fields)}`];
     case "snapshot_sending":
-      return ["snapshot", `${node} sends ${peer} a snapshot of ${bytes(Number(fields.size))}`];
+      return ["snapshot", `${node} is sending ${peer} a snapshot of ${bytes(Number(fields.size))}`];
     case "snapshot_installed":
-      return ["snapshot", `${node} took over the leader's snapshot at entry ${content(fields)}`];
+      return ["snapshot", `${node} installed the leader's snapshot at entry ${content(fields)}`];
     case "snapshot_postponed":
-      return ["fault", `${node} put off a snapshot: ${fields.reason}`];
+      return ["fault", `${node} postponed a snapshot: ${fields.reason}`];
     case "snapshot_refused":
-      return ["fault", `${node} refused a snapshot from ${peer}, because it was damaged`];
+      return ["fault", `${node} rejected a corrupt snapshot from ${peer}`];
     case "snapshot_unverified":
       return ["fault", `${node} took a snapshot that it could not compare with the others`];
     case "state_differs":
-      return ["fault", `${node} found that ${peer} holds other data`];
+      return ["fault", `${node} found that the data on ${peer} differs`];
     case "state_diverged":
-      return ["fault", `${node} found that it holds other data than the majority, and stopped`];
+      return ["fault", `${node} stopped because its data differs from the majority`];
     case "peer_log_regressed":
-      return ["fault", `${peer} had lost entries that it had stored: its disk forgot them`];
+      return ["fault", `${peer} lost log entries that it had already stored`];
     case "wal_tail_dropped":
-      return ["node", `${node} cut off the unfinished end of its log, as after a power cut`];
+      return ["node", `${node} truncated an incomplete write at the end of its log, as after a power loss`];
     case "clock_error":
       return [
         "fault",
         `The clock of ${node} is ${silence(Math.abs(Number(fields.error_ms)))} off the cluster's time`,
       ];
     case "clients_refused":
-      return ["fault", `${node} turned clients away: it takes ${plural(Number(fields.places), "client")}`];
+      return ["fault", `${node} rejected connections: its limit is ${plural(Number(fields.places), "client")}`];
     case "client_too_slow":
       return ["fault", `${node} disconnected a client that did not read its replies`];
     case "subscriber_too_slow":
@@ -210,8 +210,8 @@ function tell(group: Happening[], event: Happening): Told {
   }
 }
 
-/** Tell of links that came or went at the same time, by the node that they have in common. */
-function tellLinks(group: Happening[], words: string): string {
+/** Describe links that went up or down together, by the node that they have in common. */
+function describeLinks(group: ClusterEvent[], words: string): string {
   const pairs = new Map<string, string[]>();
   for (const event of group) {
     const pair = [event.node, String(event.fields.node)].sort();
@@ -223,16 +223,16 @@ function tellLinks(group: Happening[], words: string): string {
   const hub = ends.find((end) => [...pairs.values()].every((pair) => pair.includes(end)));
   const gone = ends.filter((end) => !reporters.has(end));
   if (isDown && gone.length === 1) {
-    return `${list(ends.filter((end) => end !== gone[0]))} lost touch with ${gone[0]}`;
+    return `${list(ends.filter((end) => end !== gone[0]))} lost contact with ${gone[0]}`;
   }
   if (pairs.size > 1 && hub !== undefined) {
     const others = list(ends.filter((end) => end !== hub));
-    return isDown ? `${hub} lost its links to ${others}` : `${hub} is linked with ${others}`;
+    return isDown ? `${hub} lost its links to ${others}` : `${hub} is connected to ${others}`;
   }
-  if (pairs.size > 1) return isDown ? `${list(ends)} lost links to each other` : `${list(ends)} are linked`;
+  if (pairs.size > 1) return isDown ? `${list(ends)} lost links to each other` : `${list(ends)} are connected`;
   return `${list(ends)} ${words}`;
 }
 
-function content(fields: Happening["fields"]): string {
+function content(fields: ClusterEvent["fields"]): string {
   return `${count(Number(fields.index))} with ${plural(Number(fields.keys), "key")}`;
 }

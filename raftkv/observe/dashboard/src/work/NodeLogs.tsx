@@ -1,10 +1,10 @@
-// What one node remembers: requests that took long, and those that it refused.
+// A node's slow log and ACL log.
 
 import { useEffect, useState } from "react";
 
 import { clock, duration, plural } from "../format";
 import type { Channel } from "./channel";
-import { useAsked } from "./hooks";
+import { useQuery } from "./hooks";
 import type { Reply } from "./resp";
 import { fieldsOf, itemsOf, numberOf, textOf } from "./text";
 
@@ -17,8 +17,8 @@ interface Props {
   node: string;
 }
 
-function useRecords(channel: Channel, about: string, words: string[]) {
-  const asked = useAsked(channel, about, async (there) => itemsOf(await there.ask(...words)));
+function useRecords(channel: Channel, about: string, args: string[]) {
+  const asked = useQuery(channel, about, async (there) => itemsOf(await there.ask(...args)));
   const { again, problem } = asked;
   useEffect(() => {
     const timer = window.setInterval(() => problem === "" && again(), EVERY_MS);
@@ -27,15 +27,15 @@ function useRecords(channel: Channel, about: string, words: string[]) {
   return asked;
 }
 
-export function SlowRequests({ channel, node }: Props) {
+export function SlowLog({ channel, node }: Props) {
   const { answer, problem } = useRecords(channel, "slow", ["SLOWLOG", "GET", String(ASKED)]);
   return (
     <section className="card" aria-labelledby="slow">
-      <h2 id="slow">What took long on {node}</h2>
+      <h2 id="slow">Slow log of {node}</h2>
       <p role="alert" className="refusal">
         {problem}
       </p>
-      {answer?.length === 0 && <p className="nothing">Nothing lately.</p>}
+      {answer?.length === 0 && <p className="nothing">No entries.</p>}
       <Records entries={answer ?? []} show={(entry) => <Slow entry={entry} />} />
     </section>
   );
@@ -62,39 +62,39 @@ function Records(props: { entries: Reply[]; show(entry: Reply): React.ReactNode 
 }
 
 function Slow({ entry }: { entry: Reply }) {
-  const [, seconds, micros, words, from, name] = itemsOf(entry);
+  const [, seconds, micros, args, from, name] = itemsOf(entry);
   return (
     <>
       <time>{clock(1000 * numberOf(seconds))}</time>
       <b>{Math.round(numberOf(micros) / 1000)} ms</b>
-      <code>{itemsOf(words).map(textOf).join(" ")}</code>
+      <code>{itemsOf(args).map(textOf).join(" ")}</code>
       <small>{[textOf(name), textOf(from)].filter(Boolean).join(" ")}</small>
     </>
   );
 }
 
 const REASONS: Record<string, string> = {
-  auth: "gave a wrong name or password",
-  command: "may not send",
-  key: "may not touch the key",
-  channel: "may not use the channel",
+  auth: "failed to authenticate",
+  command: "was denied the command",
+  key: "was denied the key",
+  channel: "was denied the channel",
 };
 
-export function Refusals({ channel, node }: Props) {
+export function AclLog({ channel, node }: Props) {
   const { answer, problem } = useRecords(channel, "refusals", ["ACL", "LOG", String(ASKED)]);
   return (
     <section className="card" aria-labelledby="refusals">
-      <h2 id="refusals">What {node} has refused</h2>
+      <h2 id="refusals">ACL log of {node}</h2>
       <p role="alert" className="refusal">
         {problem}
       </p>
-      {answer?.length === 0 && <p className="nothing">Nothing lately.</p>}
-      <Records entries={answer ?? []} show={(entry) => <Refusal fields={fieldsOf(entry)} />} />
+      {answer?.length === 0 && <p className="nothing">No entries.</p>}
+      <Records entries={answer ?? []} show={(entry) => <AclLogEntry fields={fieldsOf(entry)} />} />
     </section>
   );
 }
 
-function Refusal({ fields }: { fields: Map<string, Reply> }) {
+function AclLogEntry({ fields }: { fields: Map<string, Reply> }) {
   const reason = textOf(fields.get("reason"));
   const times = numberOf(fields.get("count"));
   const from = /\baddr=(\S+)/.exec(textOf(fields.get("client-info")))?.[1] ?? "";

@@ -1,4 +1,4 @@
-// What the charts show: one point a second, computed from counters that only grow. Pure.
+// Chart data: one point per second, computed from monotonic counters. Pure.
 
 import { type Cluster, type Node, isAlive, leaderOf } from "./cluster";
 
@@ -7,25 +7,25 @@ const POINT_MS = 1000;
 export const SPAN_MS = 300_000;
 
 export interface Times {
-  half_ms: number | null;
-  most_ms: number | null;
+  p50_ms: number | null;
+  p99_ms: number | null;
 }
 
 export interface Point {
   at_ms: number;
-  /** Commands a second, on all nodes together. */
+  /** Commands per second, summed over all nodes. */
   operations: number;
-  /** Milliseconds within which half and 99 of 100 writes were answered; null without writes. */
-  half_ms: number | null;
-  most_ms: number | null;
-  /** The same of linearizable reads, and of the syncs of all nodes. */
+  /** p50 and p99 of the write latency; null without writes. */
+  p50_ms: number | null;
+  p99_ms: number | null;
+  /** The same for linearizable reads, and for the syncs of all nodes. */
   reads: Times;
   syncs: Times;
   /** Entries in the leader's log that a majority does not hold yet. */
   uncommitted: number;
   /** Clients with requests that wait for a leader. */
   held: number;
-  /** Who led at the end of the second; empty while nobody did. */
+  /** The leader at the end of the second; empty if there was a time without one. */
   leader: string;
 }
 
@@ -42,7 +42,7 @@ export interface History {
   /** Counters of each node at the last point. */
   counts: Map<string, Counts>;
   at_ms: number;
-  /** The highest seen since the last point: a short peak is what one looks for. */
+  /** Maximum since the last point, so that short peaks are visible. */
   uncommitted: number;
   held: number;
   wasWithoutLeader: boolean;
@@ -57,7 +57,7 @@ export const NO_HISTORY: History = {
   wasWithoutLeader: false,
 };
 
-/** Return the history after the next picture of the cluster. */
+/** Return the history after an update of the cluster. */
 export function record(history: History, cluster: Cluster): History {
   const leader = leaderOf(cluster);
   const alive = cluster.nodes.filter(isAlive);
@@ -69,7 +69,7 @@ export function record(history: History, cluster: Cluster): History {
     wasWithoutLeader: history.wasWithoutLeader || leader === null,
   };
   const passedMs = cluster.at_ms - history.at_ms;
-  // A clock that went back, and a page that slept, begin anew.
+  // Start over if the clock went back or the page was suspended.
   if (history.at_ms === 0 || passedMs < 0 || passedMs > 10 * POINT_MS) {
     return { ...history, ...seen, counts: countsOf(alive, new Map()), at_ms: cluster.at_ms };
   }
@@ -112,7 +112,7 @@ export function record(history: History, cluster: Cluster): History {
   };
 }
 
-/** Keep those of lost nodes: a link that is down for a second hides no counts. */
+/** Keep the counters of unreachable nodes, so that a brief outage loses no counts. */
 function countsOf(nodes: Node[], before: Map<string, Counts>): Map<string, Counts> {
   const counts = new Map(before);
   for (const node of nodes) {
@@ -128,11 +128,11 @@ function countsOf(nodes: Node[], before: Map<string, Counts>): Map<string, Count
 }
 
 function timesOf(bounds: number[], counts: number[]): Times {
-  return { half_ms: share(bounds, counts, 0.5), most_ms: share(bounds, counts, 0.99) };
+  return { p50_ms: quantile(bounds, counts, 0.5), p99_ms: quantile(bounds, counts, 0.99) };
 }
 
-/** Return the bound within which a share of all were answered; null where there were none. */
-export function share(bounds: number[], counts: number[], part: number): number | null {
+/** Return the upper bound of the bucket that holds a quantile; null without samples. */
+export function quantile(bounds: number[], counts: number[], part: number): number | null {
   const total = sum(counts);
   if (total <= 0 || bounds.length === 0) return null;
   let passed = 0;

@@ -5,16 +5,16 @@ import { useState } from "react";
 import { type Cluster, leaderOf } from "../cluster";
 import type { Credentials } from "../login";
 import type { Channel } from "./channel";
-import { tell } from "./Confirm";
+import { describeFailure } from "./Confirm";
 import { useChannel } from "./hooks";
-import { dangerOf, unfitness, wordsIn } from "./line";
+import { dangerOf, unsupportedReason, parseLine } from "./commandLine";
 import { ReplyView } from "./ReplyView";
 import type { Reply } from "./resp";
 import { show } from "./text";
 import { type Step, stepsOf } from "./trace";
 
 const EXAMPLE = "SET raftkv:example hello NX EX 60";
-// After these, the connection would not answer the question for the steps.
+// After these commands, the connection could not run RAFT TRACE LAST.
 const LASTING = /^(MULTI|QUIT|RESET|[PS]?(UN)?SUBSCRIBE|RAFT TRACE)\b/i;
 
 interface Props {
@@ -29,11 +29,11 @@ interface Outcome {
   problem?: string;
 }
 
-export function Follow({ cluster, address, credentials }: Props) {
+export function RequestTrace({ cluster, address, credentials }: Props) {
   const [line, setLine] = useState(EXAMPLE);
   const [outcome, setOutcome] = useState<Outcome>({});
   const [busy, setBusy] = useState<Channel | null>(null);
-  // The leader sees every step. Where the browser cannot reach it, this page's node stands in.
+  // The leader sees every step. If the browser cannot reach it, use this page's node.
   const leader = leaderOf(cluster);
   const elsewhere = leader !== null && leader.id !== cluster.via ? leader.page : "";
   const here = useChannel(address, credentials);
@@ -53,7 +53,7 @@ export function Follow({ cluster, address, credentials }: Props) {
     <section className="card follow" aria-labelledby="follow">
       <h2 id="follow">Follow a request</h2>
       <p className="legend">
-        Send a command and see where its time goes. It is carried out like any other.
+        Send a command and see where its time goes. The command is really executed.
       </p>
       <form onSubmit={submit}>
         <input
@@ -71,7 +71,7 @@ export function Follow({ cluster, address, credentials }: Props) {
       <div role="status">
         {busy && (
           <small>
-            waits for an answer …{" "}
+            waiting for a reply …{" "}
             <button type="button" onClick={() => busy.restart()}>
               Stop
             </button>
@@ -91,10 +91,10 @@ export function Follow({ cluster, address, credentials }: Props) {
 }
 
 async function follow(channel: Channel, node: string, line: string): Promise<Outcome> {
-  const words = wordsIn(line.trim());
-  if (typeof words === "string") return { problem: `Not sent: ${words}.` };
-  const names = words.map(show);
-  if (unfitness(names)) return { problem: `Not sent: ${unfitness(names)}.` };
+  const args = parseLine(line.trim());
+  if (typeof args === "string") return { problem: `Not sent: ${args}.` };
+  const names = args.map(show);
+  if (unsupportedReason(names)) return { problem: `Not sent: ${unsupportedReason(names)}.` };
   if (dangerOf(names) || LASTING.test(names.join(" "))) {
     return { problem: `Not sent. ${dangerOf(names)} Use the console under Data for this command.` };
   }
@@ -105,15 +105,15 @@ async function follow(channel: Channel, node: string, line: string): Promise<Out
     return { problem: `Not sent: ${(error as Error).message}` };
   }
   try {
-    reply = await channel.request(words);
+    reply = await channel.request(args);
   } catch (error) {
-    return { problem: tell(error) };
+    return { problem: describeFailure(error) };
   }
   const steps = await channel.ask("RAFT", "TRACE", "LAST").then(
-    (told) => stepsOf(told, node),
+    (trace) => stepsOf(trace, node),
     () => [],
   );
-  return steps.length > 0 ? { reply, steps } : { reply, problem: `${node} did not tell its steps.` };
+  return steps.length > 0 ? { reply, steps } : { reply, problem: `${node} returned no trace.` };
 }
 
 function Steps({ steps }: { steps: Step[] }) {

@@ -1,36 +1,36 @@
-// What is at a key: the text of a string, or a table of its items.
+// A key's value: the text of a string, or a table of a collection's items.
 
 import { useState } from "react";
 
 import { bytes, count } from "../format";
 import { type Channel, Failure } from "./channel";
-import { type Plan, tell } from "./Confirm";
+import { type Plan, describeFailure } from "./Confirm";
 import { Editor } from "./Editor";
 import { change } from "./edit";
-import { COLUMNS, NOUNS, additionOf, contentOf, removalOf, wholeString } from "./parts";
+import { COLUMNS, NOUNS, additionOf, contentOf, removalOf, wholeString } from "./itemCommands";
 import { type Item, STRING_BYTES_MAX, type Value } from "./read";
 import { type Binary, binaryOf, bytesOf, dump, indented, isEditable, readable, show } from "./text";
 
-// Of a binary string only so much is shown.
+// Maximum bytes shown of a binary string.
 const DUMP_BYTES_MAX = 4096;
-// And of a part of a value.
+// Maximum bytes shown of one item.
 const CELL_BYTES_MAX = 500;
 
 interface Props {
   channel: Channel;
   name: Binary;
   value: Value;
-  /** There is no such key, or no longer. */
+  /** Whether the key does not exist. */
   isGone: boolean;
   more(): void;
   plan(plan: Plan): void;
-  /** Told whether the visitor writes something, which must not vanish with the key. */
+  /** Called when editing starts or ends, so that a draft survives the key's deletion. */
   edited(isEdited: boolean): void;
-  /** What can be done to the whole key. */
+  /** Actions on the whole key. */
   children: React.ReactNode;
 }
 
-export function ValuePart(props: Props) {
+export function ValueView(props: Props) {
   return props.value.kind === "string" ? <Text {...props} /> : <Table {...props} />;
 }
 
@@ -56,16 +56,16 @@ function Text({ channel, name, value, isGone, edited, children }: Props) {
   if (isGone) {
     return (
       <>
-        <p className="nothing">There is no such key. If somebody makes it, it shows here.</p>
+        <p className="nothing">There is no such key. It appears here once it is created.</p>
         <div className="actions">
           <button type="button" onClick={() => edit(true)}>
-            Write a text into it
+            Create as a string
           </button>
         </div>
       </>
     );
   }
-  // A long text may have been cut within a letter.
+  // A long text may have been truncated inside a UTF-8 character.
   const beginning =
     text ?? (isWhole ? null : readable(value.text.subarray(0, lastLetter(value.text))));
   const isText = beginning !== null;
@@ -78,11 +78,11 @@ function Text({ channel, name, value, isGone, edited, children }: Props) {
       </pre>
       {!(isWhole && isEditable(value.text)) && (
         <p className="legend">
-          {!isText && "This is binary. "}
-          {isText && isWhole && "It has line ends of several kinds. "}
+          {!isText && "The value is binary. "}
+          {isText && isWhole && "The value has mixed line endings. "}
           {(!isWhole || value.length > DUMP_BYTES_MAX) &&
-            `You see the first ${bytes(isText ? value.text.length : Math.min(DUMP_BYTES_MAX, value.length))}. `}
-          The console can change it.
+            `Showing the first ${bytes(isText ? value.text.length : Math.min(DUMP_BYTES_MAX, value.length))}. `}
+          Use the console to change it.
         </p>
       )}
       <div className="actions">
@@ -115,7 +115,7 @@ function Table({ channel, name, value, more, plan, edited: inform, children }: P
     inform(item !== null);
   };
   const { kind, length } = value;
-  // What somebody is writing stays, also where the item has gone.
+  // Keep the row being edited, even if the item was deleted.
   const isLost = edited !== null && !value.items.some((item) => binaryOf(item.name) === edited);
   const items = isLost ? [...value.items, { name: bytesOf(edited), values: [] }] : value.items;
   const columns = COLUMNS[kind];
@@ -133,7 +133,7 @@ function Table({ channel, name, value, more, plan, edited: inform, children }: P
                 </th>
               ))}
               <th scope="col">
-                <span className="hidden">What to do</span>
+                <span className="hidden">Actions</span>
               </th>
             </tr>
           </thead>
@@ -216,7 +216,7 @@ function Part({ bytes: content = new Uint8Array() }: { bytes?: Uint8Array }) {
   return (
     <>
       {show(content.subarray(0, lastLetter(content.subarray(0, CELL_BYTES_MAX))))}{" "}
-      <small>… {bytes(content.length)} in all</small>
+      <small>… {bytes(content.length)} in total</small>
     </>
   );
 }
@@ -228,15 +228,15 @@ function removal(channel: Channel, value: Value, key: Uint8Array, item: Item): P
   return {
     title: `Remove the ${one} ${which}?`,
     meaning: isLast
-      ? `It is the last one, so the key ${show(key)} ends with it.`
-      : `It leaves ${show(key)} for everybody at once.`,
+      ? `It is the last one, so the key ${show(key)} is deleted too.`
+      : `It is removed from ${show(key)} immediately.`,
     action: "Remove",
-    isGrave: true,
+    isDestructive: true,
     done: "Removed",
     run: async () => {
       const outcome = await change(channel, removalOf(value.kind, key, item));
       if (outcome.kind === "done") return;
-      const now = outcome.theirs === null ? "it is gone already" : "somebody has just changed it";
+      const now = outcome.theirs === null ? "it was already removed" : "another client has just changed it";
       throw new Failure("refused", now);
     },
   };
@@ -261,14 +261,14 @@ function Addition(props: { channel: Channel; value: Value; keyName: Uint8Array; 
     try {
       const reply = await channel.ask(...additionOf(kind, keyName, name, content));
       if (reply.kind === "integer" && reply.value === 0n) {
-        setProblem(`Not done: there is such a ${noun} already.`);
+        setProblem(`Failed: that ${noun} already exists.`);
         return;
       }
       setName("");
       setContent("");
       setProblem("");
     } catch (error) {
-      setProblem(tell(error));
+      setProblem(describeFailure(error));
     }
   };
   return (

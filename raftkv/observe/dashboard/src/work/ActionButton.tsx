@@ -1,14 +1,14 @@
-// A button for something that not everybody may do.
+// A button for an action that requires a permission.
 
 interface Props {
-  /** Why the user may not; empty where he may. */
+  /** Why the action is denied; empty if it is allowed. */
   barred: string;
   label?: string;
   act(): void;
   children: React.ReactNode;
 }
 
-export function Act({ barred, label, act, children }: Props) {
+export function ActionButton({ barred, label, act, children }: Props) {
   return (
     <button
       type="button"

@@ -2,7 +2,7 @@
 
 import { type Cluster, type Node, isAlive } from "./cluster";
 
-// How far an entry has come on one node, the least first.
+// The stages of an entry on one node, in order.
 export type Stage = "received" | "durable" | "committed" | "applied";
 
 // Kinds of entries, as raftkv/engine/ready.py numbers them.
@@ -13,15 +13,15 @@ export interface Entry {
   index: number;
   term: number;
   stage: Stage;
-  /** What is in it, in words. */
+  /** Description of its content. */
   content: string;
-  /** Another node holds something else there: one of them is yet to be overwritten. */
+  /** Another node has a different entry at this index; one of them will be overwritten. */
   isDisputed: boolean;
 }
 
 export interface Tail {
   node: Node;
-  /** One for each index; null where the node has nothing, or no longer tells. */
+  /** One for each index; null if the node has no such entry or no longer reports it. */
   entries: (Entry | null)[];
   /** Entries that it lacks before the first one shown. */
   missing: number;
@@ -69,6 +69,6 @@ function stageOf(node: Node, index: number): Stage {
 
 function contentOf(kind: number, size: number): string {
   if (kind === NOOP) return "the first entry of a new leader";
-  if (kind === MEMBERS) return "a change of the members";
+  if (kind === MEMBERS) return "a membership change";
   return `${size} bytes of commands`;
 }

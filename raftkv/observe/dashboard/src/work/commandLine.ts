@@ -1,13 +1,13 @@
-// What is typed in the console: words, commands that begin like them, and what is dangerous. Pure.
+// Console input: argument parsing, completion and warnings for dangerous commands. Pure.
 
 import type { Reply } from "./resp";
 import { fieldsOf, itemsOf, textOf, utf8 } from "./text";
 
 const ESCAPES: Record<string, string> = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
 
-/** Return the words of a line as redis-cli reads them, or what is wrong with it. */
-export function wordsIn(line: string): Uint8Array[] | string {
-  const words: Uint8Array[] = [];
+/** Split a line into arguments as redis-cli does, or return an error message. */
+export function parseLine(line: string): Uint8Array[] | string {
+  const args: Uint8Array[] = [];
   let place = 0;
   while (place < line.length) {
     if (/\s/.test(line.charAt(place))) {
@@ -19,7 +19,7 @@ export function wordsIn(line: string): Uint8Array[] | string {
     for (; ; place += 1) {
       const sign = line.charAt(place);
       if (sign === "") {
-        if (quote) return `a ${quote} is missing`;
+        if (quote) return `a closing ${quote} is missing`;
         break;
       }
       if (quote === "" && /\s/.test(sign)) break;
@@ -27,7 +27,7 @@ export function wordsIn(line: string): Uint8Array[] | string {
         quote = sign;
       } else if (sign === quote) {
         place += 1;
-        if (!/^\s?$/.test(line.charAt(place))) return `after a ${quote} comes a space`;
+        if (!/^\s?$/.test(line.charAt(place))) return `a closing ${quote} must be followed by a space`;
         break;
       } else if (quote === '"' && sign === "\\") {
         const code = /^x([0-9a-f]{2})/i.exec(line.slice(place + 1))?.[1];
@@ -48,9 +48,9 @@ export function wordsIn(line: string): Uint8Array[] | string {
         place += letter.length - 1;
       }
     }
-    words.push(Uint8Array.from(bytes));
+    args.push(Uint8Array.from(bytes));
   }
-  return words;
+  return args;
 }
 
 export interface Command {
@@ -100,7 +100,7 @@ function argumentOf(reply: Reply): string {
   return type === "oneof" ? `<${text}>` : text;
 }
 
-/** Return the commands that a line may become; the one that it already names comes first. */
+/** Return the completions of a line; an exact match comes first. */
 export function matches(line: string, commands: Command[]): Command[] {
   const typed = line.trimStart().toUpperCase().replace(/\s+/g, " ");
   if (typed === "") return [];
@@ -113,43 +113,43 @@ export function matches(line: string, commands: Command[]): Command[] {
   ];
 }
 
-// What cannot be taken back or touches others, with what it does.
+// Commands that are irreversible or affect other clients, with their warnings.
 const DANGERS: [RegExp, string][] = [
-  [/^FLUSHALL\b/, "It deletes every key of every database, for everybody."],
-  [/^(KV )?FLUSHDB\b/, "It deletes every key of the database, for everybody."],
-  [/^SWAPDB\b/, "Two databases change places, for everybody."],
+  [/^FLUSHALL\b/, "It deletes every key of every database."],
+  [/^(KV )?FLUSHDB\b/, "It deletes every key of the database."],
+  [/^SWAPDB\b/, "It swaps two databases for all clients."],
   [
     /^(SCRIPT|FUNCTION) FLUSH\b/,
     "Applications that call these by name get errors until they load them again.",
   ],
   [/^FUNCTION (DELETE|RESTORE)\b/, "It changes the functions that applications call."],
-  [/^RAFT MEMBER\b/, "It changes which nodes the cluster consists of."],
-  [/^RAFT TRANSFER\b/, "Another node becomes the leader. Writes wait for it a moment."],
-  [/^ACL (SETUSER|DELUSER)\b/, "It changes who may do what, on all nodes at once."],
-  [/^CONFIG SET\b/, "It changes how this node behaves until it is started again."],
+  [/^RAFT MEMBER\b/, "It changes the cluster's membership."],
+  [/^RAFT TRANSFER\b/, "Another node becomes the leader. Writes pause briefly."],
+  [/^ACL (SETUSER|DELUSER)\b/, "It changes users and permissions on all nodes."],
+  [/^CONFIG SET\b/, "It changes this node's settings until it restarts."],
   [/^CLIENT KILL\b/, "It closes connections of other clients."],
-  [/^CLIENT PAUSE\b/, "Requests of all clients of this node wait."],
+  [/^CLIENT PAUSE\b/, "It pauses all clients of this node."],
   [/^KV LEASE REVOKE\b/, "All keys that are bound to the lease are deleted."],
   [
     /^KEYS\b/,
-    "The node looks at every key, which takes long where there are many. The tree of keys does not.",
+    "It scans every key at once, which is slow on a large dataset. Use the key tree instead.",
   ],
 ];
 
-/** Return what a dangerous request does; empty for any other. */
-export function dangerOf(words: string[]): string {
-  const start = words.slice(0, 3).join(" ").toUpperCase();
+/** Return the warning for a dangerous command; empty for other commands. */
+export function dangerOf(args: string[]): string {
+  const start = args.slice(0, 3).join(" ").toUpperCase();
   return DANGERS.find(([name]) => name.test(start))?.[1] ?? "";
 }
 
-/** Return why a request is not for this console; empty where it is. */
-export function unfitness(words: string[]): string {
-  const start = words.slice(0, 2).join(" ").toUpperCase();
+/** Return why the console does not support a command; empty if it does. */
+export function unsupportedReason(args: string[]): string {
+  const start = args.slice(0, 2).join(" ").toUpperCase();
   if (start === "CLIENT REPLY") return "the console needs every reply";
-  if (start.startsWith("HELLO")) return "the page has done that. Log in at the top";
+  if (start.startsWith("HELLO")) return "the page sends HELLO itself. Use Log in at the top";
   if (start.startsWith("AUTH"))
-    return "log in at the top, so that the whole page knows who you are";
+    return "use Log in at the top, which applies to the whole page";
   if (start.startsWith("MONITOR"))
-    return "it would show more than a page can: use raftkv cli or redis-cli";
+    return "its output is too much for this page: use raftkv cli or redis-cli";
   return "";
 }

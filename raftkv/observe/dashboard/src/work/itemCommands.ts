@@ -2,14 +2,14 @@
 
 import type { Change } from "./edit";
 import type { Item, Kind } from "./read";
-import type { Word } from "./resp";
+import type { Argument } from "./resp";
 import { utf8 } from "./text";
 
 export interface Part extends Omit<Change, "writes"> {
-  /** What the visitor calls it: `the field name`. */
+  /** Name shown to the user, such as `the field`. */
   title: string;
   /** Writes a new content. */
-  write(content: Uint8Array): Word[][];
+  write(content: Uint8Array): Argument[][];
 }
 
 /** What the columns of a table of items are called. */
@@ -43,7 +43,7 @@ export function wholeString(key: Uint8Array, seen: Uint8Array | null): Part {
   };
 }
 
-/** Return how the content of an item is changed; null where it has none of its own. */
+/** Return how the content of an item is changed; null if the item has no editable content. */
 export function contentOf(kind: Kind, key: Uint8Array, item: Item): Part | null {
   const seen = item.values[0] ?? null;
   const { name } = item;
@@ -77,7 +77,7 @@ export function contentOf(kind: Kind, key: Uint8Array, item: Item): Part | null 
   }
 }
 
-/** Return what removes an item, if it still is what the visitor saw. */
+/** Return the change that removes an item, provided it is unchanged. */
 export function removalOf(kind: Kind, key: Uint8Array, item: Item): Change {
   const { name } = item;
   const seen = item.values[0] ?? null;
@@ -87,9 +87,9 @@ export function removalOf(kind: Kind, key: Uint8Array, item: Item): Change {
     case "zset":
       return { key, read: ["ZSCORE", key, name], seen, writes: [["ZREM", key, name]] };
     case "list": {
-      // An element has no name of its own, so it gets one that no other has.
+      // LREM removes by value, so first replace the element with a unique marker.
       const mark = utf8(`to be removed ${crypto.getRandomValues(new Uint32Array(4)).join(" ")}`);
-      const writes: Word[][] = [
+      const writes: Argument[][] = [
         ["LSET", key, name, mark],
         ["LREM", key, 1, mark],
       ];
@@ -107,8 +107,8 @@ export function removalOf(kind: Kind, key: Uint8Array, item: Item): Change {
   }
 }
 
-/** Return what adds an item; never overwrites one that is there. */
-export function additionOf(kind: Kind, key: Uint8Array, name: string, content: string): Word[] {
+/** Return the command that adds an item without overwriting an existing one. */
+export function additionOf(kind: Kind, key: Uint8Array, name: string, content: string): Argument[] {
   switch (kind) {
     case "hash":
       return ["HSETNX", key, name, content];

@@ -1,7 +1,7 @@
 import { describe, expect, it } from "vitest";
 
 import { cluster } from "./samples";
-import { tailsOf } from "./tails";
+import { tailsOf } from "./logTails";
 
 const tail: [number, number, number][] = [
   [3, 0, 50],

@@ -1,5 +1,4 @@
-// The cards of the lab beside the drawing: what can be broken, the clients, the scenarios, the
-// story and the verdict.
+// The lab's panels: node faults, write rate, scenarios, narration and check results.
 
 import { useEffect, useState } from "react";
 
@@ -7,13 +6,13 @@ import type { Cluster } from "../cluster";
 import { count } from "../format";
 import { isHeld } from "./Ring";
 import { rateOf } from "./health";
-import type { Lab, Promised, Sentence } from "./state";
-import type { Act } from "./wishes";
+import type { Lab, CheckResult, Sentence } from "./state";
+import type { Act } from "./actions";
 
 const FAULTS: [kind: string, name: string, meaning: string][] = [
-  ["kill", "Kill", "End its process, as a crash does"],
-  ["freeze", "Freeze", "Stop its process without ending it"],
-  ["slow", "Slow", "Every message to and from it takes 100 ms longer"],
+  ["kill", "Kill", "Kill the process (SIGKILL)"],
+  ["freeze", "Freeze", "Suspend the process (SIGSTOP)"],
+  ["slow", "Slow", "Delay its messages by 100 ms in each direction"],
   ["disk", "Fill disk", "Leave no space for its log"],
   ["clock", "Clock +1 h", "Set its clock an hour ahead"],
 ];
@@ -22,7 +21,7 @@ export function Faults({ cluster, lab, act }: { cluster: Cluster; lab: Lab; act:
   const isFree = lab.mode === "free";
   return (
     <section className="card" aria-labelledby="faults">
-      <h2 id="faults">Break a node</h2>
+      <h2 id="faults">Node faults</h2>
       <table className="faults">
         <tbody>
           {cluster.nodes.map((node) => (
@@ -51,10 +50,10 @@ export function Faults({ cluster, lab, act }: { cluster: Cluster; lab: Lab; act:
         </tbody>
       </table>
       <p className="legend">
-        {isFree ? "Press again to take it back. " : "You can do this as soon as nothing else goes on. "}
+        {isFree ? "Press again to undo. " : "Available when the lab is idle. "}
         {lab.held.length > 0 && (
           <button type="button" onClick={() => act?.({ wish: "mend" })}>
-            Mend everything
+            Revert all faults
           </button>
         )}
       </p>
@@ -62,13 +61,13 @@ export function Faults({ cluster, lab, act }: { cluster: Cluster; lab: Lab; act:
   );
 }
 
-export function Pulse({ lab }: { lab: Lab }) {
+export function WriteRate({ lab }: { lab: Lab }) {
   const most = Math.max(8, ...lab.pulse);
   const bar = 100 / Math.max(1, lab.pulse.length);
   return (
     <figure className="pulse">
       <figcaption>
-        Writes acknowledged <b>{count(rateOf(lab))} a second</b>
+        Writes acknowledged <b>{count(rateOf(lab))} per second</b>
       </figcaption>
       <svg viewBox="0 0 100 16" preserveAspectRatio="none" aria-hidden="true">
         {lab.pulse.map((value, place) => {
@@ -78,23 +77,23 @@ export function Pulse({ lab }: { lab: Lab }) {
       </svg>
       <small>
         The last 15 seconds. Since the start: {count(lab.acknowledged)} acknowledged,{" "}
-        {count(lab.refused)} refused, {count(lab.unknown)} of unknown fate.
+        {count(lab.refused)} refused, {count(lab.unknown)} with unknown outcome.
       </small>
     </figure>
   );
 }
 
 const STEPS: Partial<Record<Lab["mode"], string>> = {
-  free: "Next begins it. What you have broken is mended first.",
+  free: "Press Next to start it. Your manual faults are reverted first.",
   starting: "The cluster is starting.",
-  scenario: "It goes on by itself until there is something to see.",
-  judging: "Everything is being compared.",
-  held: "Look around as long as you like. Next goes on.",
+  scenario: "The scenario is running and will pause at the next step.",
+  judging: "The checks are running.",
+  held: "The scenario is paused. Press Next to continue.",
 };
 
 export function Scenarios({ lab, act }: { lab: Lab; act: Act }) {
   const [chosen, choose] = useState("");
-  // What was chosen counts once; then comes what follows.
+  // A manual selection applies once; after that, preselect the next scenario.
   useEffect(() => choose(lab.following), [lab.following]);
   const isFree = lab.mode === "free";
   const shown = isFree ? chosen || lab.scenarios[0]?.[0] || "" : lab.scenario;
@@ -131,24 +130,24 @@ export function Scenarios({ lab, act }: { lab: Lab; act: Act }) {
   );
 }
 
-export function Promises({ lab, began_ms, act }: { lab: Lab; began_ms: number; act: Act }) {
+export function Checks({ lab, began_ms, act }: { lab: Lab; began_ms: number; act: Act }) {
   const { verdict } = lab;
-  const judged = lab.story.findLast((one) => one.kind === "kept" || one.kind === "broken");
-  const isKept = verdict.every((one) => one.problems.length === 0);
+  const lastCheck = lab.story.findLast((one) => one.kind === "kept" || one.kind === "broken");
+  const hasPassed = verdict.every((one) => one.problems.length === 0);
   return (
     <section className="card" aria-labelledby="promises">
       <h2 id="promises">
         {verdict.length === 0
-          ? "Was every promise kept?"
-          : isKept
-            ? "Every promise was kept"
-            : "A promise was broken"}{" "}
-        {judged && verdict.length > 0 && <small>until {elapsed(judged.at_ms - began_ms)}</small>}
+          ? "Consistency checks"
+          : hasPassed
+            ? "All checks passed"
+            : "A check failed"}{" "}
+        {lastCheck && verdict.length > 0 && <small>at {elapsed(lastCheck.at_ms - began_ms)}</small>}
       </h2>
       {verdict.length > 0 && (
         <ul className="promises">
           {verdict.map((one) => (
-            <Line key={one.promise} promised={one} />
+            <CheckLine key={one.promise} check={one} />
           ))}
         </ul>
       )}
@@ -159,39 +158,39 @@ export function Promises({ lab, began_ms, act }: { lab: Lab; began_ms: number; a
             aria-disabled={lab.mode !== "free"}
             onClick={() => act({ wish: "judge" })}
           >
-            {verdict.length === 0 ? "Compare everything" : "Compare again"}
+            {verdict.length === 0 ? "Run checks" : "Run checks again"}
           </button>{" "}
-          Mends what is broken, reads every node, and checks what the clients were told.
+          Reverts all faults, then compares every node's data with the clients' replies.
         </p>
       )}
     </section>
   );
 }
 
-function Line({ promised }: { promised: Promised }) {
-  const isKept = promised.problems.length === 0;
+function CheckLine({ check }: { check: CheckResult }) {
+  const hasPassed = check.problems.length === 0;
   return (
-    <li data-level={isKept ? "good" : "bad"}>
-      <b>{isKept ? "Kept" : "Broken"}</b> {promised.promise}
-      {promised.problems.map((problem) => (
+    <li data-level={hasPassed ? "good" : "bad"}>
+      <b>{hasPassed ? "Passed" : "Failed"}</b> {check.promise}
+      {check.problems.map((problem) => (
         <small key={problem}>{problem}</small>
       ))}
     </li>
   );
 }
 
-const LOUD = new Set(["hurt", "silence", "broken", "stop"]);
+const FAULT_KINDS = new Set(["hurt", "silence", "broken", "stop"]);
 
-export function Story(props: { lab: Lab; began_ms: number; jump?: (at_ms: number) => void }) {
+export function Narration(props: { lab: Lab; began_ms: number; jump?: (at_ms: number) => void }) {
   const { lab, began_ms, jump } = props;
   const told = [...lab.story].reverse();
   return (
     <section className="card told" aria-labelledby="told">
-      <h2 id="told">What happened, and why</h2>
+      <h2 id="told">Events and explanations</h2>
       <div className="log" role="log" tabIndex={0} aria-labelledby="told">
         <ol className="story">
           {told.map((one) => (
-            <li key={one.number} data-kind={LOUD.has(one.kind) ? "fault" : one.kind}>
+            <li key={one.number} data-kind={FAULT_KINDS.has(one.kind) ? "fault" : one.kind}>
               <When sentence={one} began_ms={began_ms} jump={jump} />
               <span>
                 {capital(one.text)}
@@ -201,7 +200,7 @@ export function Story(props: { lab: Lab; began_ms: number; jump?: (at_ms: number
           ))}
         </ol>
       </div>
-      {told.length === 0 && <p className="nothing">Nothing yet.</p>}
+      {told.length === 0 && <p className="nothing">No events yet.</p>}
     </section>
   );
 }
@@ -223,7 +222,7 @@ export function elapsed(ms: number): string {
   return `${Math.floor(seconds / 60)}:${String(seconds % 60).padStart(2, "0")}`;
 }
 
-/** Names of nodes stay as they are. */
+/** Capitalize a sentence, unless it starts with a node id. */
 function capital(text: string): string {
   return /^n\d/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 }

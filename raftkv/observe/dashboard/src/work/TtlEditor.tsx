@@ -1,9 +1,9 @@
-// Sets when a key ends.
+// Sets or removes a key's TTL.
 
 import { useState } from "react";
 
 import type { Channel } from "./channel";
-import { tell } from "./Confirm";
+import { describeFailure } from "./Confirm";
 import { type Binary, bytesOf } from "./text";
 
 const UNITS: [name: string, ms: number][] = [
@@ -19,26 +19,26 @@ interface Props {
   endsAt_ms: number | null;
 }
 
-export function Lifetime({ channel, name, endsAt_ms }: Props) {
+export function TtlEditor({ channel, name, endsAt_ms }: Props) {
   const [isOpen, setOpen] = useState(false);
   const [amount, setAmount] = useState("10");
   const [unit, setUnit] = useState("60000");
   const [problem, setProblem] = useState("");
   const key = bytesOf(name);
 
-  const act = async (...words: Parameters<Channel["ask"]>) => {
+  const act = async (...args: Parameters<Channel["ask"]>) => {
     try {
-      await channel.ask(...words);
+      await channel.ask(...args);
       setProblem("");
       setOpen(false);
     } catch (error) {
-      setProblem(tell(error));
+      setProblem(describeFailure(error));
     }
   };
   if (!isOpen) {
     return (
       <button type="button" onClick={() => setOpen(true)}>
-        Set when it ends
+        Set TTL
       </button>
     );
   }
@@ -53,7 +53,7 @@ export function Lifetime({ channel, name, endsAt_ms }: Props) {
       }}
     >
       <label>
-        Ends in{" "}
+        Expires in{" "}
         <input
           inputMode="decimal"
           size={5}
@@ -74,7 +74,7 @@ export function Lifetime({ channel, name, endsAt_ms }: Props) {
       </button>
       {endsAt_ms !== null && (
         <button type="button" onClick={() => void act("PERSIST", key)}>
-          Never
+          Remove TTL
         </button>
       )}
       <button type="button" onClick={() => setOpen(false)}>

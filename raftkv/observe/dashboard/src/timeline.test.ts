@@ -1,11 +1,11 @@
 import { describe, expect, it } from "vitest";
 
-import type { Happening } from "./cluster";
+import type { ClusterEvent } from "./cluster";
 import { cluster, event } from "./samples";
-import { story } from "./story";
+import { timeline } from "./timeline";
 
-function texts(...events: Happening[]): string[] {
-  return story(cluster({}, events)).map((one) => one.text);
+function texts(...events: ClusterEvent[]): string[] {
+  return timeline(cluster({}, events)).map((one) => one.text);
 }
 
 const led = (source: string, at: number, leader: string, term: number, silent_ms = 412) =>
@@ -33,7 +33,7 @@ describe("an election", () => {
 
   it("tells a transfer from a loss", () => {
     expect(texts(led("n1", 100, "n1", 7), led("n2", 200, "n2", 8, 20))[0]).toBe(
-      "n2 became leader of term 8: n1 had handed over to it",
+      "n2 became leader of term 8: n1 transferred leadership to it",
     );
   });
 
@@ -65,7 +65,7 @@ describe("what several nodes notice", () => {
       event("n3", 12, "peer_link_up", { node: "n1" }),
       event("n2", 13, "peer_link_up", { node: "n3" }),
     ];
-    expect(texts(...links)).toEqual(["n1, n2 and n3 are linked"]);
+    expect(texts(...links)).toEqual(["n1, n2 and n3 are connected"]);
     const taken = { index: 9, keys: 2 };
     expect(
       texts(event("n2", 10, "snapshot_taken", taken), event("n1", 900, "snapshot_taken", taken)),
@@ -75,7 +75,7 @@ describe("what several nodes notice", () => {
   it("tells a node that is gone from a cut between two", () => {
     const lost = (source: string, node: string) =>
       event(source, 10, "peer_link_down", { node, reason: "connection lost" });
-    expect(texts(lost("n1", "n2"), lost("n3", "n2"))).toEqual(["n1 and n3 lost touch with n2"]);
+    expect(texts(lost("n1", "n2"), lost("n3", "n2"))).toEqual(["n1 and n3 lost contact with n2"]);
     expect(texts(lost("n1", "n2"), lost("n2", "n1"))).toEqual([
       "n1 and n2 lost the link between them",
     ]);

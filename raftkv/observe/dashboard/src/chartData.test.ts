@@ -1,7 +1,7 @@
 import { describe, expect, it } from "vitest";
 
 import { type Node, take } from "./cluster";
-import { NO_HISTORY, SPAN_MS, record, share } from "./history";
+import { NO_HISTORY, SPAN_MS, record, quantile } from "./chartData";
 import { cluster, message } from "./samples";
 
 const at = (at_ms: number, nodes: Record<string, Partial<Node>> = {}) => ({
@@ -21,10 +21,10 @@ describe("the history", () => {
       {
         at_ms: 3000,
         operations: 150,
-        half_ms: 1,
-        most_ms: 100,
-        reads: { half_ms: null, most_ms: null },
-        syncs: { half_ms: 100, most_ms: 100 },
+        p50_ms: 1,
+        p99_ms: 100,
+        reads: { p50_ms: null, p99_ms: null },
+        syncs: { p50_ms: 100, p99_ms: 100 },
         uncommitted: 0,
         held: 0,
         leader: "n1",
@@ -53,8 +53,8 @@ describe("the history", () => {
   });
 
   it("finds shares", () => {
-    expect(share([1, 2], [5, 5, 0], 0.5)).toBe(1);
-    expect(share([1, 2], [0, 0, 3], 0.5)).toBe(2);
-    expect(share([1, 2], [0, 0, 0], 0.5)).toBeNull();
+    expect(quantile([1, 2], [5, 5, 0], 0.5)).toBe(1);
+    expect(quantile([1, 2], [0, 0, 3], 0.5)).toBe(2);
+    expect(quantile([1, 2], [0, 0, 0], 0.5)).toBeNull();
   });
 });
